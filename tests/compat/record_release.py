@@ -86,6 +86,7 @@ READS = (
     "/models/nim_2p:fork/generations", "/elo/history?config=nim_2p", "/elo/history?config=square8_2p",
     "/datasets/hex8_2p:sealed", "/models/nim_2p:endless/details", "/models/nim_2p:endless/records?first=1&last=1",
     "/games/piles", "/elo/exclusions?config=hex8_2p", "/datasets/nim_2p:heir", "/models/nim_2p:heir",
+    "/work/item/emptied", "/work/item/broke", "/work/item/broke.2",
 )  # fmt: skip
 OUTPUT_READS = ("/work/item/resumes/output", "/work/item/resumes/metrics", "/datasets/hex8_2p:sealed/items?end=3")
 """Reads of ``output.db`` and of a volume, which backups leave out."""
@@ -179,6 +180,28 @@ class Recording:
             loop = self.post("/loop/start", {**LOOP, **settings})["id"]
             eventually(lambda loop=loop: self.get(f"/loop/status?id={loop}")["state"] == "done", timeout_s=600)
         eventually(lambda: self.post("/training/delete", {"runs": ["nim:gone"]})["status"] == "deleted")
+
+    def deleted_files_and_reruns(self):
+        """Leave a group whose files are deleted, a user's upload, and the rerun of an item that had left a file."""
+        model = hashlib.sha256(MODEL).hexdigest()
+        self.post("/data/uploads", {"sha256": model})
+        self.add("emptied", group="emptied")
+        made = [{"name": "made.pt", "sha256": model, "bytes": len(MODEL)}]
+        self.post("/work/complete", {**self.start("emptied"), "artifacts": made})
+        eventually(lambda: self.post("/training/delete", {"groups": ["emptied"]})["status"] == "deleted")
+        self.add("broke", max_attempts=1)
+        lease = self.start("broke")
+        self.post("/work/checkpoint", {**lease, "progress": {"step": 3}, "partial_artifacts": made})
+        self.post("/work/fail", {**lease, "error": "exit code 1"})
+        self.add("broke.2", "broke", rerun_of={"work_id": "broke", "resume": True})
+
+    def reserved_worker(self):
+        """Leave a half-full worker that is reserved for a large item."""
+        self.register("half-full", ["sized"], cpus=2)
+        for number, cpus in enumerate((1, 2, 1)):
+            self.add(f"sized-{number}", "sized", requirements={"cpus": cpus})
+        self.start("sized", "half-full", capabilities={"cpus": 2})
+        self.cluster.claim("sized", "half-full", capabilities={"cpus": 2})
 
     def sealed_games(self):
         """Leave a dataset whose older items are in a volume."""
@@ -410,6 +433,7 @@ def record(scratch, provider):
         eventually(lambda: [cluster.item(name)["state"] for name in ("ran", "spooled")] == ["COMPLETED", "RUNNING"])
         at.items()
         at.training()
+        at.deleted_files_and_reruns()
         at.sealed_games()
         token = at.controls()
         joined = at.joined_worker(scratch)
@@ -417,6 +441,7 @@ def record(scratch, provider):
         at.league_and_results(scratch)
         at.worker_records()
         at.copies_and_lengths()
+        at.reserved_worker()
         at.short_lived_records()
         backup = cluster.get("n1", "/admin/backup", headers={"X-Ringraft-Command-Version": str(COMMAND_VERSION)})
         (scratch / "queue.backup").write_bytes(backup.raw)

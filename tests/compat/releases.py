@@ -23,6 +23,7 @@ RELEASES = {
     "0.5.0": Release("dd46094", 9),
     "0.6.0": Release("a63894a", 10),
     "0.7.0": Release("a974dfd", 11),
+    "0.8.0": Release("5ca3057", 12),
 }
 
 
