@@ -82,10 +82,20 @@ class Files(_Deleting):
         return answer
 
     async def delete_outputs(
-        self, *, groups: Sequence[str] = (), items: Sequence[str] = (), dry_run: bool = False, key: str | None = None
+        self,
+        *,
+        groups: Sequence[str] = (),
+        items: Sequence[str] = (),
+        submitters: Sequence[str] = (),
+        dry_run: bool = False,
+        key: str | None = None,
     ) -> RunsDeleted:
-        """Delete the files that the finished items of some groups have made, or else those of some items."""
-        return await self._delete(given(groups=list(groups) or None, items=list(items) or None, dry_run=dry_run), key)
+        """Delete the files that the finished items of some groups have made, or else those of some items.
+
+        If several submitters have used a group's name, only the files of ``submitters`` go: by default, the caller's.
+        """
+        body = given(groups=list(groups) or None, items=list(items) or None, submitters=list(submitters) or None)
+        return await self._delete(body | {"dry_run": dry_run}, key)
 
     async def plan(self, *, now: bool = False) -> files.SyncPlan:
         """What replication would copy or remove. With ``now`` it begins."""

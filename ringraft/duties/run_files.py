@@ -19,6 +19,8 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgpack
+
 from ringraft.archive.row import item_of
 from ringraft.data.checkpoints import Origin, state_origin
 from ringraft.data.files import Files
@@ -82,6 +84,16 @@ class Batch(NamedTuple):
     """Whether the leader would know by now that they are stored."""
 
 
+@dataclass(slots=True)
+class Submission:
+    """One submitter's items of a group, or a single item."""
+
+    owner: str
+    submitter: str
+    created_wall_ms: dict[str, int] = field(default_factory=dict)
+    """By the id of each item whose files are not deleted."""
+
+
 def code_of(game: str) -> str:
     """Return the owner of a registered game's bundles."""
     return f"the code of {game}"
@@ -103,9 +115,14 @@ class RunFiles:
         """Why each volume that was left out could not be read."""
         self.groups: dict[str, str] = {}
         """The name of each group among the owners so far."""
+        self.submissions: dict[str, dict[str, Submission]] = {}
+        """Those of each group or item that is singled out, by submitter."""
 
     async def all(self, singled_out: Collection[str] = ()) -> AsyncIterator[Batch]:
-        """Yield the files of all owners, some more than once. An item is an owner only if it is ``singled_out``."""
+        """Yield the files of all owners, some more than once.
+
+        An item is an owner only if it is ``singled_out``. A group that is has one owner for each submitter.
+        """
         async for batch in self._unsliced(singled_out):
             for first in range(0, len(batch.files), FILES_AT_ONCE):
                 yield batch._replace(files=batch.files[first : first + FILES_AT_ONCE])
@@ -121,7 +138,8 @@ class RunFiles:
         # The queue comes first, because an item leaves it only after it has reached the archive.
         after_seq = -1
         while items := list(islice(tables.items.after(after_seq), ITEMS_AT_ONCE)):
-            for batch in self._of_items(((item, _files_of(item)) for item in items), singled_out):
+            with_files = ((item, [*_files_of(item), *_of_dependencies(tables, item)]) for item in items)
+            for batch in self._of_items(with_files, singled_out):
                 yield batch
             after_seq = items[-1].spec.seq
             await asyncio.sleep(0)
@@ -154,7 +172,7 @@ class RunFiles:
         """Give the batches of these items their owners, and join them."""
         joined: dict[tuple[str, Part, bool], list[bytes]] = {}
         for item, batches in items:
-            if batches and (owner := self._owner_of(item, singled_out)):
+            if (batches or singled_out) and (owner := self._owner_of(item, singled_out)):
                 for batch in batches:
                     joined.setdefault((owner, batch.part, batch.is_made), []).extend(batch.files)
         return [Batch(owner, part, files, is_made) for (owner, part, is_made), files in joined.items()]
@@ -163,14 +181,27 @@ class RunFiles:
         """Return None if the item's files were deleted."""
         if key := run_of(item):
             return None if item.end and deletions.is_of_deleted_run(self._tables, item) else key
+        submission = self._note_submission(item, singled_out)
         if deletions.has_deleted_outputs(self._tables, item):
             return None
-        if (owner := deletions.item_owner(item.spec.id)) in singled_out:
-            return owner
+        if submission is not None:
+            submission.created_wall_ms[item.spec.id] = item.spec.created_wall_ms
+            return submission.owner
         if (group := item.spec.new.group) is None:
             return UNGROUPED
         self.groups[deletions.group_owner(group)] = group
         return deletions.group_owner(group)
+
+    def _note_submission(self, item: Item, singled_out: Collection[str]) -> Submission | None:
+        """Return the item's entry in ``submissions``, or None if neither it nor its group is singled out."""
+        group, submitter = item.spec.new.group or "", deletions.submitter_of(item)
+        if (named := deletions.item_owner(item.spec.id)) in singled_out:
+            owner = named
+        elif (named := deletions.group_owner(group)) in singled_out:
+            owner = deletions.group_owner(group, submitter)
+        else:
+            return None
+        return self.submissions.setdefault(named, {}).setdefault(submitter, Submission(owner, submitter))
 
     async def _replaced_states(self, key: str) -> list[bytes]:
         """Return this node's files that the run's trainings wrote. No record names a state that was just replaced."""
@@ -225,7 +256,7 @@ def _in_state(tables: Tables, key: str) -> Iterator[Batch]:
         yield Batch(key, Part.MODELS, [model for model in (config.model, *config.former, *config.recalled) if model])
     if lineage is not None:
         yield Batch(key, Part.MODELS, lineage.models)
-    yield Batch(key, Part.MODELS, _opponents(tables, key))
+    yield Batch(key, Part.MODELS, _named_by_loops(tables, key))
     yield from _of_generations(tables, key)
     places = iter((0, *generations.numbers(tables, key)))
     while some := [(key, number) for number in islice(places, FILES_AT_ONCE)]:
@@ -252,6 +283,7 @@ def _of_generations(tables: Tables, key: str) -> Iterator[Batch]:
             records = list(filter(None, map(tables.generations.get, set(some) - seen)))
             seen.update(some)
             left += ((record.parent_key, record.parent) for record in records if record.parent_key)
+            yield Batch(key, Part.MODELS, [record.parent_model for record in records if record.parent_model])
             for is_made in (True, False):
                 alike = [record for record in records if bool(record.work_id) == is_made]
                 yield Batch(key, Part.MODELS, [record.model for record in alike], is_made)
@@ -259,12 +291,12 @@ def _of_generations(tables: Tables, key: str) -> Iterator[Batch]:
                 yield Batch(key, Part.STATES, states, is_made)
 
 
-def _opponents(tables: Tables, key: str) -> list[bytes]:
-    """Return the models that a run's leagues name."""
+def _named_by_loops(tables: Tables, key: str) -> list[bytes]:
+    """Return the files that a run's loops name, also ended ones: the models that they start from or play against."""
     names: list[str] = []
     for name, loop in tables.loops.items():
         if loop.key == key:
-            names += settings_of(loop).league or ()
+            names += named_in(msgpack.packb(dict(settings_of(loop).given)))
             names += (member.agent for member in tables.leagues[name].league.members) if name in tables.leagues else ()
     return _hashes(names)
 
@@ -306,6 +338,16 @@ def _files_of(item: Item) -> list[Batch]:
         named = (*named_in(new.config), *named_in(None if end is None else end.result))
         batches.append(Batch("", Part.RECORDS, _hashes(named)))
     return [batch for batch in batches if batch.files]
+
+
+def _of_dependencies(tables: Tables, item: Item) -> Iterator[Batch]:
+    """Yield the artifacts of the items that an unfinished item depends on, which its program may still fetch."""
+    if item.end is not None:
+        return
+    for name in item.spec.dependencies:
+        dependency = tables.dependency(item.spec, name)
+        if dependency is not None and dependency.end is not None and not run_of(dependency):
+            yield Batch("", Part.RECORDS, _hashes(named_in(dependency.end.artifacts)))
 
 
 def _archived(connection: sqlite3.Connection, after: str) -> tuple[list[tuple[Item, list[Batch]]], str | None]:

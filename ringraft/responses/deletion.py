@@ -62,8 +62,21 @@ class DeletedRun(Cost):
     generations: int
     games: int
     loops: int
+    submitters: list[str]
+    """Who has started its loops."""
     cancelled: int
     """The unfinished items that its ended loops have left."""
+
+
+class DeletedSubmission(TypedDict):
+    """One submitter's items that lose their files."""
+
+    output: str
+    """Its entry of `outputs`."""
+    submitter: str
+    items: int
+    first_created_at: Time
+    last_created_at: Time
 
 
 class Kept(TypedDict):
@@ -79,7 +92,8 @@ class RunsDeleted(TypedDict):
     game: str | None
     runs: list[DeletedRun]
     outputs: list[str]
-    """The groups and items whose files go, such as `the group sweep1`."""
+    """The groups and items whose files go, such as `the group sweep1` or `admin:ada in the group sweep1`."""
+    submissions: list[DeletedSubmission]
     already_deleted: list[str]
     freed: Space
     kept_bytes: int

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -16,22 +17,24 @@ from ringraft.api.server.audit import audit_request
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
+from ringraft.api.work.policy_names import find_namesakes
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.outcomes import first_few
-from ringraft.base.schema import ID, Array, Boolean, Checker, Field, Object
+from ringraft.base.schema import ID, NAME, Array, Boolean, Checker, Field, Object
 from ringraft.data import whole_files
 from ringraft.data.store import IDLE_S
 from ringraft.duties.deletions import LIST_NAME, LISTED_MAX, running_backups
 from ringraft.duties.file_replication import COLLECT_EVERY_S
-from ringraft.duties.run_files import ELSEWHERE, PINS, UPLOADS, Space, code_of, entry_context, run_of
+from ringraft.duties.run_files import ELSEWHERE, PINS, UPLOADS, Space, Submission, code_of, entry_context
 from ringraft.games.arguments import TRAINING
-from ringraft.responses.deletion import DeletedRun, Kept, RunsDeleted
+from ringraft.responses.deletion import DeletedRun, DeletedSubmission, Kept, RunsDeleted
 from ringraft.run_key import RunKey
 from ringraft.state.commands import AdvanceDeletion, DeleteRuns
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.model import Command, Rejected
 from ringraft.state.payloads import SHA256_BYTES, unpacked_map
+from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 from ringraft.state.training import deletions, generations
@@ -54,6 +57,10 @@ BODY: Final = Object(
         "game": Field(ID, "Instead of `runs`: a game, with all its runs, ratings and code."),
         "groups": Field(Array(ID, OUTPUTS_MAX, 1), "Instead of `runs`: groups whose finished items lose their files."),
         "items": Field(Array(ID, OUTPUTS_MAX, 1), "Instead of `runs`: the ids of such items."),
+        "submitters": Field(
+            Array(NAME, NAMES_MAX, 1),
+            "With `groups`: whose items. Default: a group's only submitter, or else the caller.",
+        ),
         "dry_run": Field(Boolean(), "Say what would go, and change nothing."),
     }
 )
@@ -72,8 +79,8 @@ class Inventory(NamedTuple):
     warnings: tuple[str, ...] = ()
     holds: Mapping[str, str] = {}
     """As in ``Count``."""
-    makers: frozenset[str] = frozenset()
-    """Those of the deleted owners that have made files."""
+    outputs: Mapping[str, list[Submission]] = {}
+    """By each name to record as deleted: the submissions that have made files. Empty if those are deleted."""
 
 
 INVENTORIES: Final[web.AppKey[Counts[Inventory]]] = web.AppKey("deletion_inventories")
@@ -83,6 +90,8 @@ async def delete(call: Call) -> RunsDeleted:
     """The command brings its own audit entry, so a dry run and a poll leave none. A refusal gets one here."""
     if sum(name in call.body for name in SUBJECTS) != 1:
         raise Problem("invalid_field", f"give exactly one of {', '.join(SUBJECTS)}")
+    if "submitters" in call.body and "groups" not in call.body:
+        raise Problem("invalid_field", "submitters chooses among the items of groups; give groups too, or leave it out")
     try:
         return await _delete(call)
     except Problem as problem:
@@ -109,18 +118,20 @@ async def _delete(call: Call) -> RunsDeleted:
     _check(call.node.replica.machine.tables, op)
     is_dry_run = bool(call.body.get("dry_run"))
     inventory = await call.request.app[INVENTORIES].result(
-        (op, is_dry_run), lambda: _take_inventory(call, op, is_dry_run), min(WAIT_S, call.left_s() / 2)
+        (op, is_dry_run, *call.body.get("submitters", ())),
+        lambda: _take_inventory(call, op, is_dry_run),
+        min(WAIT_S, call.left_s() / 2),
     )
     if inventory is None:
         return answer | {"status": "counting"}
+    if op.outputs:
+        for output, submissions in inventory.outputs.items():
+            if not submissions:
+                answer["already_deleted"].append(output)
+        op = replace(op, outputs=tuple(output for output, submissions in inventory.outputs.items() if submissions))
+        if not op.outputs:
+            return answer | {"warnings": list(inventory.warnings)}
     _check(call.node.replica.machine.tables, op)
-    for owner in (owner for owner in op.outputs if owner not in inventory.makers):
-        if owner not in call.node.replica.machine.tables.deleted_outputs:
-            hint = "the files of a run's items go with that run; see ringraft data usage"
-            raise Problem("not_found", f"{owner} has no files of its own, so nothing was deleted; {hint}")
-        answer["already_deleted"].append(owner)
-    if op.outputs and not inventory.makers:
-        return answer
     answer = _described(call, op, inventory, answer)
     if is_dry_run:
         return answer | {"status": "planned"}
@@ -146,7 +157,6 @@ async def _carry_out(call: Call, op: DeleteRuns, answer: RunsDeleted) -> RunsDel
 async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
     """Return the command, and the names under which all is deleted already. Raises Problem."""
     if outputs := _outputs_in(call):
-        _check_finished(call)
         return DeleteRuns((), by=call.principal.name, outputs=outputs), []
     if "game" in call.body:
         await call.node.replica.wait_archived()
@@ -179,10 +189,50 @@ def _items_in_queue(call: Call) -> list[Item]:
     return list(filter(None, map(tables.item, (*members, *call.body.get("items", ())))))
 
 
-def _check_finished(call: Call) -> None:
-    for item in _items_in_queue(call):
-        if item.end is None and not run_of(item):
-            selected = f"--group {item.spec.new.group}" if "groups" in call.body else item.spec.work_id
+def _choose_submitters(call: Call, named: str, submitters: Collection[str]) -> set[str]:
+    """Return whose files go, of all who have used a group's name or an item's id. Raises Problem.
+
+    Those whose files are deleted already count too, or a repeat of the request would take the next one's.
+    """
+    if "groups" not in call.body or not submitters:
+        return set(submitters)
+    listed = first_few(sorted(submitters), variants.NAMES_SHOWN)
+    chosen: set[str] = set()
+    for name in call.body.get("submitters", ()):
+        namesakes = find_namesakes(submitters, name)
+        if not namesakes:
+            raise Problem("not_found", f"submitters: {named} has no items of {name}; give some of {listed}")
+        chosen.update([name] if name in submitters else namesakes)
+    if chosen or len(submitters) == 1:
+        return chosen or set(submitters)
+    caller = call.principal.account or OPERATOR
+    if caller not in submitters:
+        fix = "name whose files go with --submitter, or the field submitters"
+        raise Problem("conflict", f"{named} has items of {listed}, and none of {caller}: {fix}")
+    return {caller}
+
+
+def _choose_outputs(
+    call: Call, named: str, submissions: Mapping[str, Submission]
+) -> tuple[dict[str, list[Submission]], list[str]]:
+    """Return what goes of a group or an item by the name to record, and warnings on what stays. Raises Problem."""
+    chosen = _choose_submitters(call, named, submissions)
+    if chosen == submissions.keys():
+        return {named: list(submissions.values())}, []
+    outputs = {submissions[name].owner: [submissions[name]] for name in sorted(chosen)}
+    spared = sorted(name for name in submissions.keys() - chosen if submissions[name].created_wall_ms)
+    if not spared:
+        return outputs, []
+    listed = first_few(spared, variants.NAMES_SHOWN)
+    return outputs, [f"{named} also has items of {listed}, whose files stay unless --submitter names them"]
+
+
+def _check_finished(tables: Tables, output: str, submissions: Collection[Submission]) -> None:
+    work_ids = (work_id for submission in submissions for work_id in submission.created_wall_ms)
+    for item in filter(None, map(tables.item, work_ids)):
+        if item.end is None:
+            group = item.spec.new.group or ""
+            selected = f"--group {group}" if output == deletions.group_owner(group) else item.spec.work_id
             fix = f"wait for it, or run 'ringraft work cancel {selected}'"
             raise Problem("conflict", f"the item {item.spec.work_id} is unfinished: {fix}")
 
@@ -241,19 +291,34 @@ def _check(tables: Tables, op: DeleteRuns) -> None:
 
 async def _take_inventory(call: Call, op: DeleteRuns, is_dry_run: bool) -> Inventory:
     """Count all files. Unless it is a dry run, store the lists of those that may go. Raises Problem."""
-    count, deleted = Count(call), {*op.keys, *op.outputs, code_of(op.game)}
-    made, makers = bytearray(), set[str]()
+    tables, count, deleted = call.node.replica.machine.tables, Count(call), {*op.keys, code_of(op.game)}
+    made_by: dict[str, bytearray] = defaultdict(bytearray)
     async for batch in count.batches(op.outputs):
-        if batch.owner in deleted and batch.is_made:
-            makers.add(batch.owner)
-            made += b"" if is_dry_run else b"".join(batch.files)
+        # Which submitters' parts of a group go is known only at the end.
+        if batch.is_made and (batch.owner in deleted or batch.owner.endswith(op.outputs)):
+            made_by[batch.owner] += b"" if is_dry_run else b"".join(batch.files)
+    outputs, warnings = {}, count.warnings()
+    for named in op.outputs:
+        chosen, on_spared = _choose_outputs(call, named, count.files.submissions.get(named, {}))
+        warnings += on_spared
+        for output, submissions in chosen.items():
+            _check_finished(tables, output, submissions)
+            owners = {submission.owner for submission in submissions}
+            outputs[output] = [part for part in submissions if part.owner in made_by and part.created_wall_ms]
+            if outputs[output]:
+                deleted |= owners
+            elif tables.deleted_outputs.keys().isdisjoint({named, *owners}):
+                hint = "the files of a run's items go with that run; see ringraft data usage"
+                missing = f"{output} has no files of its own, so nothing was deleted"
+                raise Problem("not_found", "; ".join([missing, *on_spared, hint]))
+    made = bytearray().join(made_by.pop(owner, b"") for owner in sorted(deleted))
     # What another owner has now is not listed, or it would go with that owner although no dry run has said so.
     listed = await asyncio.to_thread(count.ownership.unshared, made, {*deleted, *count.holds})
     list_bytes = LISTED_MAX * SHA256_BYTES
     starts = range(0, len(listed), list_bytes)[:LISTS_MAX]
     lists = [await _store_list(call, bytes(listed[start : start + list_bytes])) for start in starts]
     freed, kept = await asyncio.to_thread(count.ownership.without, deleted)
-    return Inventory(freed, kept, tuple(lists), tuple(count.warnings()), count.holds, frozenset(makers))
+    return Inventory(freed, kept, tuple(lists), tuple(warnings), count.holds, outputs)
 
 
 async def _store_list(call: Call, content: bytes) -> bytes:
@@ -275,6 +340,7 @@ def _empty_answer(call: Call) -> RunsDeleted:
         "game": call.body.get("game"),
         "runs": [],
         "outputs": [],
+        "submissions": [],
         "already_deleted": [],
         "freed": space_view(Space()),
         "kept_bytes": 0,
@@ -294,7 +360,7 @@ def _described(call: Call, op: DeleteRuns, inventory: Inventory, answer: RunsDel
         if (why := inventory.holds.get(owner) or _why_kept(tables, owner, op.keys)) or owner in inventory.kept
     ]
     for row in kept:
-        row["why"] = row["why"] or "it has the same files"
+        row["why"] = row["why"] or "it uses the same files"
     if len(kept) > KEPT_SHOWN:
         kept = sorted(kept, key=lambda row: -row["bytes"])[:KEPT_SHOWN]
     warnings = [*inventory.warnings, *_backup_warnings(call)]
@@ -303,12 +369,24 @@ def _described(call: Call, op: DeleteRuns, inventory: Inventory, answer: RunsDel
         warnings.append(f"these runs of the same name stay: {first_few(namesakes, variants.NAMES_SHOWN)}")
     return answer | {
         "runs": [_run_view(tables, key) for key in runs],
-        "outputs": [owner for owner in op.outputs if owner in inventory.makers],
+        "outputs": list(op.outputs),
+        "submissions": [_submission_view(output, part) for output in op.outputs for part in inventory.outputs[output]],
         "freed": space_view(inventory.freed),
         "kept_bytes": inventory.freed.shared_bytes,
         "kept": kept,
         "freed_at": rfc3339(_freed_wall_ms(call, op)) if inventory.freed.files else None,
         "warnings": warnings,
+    }
+
+
+def _submission_view(output: str, submission: Submission) -> DeletedSubmission:
+    times_ms = submission.created_wall_ms.values()
+    return {
+        "output": output,
+        "submitter": submission.submitter,
+        "items": len(times_ms),
+        "first_created_at": rfc3339(min(times_ms)),
+        "last_created_at": rfc3339(max(times_ms)),
     }
 
 
@@ -318,6 +396,7 @@ def _run_view(tables: Tables, key: str) -> DeletedRun:
         "generations": len(generations.numbers(tables, key)),
         "games": tables.datasets[key].totals.games if key in tables.datasets else 0,
         "loops": sum(loop.key == key for loop in tables.loops.values()),
+        "submitters": sorted({loop.by or OPERATOR for loop in tables.loops.values() if loop.key == key}),
         "cancelled": len(unfinished_items(tables, [key])),
         **cost_view(cost_of_run(tables, key)),
     }
@@ -367,6 +446,13 @@ def _backup_warnings(call: Call) -> list[str]:
     return warnings
 
 
+def _body_form(subject: str) -> dict[str, object]:
+    excluded = [other for other in SUBJECTS if other != subject]
+    if subject != "groups":
+        excluded.append("submitters")
+    return {"required": [subject], "not": {"anyOf": [{"required": [name]} for name in excluded]}}
+
+
 def routes() -> list[Route]:
     return [
         Route(
@@ -384,10 +470,7 @@ def routes() -> list[Route]:
             writes=True,
             body=BODY,
             audits_itself=True,
-            body_forms=tuple(
-                {"required": [name], "not": {"anyOf": [{"required": [other]} for other in SUBJECTS if other != name]}}
-                for name in SUBJECTS
-            ),
+            body_forms=tuple(map(_body_form, SUBJECTS)),
             body_example={"runs": ["hex8:baseline"], "dry_run": True},
             doc="Refused while a loop, campaign, schedule or item uses them. "
             "Only files that they made, and that nothing else refers to, go early.",

@@ -22,6 +22,7 @@ from typing import Final
 from ringraft.run_key import RunKey
 from ringraft.state.model import TOKENS_PER_ENTRY
 from ringraft.state.queue.records import SEQS_PER_ENTRY, Item
+from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.generations import REMAINS_MARK
@@ -84,9 +85,13 @@ def is_of_deleted_run(tables: TrainingTables, item: Item) -> bool:
     return is_being_deleted(tables, key) or (record is not None and item.spec.seq < record.seq)
 
 
-def group_owner(group: str) -> str:
-    """Return the name under which a group has files. It has a space, so it is no run's key."""
-    return f"the group {group}"
+def group_owner(group: str, submitter: str = "") -> str:
+    """Return the name under which a group, or a submitter's part of it, has files. No run's key has a space."""
+    return f"{submitter} in the group {group}" if submitter else f"the group {group}"
+
+
+def submitter_of(item: Item) -> str:
+    return item.spec.submitter or item.spec.author or OPERATOR
 
 
 def item_owner(work_id: str) -> str:
@@ -94,7 +99,8 @@ def item_owner(work_id: str) -> str:
 
 
 def has_deleted_outputs(tables: TrainingTables, item: Item) -> bool:
-    owners = item_owner(item.spec.id), group_owner(item.spec.new.group or "")
+    group = item.spec.new.group or ""
+    owners = item_owner(item.spec.id), group_owner(group), group_owner(group, submitter_of(item))
     records = filter(None, map(tables.deleted_outputs.get, owners))
     return item.end is not None and any(item.end.wall_ms <= record.wall_ms for record in records)
 

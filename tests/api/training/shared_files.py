@@ -35,17 +35,17 @@ class Voters(Cluster):
         async with ApiClient(self.nodes["n3"]) as api:
             return await ok(api.post(path, body))
 
-    def complete(self, work_type, config, outputs, result=None, **fields):
+    def complete(self, work_type, config, outputs, result=None, by="", **fields):
         self.store(*outputs)
-        work_id = self.do(ops.Add(NewItem(work_type, msgpack.packb(config), **fields))).value["work_id"]
+        work_id = self.do(ops.Add(NewItem(work_type, msgpack.packb(config), **fields), by)).value["work_id"]
         assert self.do(ops.Claim("w", (work_type,), 1, None, None)).value["claimed"] == [work_id]
         token = self.tables.item(work_id).grant.token
         self.do(ops.Complete(work_id, token, msgpack.packb(result or {}), msgpack.packb(artifacts(*outputs))))
         self.clock.advance_ms(1000)
         return work_id
 
-    def job(self, *outputs, inputs=(), group=None):
-        return self.complete("job", {"inputs": list(map(name_of, inputs))}, outputs, group=group)
+    def job(self, *outputs, inputs=(), group=None, by=""):
+        return self.complete("job", {"inputs": list(map(name_of, inputs))}, outputs, group=group, by=by)
 
     def train(self, name, games, model):
         """Add a generation to a run, and make it the best."""

@@ -147,6 +147,51 @@ async def test_the_outputs_of_groups_are_shown_and_deleted_by_the_same_rule(vote
     assert await voters.collect() == {"a3"}
 
 
+async def test_a_colleagues_files_in_a_group_of_the_same_name_go_only_if_they_are_named(voters):
+    voters.job("mine", "her input", group="sweep")
+    voters.job("hers", inputs=["her input"], group="sweep", by="developer:ada")
+    voters.do(ops.Add(NewItem("later", b"\x80", "waits", group="sweep"), "developer:bob"))
+    done = await voters.delete(groups=["sweep"])
+    assert await voters.collect() == {"mine"}
+    assert [(row["submitter"], row["items"]) for row in done["submissions"]] == [("admin", 1)]
+    assert done["warnings"] == [Naming("developer:ada", "--submitter")]
+    assert (await voters.delete(groups=["sweep"]))["already_deleted"] and not await voters.collect()
+    await voters.delete(groups=["sweep"], submitters=["ada"])
+    assert await voters.collect() == {"hers"}
+
+
+async def test_a_group_of_other_submitters_is_deleted_by_its_name_only_if_it_has_one(voters):
+    voters.job("hers", group="sweep", by="developer:ada")
+    voters.job("his", group="sweep", by="developer:bob")
+    voters.job("alone", group="other", by="developer:bob")
+    await voters.settle()
+    async with ApiClient(voters.nodes["n1"]) as api:
+        for more, expected in (({}, 409), ({"submitters": ["ada", "typo"]}, 404)):
+            status, answer, _ = await api.post("/training/delete", {"groups": ["sweep"], **more})
+            assert (status, answer.get("detail")) == (expected, Naming("developer:ada", "developer:bob"))
+    assert (await voters.delete(groups=["other"]))["outputs"] == ["the group other"]
+    assert await voters.collect() == {"alone"}
+
+
+@pytest.mark.parametrize("user", ["loop", "endless loop", "training", "dependent"])
+async def test_a_groups_model_stays_for_what_starts_from_it(voters, user):
+    job = voters.job("start", group="sweep")
+    voters.job("other", group="sweep")
+    await voters.announce_stored()
+    config = {"board_type": "hex8", "model": name_of("start")}
+    if user == "dependent":
+        voters.do(ops.Add(NewItem("later", b"\x80", depends_on=(job,), group="next")))
+    elif user == "training":
+        voters.complete("training", config, ["model"], {"model": name_of("model")}, class_key=HEX, experiment="a")
+    else:
+        loop = await voters.post("/loop/start", config | {"name": "a", "endless": user != "loop"})
+        await voters.post("/loop/cancel", {"id": loop["id"]})
+    done = await voters.post("/training/delete", {"groups": ["sweep"]})
+    assert [row["owner"] for row in done["kept"]] == ["the group next" if user == "dependent" else f"{HEX}:a"]
+    voters.do(ops.Cancel(group="next"))
+    assert await voters.collect() == {"other"}
+
+
 async def test_a_deletion_leaves_one_audit_entry_that_says_what_went(voters):
     voters.train("a", "games", "model")
     for _ in range(3):
