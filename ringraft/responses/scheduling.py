@@ -143,6 +143,7 @@ Campaign = TypedDict(
         "requirements": Json,
         "stop": CampaignStop,
         "training": CampaignTraining | None,
+        "author": str,
         "created_at": Time,
         "changed_at": Time,
         "completed_at": Time | None,
@@ -189,6 +190,7 @@ class Schedule(TypedDict):
     counts: ScheduleCounts
     why: str
     item: ScheduledItem
+    author: str
     created_at: Time
 
 

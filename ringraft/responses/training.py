@@ -539,6 +539,7 @@ class LoopReport(LoopFigures):
 class LoopUsage(TypedDict, total=False):
     """From the loop's record in the state. A loop that ended long ago has none."""
 
+    author: str
     config: str
     settings: Json
     changes: Json

@@ -11,6 +11,7 @@ from ringraft.responses.scheduling import (
     CampaignState,
     CampaignTraining,
 )
+from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import ACTIVE, CampaignOrder, CampaignRecord, TallyRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import cycle_of, idle_because
@@ -61,6 +62,7 @@ def view(tables: Tables, record: CampaignRecord) -> Campaign:
         "requirements": requirements_view(order.requirements),
         "stop": {"elo": order.target_elo, "sprt": _sprt_view(tables, order, tally)},
         "training": _training_view(tables, order, tally),
+        "author": record.by or OPERATOR,
         "created_at": rfc3339(record.created_wall_ms),
         "changed_at": rfc3339(record.changed_wall_ms),
         "completed_at": rfc3339(tally.newest_wall_ms),

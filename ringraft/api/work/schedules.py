@@ -26,6 +26,7 @@ from ringraft.state.commands import (
     RunSchedule,
 )
 from ringraft.state.model import Limits
+from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import ScheduleOrder, ScheduleRecord
 from ringraft.state.schedules.decide import EVERY_MIN_MS, OVERLAPS, SPAN_MAX_MS
 from ringraft.state.schedules.decide import page as page_of
@@ -181,6 +182,7 @@ def view(record: ScheduleRecord) -> Schedule:
         },
         "why": record.why,
         "item": {"work_type": new.work_type, "config": unpacked(new.config) or {}, "priority": new.priority},
+        "author": record.by or OPERATOR,
         "created_at": rfc3339(record.created_wall_ms),
     }
 

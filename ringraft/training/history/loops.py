@@ -16,6 +16,7 @@ from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopReport, LoopSetup
 from ringraft.state.model import WindowSize
 from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import ACTIVE, FAILED, League, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
@@ -162,6 +163,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "traffic": traffic_view(usage.traffic),
         "settings": _changeable(settings),
         "changes": unpacked_map(record.changes),
+        "author": record.by or OPERATOR,
         "created_at": rfc3339(record.created_wall_ms),
         "ended_at": rfc3339(record.changed_wall_ms if record.has_ended else None),
     }
