@@ -30,6 +30,7 @@ export function confirm(title, text, verb, details = null) {
       h("h2", { id: "dialog-title" }, title),
       details,
       h("p", text),
+      h("p.muted", `On the cluster ${session.clusterId ?? ""} at ${location.host}.`),
       h(
         "div.actions",
         h("button", { id: "dialog-no", autofocus: true, onclick: answer(false) }, "Go back"),
@@ -76,9 +77,9 @@ export async function reported(title, act) {
 }
 
 /** A button that asks for confirmation and then posts one write. `done` is the success message. */
-export function actionButton({ role, verb, title, text, path, body = null, done }) {
+export function actionButton({ role, verb, title, text, path, body = null, done, author = null }) {
   const act = async () => {
-    if (!(await confirm(`${title}?`, text, verb))) return null;
+    if (!(await confirm(`${title}?`, text, verb, author && h("p", `It was started by ${author}.`)))) return null;
     await write(path, body);
     return done;
   };

@@ -2,7 +2,7 @@
 // A page is a module with title(address), load(address) and view(data, address).
 
 import { currentAddress, href } from "./address.js";
-import { ApiError, get, now, token } from "./api.js";
+import { ApiError, get, now, optional, token } from "./api.js";
 import { h, render } from "./dom.js";
 import { capitalize, dateTime } from "./format.js";
 import * as campaigns from "./pages/campaigns.js";
@@ -77,6 +77,7 @@ async function refresh() {
   const asked = address;
   try {
     session.user ??= await get("whoami");
+    session.clusterId ??= (await optional(get("status")))?.cluster_id ?? null;
     const [health, data] = await Promise.all([get("health"), currentPage().page.load(asked)]);
     if (number !== loadNumber) return;
     session.health = health;

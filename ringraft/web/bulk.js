@@ -1,11 +1,14 @@
 // Cancels or retries several rows of /work/search.
 
 import { confirm, toast, write } from "./actions.js";
+import { get } from "./api.js";
+import { h } from "./dom.js";
 import { count, plural, sum } from "./format.js";
 import { session } from "./session.js";
 import { isFinal } from "./widgets.js";
 
 const PARALLEL_REQUESTS = 4;
+const PAGE_ITEMS = 1000;
 const VERBS = {
   cancel: {
     name: "Cancel",
@@ -31,6 +34,41 @@ export function affected(verb, rows) {
   return sum(counts.filter(([state]) => VERBS[verb].appliesTo(state)).map(([, items]) => items));
 }
 
+/** Reads the unfinished items of the rows, also those of a group that the filters hide. Throws ApiError. */
+async function unfinishedItems(rows) {
+  const items = [];
+  for (const row of rows) {
+    if (row.kind !== "group") {
+      items.push(await get(`work/item/${encodeURIComponent(row.work_id)}`));
+      continue;
+    }
+    let cursor = null;
+    do {
+      const query = { group: row.group, limit: PAGE_ITEMS, cursor, consistency: "linearizable" };
+      const page = await get("work/items", query);
+      items.push(...page.items);
+      cursor = page.next_cursor;
+    } while (cursor);
+  }
+  return items.filter((item) => !isFinal(item.state));
+}
+
+/** Lists whose items go, and asks. Throws ApiError, and an Error if an item was submitted before the answer. */
+async function confirmCancel(rows, text) {
+  const listed = await unfinishedItems(rows);
+  const counts = new Map();
+  for (const { author = "admin" } of listed) counts.set(author, (counts.get(author) ?? 0) + 1);
+  const owners = [...counts].map(([author, items]) => h("li", `${plural(items, "unfinished item")} by ${author}`));
+  const action = `Cancel ${plural(listed.length, "item")}`;
+  if (!(await confirm(`${action}?`, text, action, h("ul", owners)))) return false;
+  const ids = new Set(listed.map((item) => item.work_id));
+  const current = await unfinishedItems(rows.filter((row) => row.kind === "group"));
+  // A plan or a campaign adds items all the time. They go on with the work that was listed.
+  const added = current.find((item) => !ids.has(item.work_id) && !item.parent && !item.campaign);
+  if (added) throw new Error(`${added.work_id} was added since the question. Try again.`);
+  return true;
+}
+
 /** Asks for confirmation, then applies `verb` to each row. Resolves to whether the user agreed. */
 export async function applyToRows(verb, selected) {
   const { name, past, effect, inGroups } = VERBS[verb];
@@ -39,7 +77,14 @@ export async function applyToRows(verb, selected) {
     ? ` In a group, this affects ${inGroups}, whatever the filters.`
     : "";
   const items = plural(affected(verb, rows), "item");
-  if (!(await confirm(`${name} ${items}?`, effect + groups, `${name} ${items}`))) return false;
+  const text = effect + groups;
+  const answer = verb === "cancel" ? confirmCancel(rows, text) : confirm(`${name} ${items}?`, text, `${name} ${items}`);
+  try {
+    if (!(await answer)) return false;
+  } catch (error) {
+    toast(`${name}: not done. ${error.message}`, { isError: true });
+    return false;
+  }
   const total = rows.length;
   const errors = [];
   let changed = 0;

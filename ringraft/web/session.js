@@ -3,6 +3,8 @@
 export const session = {
   /** The answer of /whoami; null before signing in. */
   user: null,
+  /** From /status; null until that has answered. */
+  clusterId: null,
   /** The last answer of /health. */
   health: null,
   /** Draws the page again from the data that it has. */

@@ -8,6 +8,7 @@ import { command, notice } from "./widgets.js";
 export function useToken(value, remember = false) {
   setToken(value, remember);
   session.user = null;
+  session.clusterId = null;
   session.refresh();
 }
 

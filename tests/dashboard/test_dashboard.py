@@ -212,13 +212,23 @@ async def test_a_selection_is_cancelled_and_retried_after_a_confirmation(page, c
     await page.click("#selection [data-verb=cancel]")
     await page.until("document.activeElement.id === 'dialog-no'")
     await page.press("Escape")
+    await page.click("#selection [data-verb=cancel]")
+    await page.until("document.getElementById('dialog').open")
+    await page.shows("#dialog", "3 unfinished items by admin")
+    await page.shows("#dialog", cluster.get("n1", "/status").ok()["cluster_id"])
+    cluster.add(work_type="late", work_id="pick-late", group="picked")
+    await page.click("#dialog-yes")
+    await page.shows("#toast", "pick-late")
+    await page.click("#toast button")
+    cluster.post("n1", "/work/cancel", {"work_id": "pick-late"}).ok()
     assert states() == ["PENDING"] * 4
     await confirm(page, "#selection [data-verb=cancel]", "Cancelled 3 items.")
     assert states() == ["CANCELLED", "PENDING", "CANCELLED", "CANCELLED"]
     await page.shows(".chips", "Cancelled\n3")
     await page.click("thead input")
-    await confirm(page, "#selection [data-verb=retry]", "Retried 3 items.")
+    await confirm(page, "#selection [data-verb=retry]", "Retried 4 items.")
     assert states() == ["PENDING"] * 4
+    cluster.post("n1", "/work/cancel", {"work_id": "pick-late"}).ok()
     for number in range(4):
         cluster.post("n1", "/work/cancel", {"work_id": f"pick-{number}"}).ok()
 

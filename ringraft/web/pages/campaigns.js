@@ -104,7 +104,7 @@ function notes({ state, why, error, training, stop: { sprt }, games }) {
   ];
 }
 
-function buttons({ campaign_id: id, state, loop }) {
+function buttons({ campaign_id: id, state, loop, author }) {
   if (loop) return h("a", { href: href(["plan", "loop", loop]) }, "Its loop");
   return h(
     "div.actions",
@@ -114,6 +114,7 @@ function buttons({ campaign_id: id, state, loop }) {
         verb: words(verb),
         title: `${words(verb)} ${id}`,
         text,
+        author,
         done: `Campaign ${id} is ${past}.`,
         path: `campaigns/${encodeURIComponent(id)}/${verb}`,
       }),

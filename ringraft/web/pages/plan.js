@@ -81,6 +81,7 @@ export function view(report, { path: [, kind, id] }) {
     role: "submitter",
     verb: "Cancel",
     title: `Cancel ${report.id}`,
+    author: report.author,
     ...(report.busy_s ? { path: "loop/cancel", body: { id } } : { path: "work/cancel", body: { group: report.id } }),
     text: "Its unfinished items are cancelled. Its games, models and ratings stay.",
     done: `${report.id} is cancelled.`,
