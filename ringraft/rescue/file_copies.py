@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
+from ringraft.base.atomic_file import write_durably
 from ringraft.base.filenames import FileName
 from ringraft.base.scratch import scratch_directory
 from ringraft.client.transfer import hash_file
@@ -24,6 +25,8 @@ from ringraft.rescue.generation import RescueRefused
 
 MARKER: Final = "ringraft-backup-files"
 """Marks the directory. Its modification time is the end of the last backup; a file that changed later is read again."""
+CLUSTERS: Final = "ringraft-clusters"
+"""Has the id of each cluster that has backed up to the directory, one a line."""
 INCOMING: Final = "incoming"
 THREADS: Final = 4
 NO_LIMIT: Final = 1 << 62
@@ -94,6 +97,14 @@ class FileCopies:
         """Note that the files have been verified."""
         shutil.rmtree(self.root / INCOMING, ignore_errors=True)
         (self.root / MARKER).touch()
+
+    def note_cluster(self, cluster_id: str) -> list[str]:
+        """Record that a cluster backs up to this directory, and return the others that do."""
+        path = self.root / CLUSTERS
+        cluster_ids = path.read_text("utf-8").splitlines() if path.exists() else []
+        if cluster_id not in cluster_ids:
+            write_durably(path, "".join(f"{name}\n" for name in (*cluster_ids, cluster_id)).encode())
+        return [name for name in cluster_ids if name != cluster_id]
 
     def prune(self, kept: Container[str]) -> int:
         """Delete all other files, and return their number."""

@@ -27,6 +27,7 @@ from chaos.live.object_store import BUCKET, CREDENTIALS, FaultyProxy, find_weed,
 from ringraft.archive import blocks
 from ringraft.base.clock import SystemClock
 from ringraft.base.datadir import Whereabouts
+from ringraft.cli import main
 from ringraft.client import Client, Queue, SyncQueue, presigned
 from ringraft.data.checkpoints import Origin
 from ringraft.data.download import Peer
@@ -54,6 +55,7 @@ from tests.api.finishing import archive, finish
 from tests.breadth import sampled
 from tests.integration.cluster import Cluster, Process, call, clean_environment, fresh, refused_start
 from tests.waiting import eventually, until
+from tests.wording import Naming
 
 SECRET = "s" * 32
 QUICK = ("--set", "data.sync_s=0.5", "--set", "data.spare_bytes=0", "--set", "data.free_bytes_min=0")
@@ -771,38 +773,83 @@ async def played(one, run, *files):
     one.cluster.append(Command(Tick()))
 
 
-async def test_a_rehearsals_hold_is_named_with_the_step_that_ends_it(leader, endpoint):
-    def run(*words):
-        environment = clean_environment() | CREDENTIALS | {"AWS_ENDPOINT_URL": endpoint}
-        return asyncio.to_thread(forking.run, "ringraft", *words, environment=environment)
+@pytest.fixture
+def remove(endpoint, monkeypatch, capsys):
+    """Run ``backup remove`` in this process, and return its exit code and stderr. It waits for no probe."""
+    for name, value in (CREDENTIALS | {"AWS_ENDPOINT_URL": endpoint}).items():
+        monkeypatch.setenv(name, value)
 
+    async def run(*words, late_s=-1e6):
+        monkeypatch.setattr("ringraft.data.objects.service.PROBE_LATE_S", late_s, raising=False)
+        monkeypatch.setattr("sys.argv", ["ringraft", "backup", "remove", *words])
+        return await asyncio.to_thread(main._run, main.ringraft, "ringraft"), capsys.readouterr().err
+
+    return run
+
+
+async def restored_with_the_same_id(leader):
+    restored = await leader("r-1.f")
+    restored.cluster.epoch = Epoch(1, restored.cluster.term)
+    restored.cluster.append(Command(Begin("n1")))
+    await restored.round()
+    return restored
+
+
+async def test_the_url_of_one_backup_removes_only_that_one(leader, remove, tmp_path):
+    await leader()
+    live = await restored_with_the_same_id(leader)
+    older, newer = await backups.backups_in(live.store.bucket, live.folder)
+    url = f"{live.store.url}/{older.key}"
+    assert (await remove(url, "--cluster-id", "other", "--yes"))[0] == 1
+    code, stderr = await remove(url, "--cluster-id", "c", "--yes", late_s=600)
+    assert await live.keys("backups") == [newer.key, newer.files_key]
+    assert (code, stderr) == (0, Naming("cluster c", live.folder, "1 of 2"))
+    access = live.store.bucket.access
+    access = replace(access, prefix=f"{access.prefix}/{live.folder}")
+    await backups.download_newest(access, tmp_path / "left", Writer(), lambda *_: None)
+    check(tmp_path / "left")
+
+
+async def test_the_backups_of_a_running_cluster_are_not_removed(leader, remove):
+    await leader()
+    live = await restored_with_the_same_id(leader)
+    before = await live.keys("backups")
+    async with asyncio.TaskGroup() as tasks:
+        probes = tasks.create_task(live.store.watch(0.2))
+        refusal = await remove(f"{live.store.url}/{live.folder}", "--cluster-id", "c", "--yes", late_s=600)
+        probes.cancel()
+    assert refusal == (1, Naming("n1 still writes")) and await live.keys("backups") == before
+
+
+async def test_a_dead_clusters_backups_are_removed_after_a_restore(leader, remove):
+    dead = await leader()
+    live = await restored_with_the_same_id(leader)
+    assert (await remove(f"{dead.store.url}/{dead.folder}", "--cluster-id", "c", "--yes"))[0] == 0
+    assert not await dead.keys("backups") and not await dead.keys("parts")
+    assert await remove(live.store.url, "--yes") == (1, Naming(live.folder)) and await live.keys("backups")
+
+
+async def test_a_rehearsals_hold_is_named_with_the_step_that_ends_it(leader, remove):
     async def planned():
         return await one.client.post("/training/delete", {"runs": ["hex8:a"], "dry_run": True})
 
     one = await leader(retention_s=1e6)
     one.node.replicator.objects = one.store
     await played(one, "a", games := await one.put(noise(100)))
-    assert "only backups" in (await run("backup", "remove", one.store.url, "--cluster-id", "c", "--yes")).stderr
-    rehearsal = await leader("r-1.f")
-    rehearsal.cluster.epoch = Epoch(1, rehearsal.cluster.term)
-    rehearsal.cluster.append(Command(Begin("n1")))
+    rehearsal = await restored_with_the_same_id(leader)
     rehearsal.node.replicator.objects = rehearsal.store
     await rehearsal.client.post("/data/pin", {"sha256": games})
     await rehearsal.round()
     await one.client.post("/data/pin", {"sha256": await one.put(noise(7))})
     await one.round()
-    refused = await run("backup", "remove", f"{one.store.url}/{one.folder}", "--cluster-id", "c", "--yes")
-    assert "seems to be the original" in refused.stderr and await one.keys("backups")
-    [advice] = [line for line in (await rehearsal.client.get("/data/usage"))["warnings"] if one.folder in line]
-    assert "store_adopts" in advice and "backup remove" not in advice
     answer = await planned()
     [held] = answer["kept"]
     assert (answer["freed_at"], held["bytes"]) == (None, 100) and rehearsal.folder in held["owner"]
     assert any(held["why"] in warning for warning in (await one.client.get("/data/usage"))["warnings"])
-    assert "2 folders" in (await run("backup", "remove", one.store.url, "--cluster-id", "c", "--yes")).stderr
-    step = held["why"].split("'")[1].split()[1:]
-    assert (await run(*step)).returncode == 2 and await rehearsal.keys("backups")
-    assert (await run(*step, "--yes")).returncode == 0
+    assert await remove(one.store.url, "--cluster-id", "c", "--yes") == (1, Naming("2 folders"))
+    step = held["why"].split("'ringraft backup remove ")[1].rstrip("'")
+    assert (await remove(step))[0] == 2 and await rehearsal.keys("backups")
+    assert (await remove(step, "--yes"))[0] == 0
     assert not await rehearsal.keys("backups") and not await rehearsal.keys("parts") and await one.keys("backups")
     answer = await planned()
     assert answer["freed_at"] and (answer["freed"]["bytes"], answer["kept"]) == (100, [])

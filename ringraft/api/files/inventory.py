@@ -75,10 +75,8 @@ class Count:
         maker = await backups.maker_of(store.bucket, whole[-1]) if whole else None
         if maker is None:
             return f"it belongs to another cluster; {adoption}"
-        if not maker.may_be_copy_of(self._node.replica.machine.epoch.generation):
-            return f"it belongs to the cluster {maker.cluster_id}; {adoption}"
-        removal = f"ringraft backup remove {store.url}/{folder} --cluster-id {maker.cluster_id}"
-        return f"it belongs to the cluster {maker.cluster_id}; {adoption}, and if that was a rehearsal, run '{removal}'"
+        removal = f"if nobody needs its backups, run 'ringraft backup remove {store.url}/{folder}'"
+        return f"it belongs to the cluster {maker.cluster_id}; {adoption}, or {removal}"
 
     def warnings(self) -> list[str]:
         """Return why the sizes may be wrong."""

@@ -20,7 +20,7 @@ from ringraft.base.store_url import SCHEME
 from ringraft.cli.admin.stored_backup import (
     STORE_OPTIONS,
     local_backup,
-    remove_rehearsal,
+    remove_stored,
     stored_backups,
     voter_settings,
 )
@@ -132,7 +132,7 @@ async def create(
       ringraft backup create cluster.backup --files backup-files
     """
     from ringraft.cli.admin import backup_files
-    from ringraft.rescue.file_copies import FileCopies
+    from ringraft.rescue.file_copies import CLUSTERS, FileCopies
 
     if prune and files_dir is None:
         raise click.UsageError("--prune deletes files in the directory of --files; give that too")
@@ -148,6 +148,12 @@ async def create(
             verified = await _fetch(target, unfinished, params)
             wanted, files = await backup_files.Wanted.of(unfinished), None
             if copies is not None:
+                others = await asyncio.to_thread(copies.note_cluster, verified.head.cluster_id)
+                if prune and others:
+                    shared = f"--files {files_dir} also has the files of the cluster {', '.join(others)}"
+                    fix = f"give each cluster its own directory, or delete {copies.root / CLUSTERS} to prune those too"
+                    echo_err(f"warning: {shared}, so nothing was pruned; {fix}")
+                    prune = False
                 files = await backup_files.download(target.client, wanted, copies)
         # An earlier backup is replaced only now, when the files of this one are there.
         unfinished.replace(file)
@@ -226,24 +232,25 @@ async def list_stored(store: str, store_endpoint: str | None, store_credentials_
 
 
 @backup.command()
-@click.argument("store")
-@click.option("--cluster-id", required=True, metavar="ID", help="The id that the rehearsal was restored with.")
+@click.argument("store", metavar="URL")
+@click.option("--cluster-id", metavar="ID", help="The cluster that made the backups.")
 @options(STORE_OPTIONS)
 @YES
 @with_output_options
 @_in_event_loop
 async def remove(
-    store: str, cluster_id: str, store_endpoint: str | None, store_credentials_file: Path | None, yes: bool
+    store: str, cluster_id: str | None, store_endpoint: str | None, store_credentials_file: Path | None, yes: bool
 ) -> None:
-    """Remove a rehearsal's backups from an object store.
+    """Remove backups from an object store.
 
-    They hold the original's files for good. Stop the rehearsal first. STORE is the cluster's data.store.
+    URL is one backup from "backup list", or a cluster's folder. With --cluster-id it may be the whole data.store, if
+    only one folder has that id. A folder that a running cluster writes to is refused, and so is its last backup.
 
     \b
     Examples:
       ringraft backup remove s3://bucket/prefix --cluster-id rehearsal
     """
-    url, count = await remove_rehearsal(store, cluster_id, store_endpoint, store_credentials_file, is_confirmed=yes)
+    url, count = await remove_stored(store, cluster_id, store_endpoint, store_credentials_file, yes=yes)
     render({"url": url, "removed": count}, lambda _: echo(f"removed {plural(count, 'backup')} from {url}"))
 
 

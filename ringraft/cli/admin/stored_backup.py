@@ -8,10 +8,11 @@ from pathlib import Path
 
 import click
 
+from ringraft.base.outcomes import first_few
 from ringraft.base.store_url import SCHEME
+from ringraft.cli.support.confirmation import Loss, confirm
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
-from ringraft.cli.support.output import echo_err, plural, transfer_bar
-from ringraft.cli.support.request import ask_confirmation
+from ringraft.cli.support.output import echo_err, plural, transfer_bar, wants_document
 
 STORE_OPTIONS = (
     click.option("--store-endpoint", metavar="URL", envvar="RINGRAFT_DATA__STORE_ENDPOINT",
@@ -59,23 +60,41 @@ async def stored_backups(
     ]
 
 
-async def remove_rehearsal(
-    store: str, cluster_id: str, endpoint: str | None, credentials_file: Path | None, *, is_confirmed: bool
+async def remove_stored(
+    url: str, cluster_id: str | None, endpoint: str | None, credentials_file: Path | None, *, yes: bool
 ) -> tuple[str, int]:
-    """Remove the backups of a copy of a cluster. Returns the URL of their folder, and their number."""
-    _require_store(store)
+    """Remove one backup, or those of one folder. Returns the URL of their folder, and their number."""
+    _require_store(url)
     from ringraft.config import aws_variables
+    from ringraft.data.objects import backups
     from ringraft.data.objects.access import access_of
-    from ringraft.data.objects.backups import rehearsal_of, remove_backups
+    from ringraft.data.objects.service import find_running_voter
+
+    async def describe() -> Loss:
+        """Raises CommandFailed if a running cluster would be left without a backup."""
+        whole = [backup for backup in await backups.backups_in(bucket, folder) if backup.size_bytes]
+        is_whole_folder = not backups.KEY.search(access.prefix) or set(whole) <= set(chosen)
+        if is_whole_folder and (voter := await find_running_voter(bucket, folder, _say_wait)):
+            fix = "stop its cluster first, or give the URL of one older backup from ringraft backup list"
+            raise CommandFailed(ExitCode.ERROR, f"{voter} still writes to {folder_url}, so nothing was removed; {fix}")
+        names = [backup.name for backup in reversed(chosen)]
+        return Loss(place, [f"{len(chosen)} of {plural(len(whole), 'backup')}: {first_few(names)}"], names)
 
     with _store_errors(credentials_file):
-        access = access_of(store, aws_variables(), endpoint, None, credentials_file)
-        bucket, found = await rehearsal_of(access, cluster_id)
-        url = f"{bucket.access.url}/{found[0].folder}"
-        if not is_confirmed:
-            ask_confirmation(f"Remove {plural(len(found), 'backup')} of the cluster {cluster_id} in {url} for good?")
-        await remove_backups(bucket, found[0].folder)
-    return url, len(found)
+        access = access_of(url, aws_variables(), endpoint, None, credentials_file)
+        bucket, chosen = await backups.choose_backups(access, cluster_id)
+        folder = chosen[0].folder
+        folder_url = f"{bucket.access.url}/{folder}"
+        maker = await backups.maker_of(bucket, chosen[-1])
+        place = folder_url if maker is None else f"the cluster {maker.cluster_id} at {folder_url}"
+        await confirm(f"Remove {plural(len(chosen), 'backup')} for good?", describe, yes=yes, loss=await describe())
+        await backups.remove_backups(bucket, chosen)
+    return folder_url, len(chosen)
+
+
+def _say_wait(wait_s: float) -> None:
+    if not wants_document():
+        echo_err(f"a voter has just written to that folder; waiting up to {wait_s:.0f} s to see whether it has stopped")
 
 
 async def local_backup(

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.cli.support import losses
+from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import ago, echo_err, printed, render
@@ -219,5 +221,6 @@ async def revoke(target: Target, token_id: str, workers: bool) -> None:
     Examples:
       ringraft token revoke 5d1c0a9e3b7f
     """
+    await announce(lambda: losses.of_token(target.client, token_id, workers=workers))
     done = await Admin(target.client).revoke_token(token_id, workers=workers)
     render(done, f"token {done['token_id']} is revoked" + (f", with {done['workers']} workers" if workers else ""))

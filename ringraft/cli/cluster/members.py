@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ringraft.cli.support import completion
+from ringraft.cli.support.confirmation import announce, read_loss
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, format_duration, render
@@ -81,6 +82,8 @@ async def remove(target: Target, node_id: str, force: bool) -> None:
     Examples:
       ringraft node members remove n4
     """
+    data = ", with the items, ratings and files that only it has" if force else ""
+    await announce(lambda: read_loss(target.client, f"the member {node_id}{data}"))
     with _copying_bar() as show:
         removed = await Raft(target.client).remove_member(node_id, force=force, progress=show)
     render(removed, f"{removed['node_id']} was removed")

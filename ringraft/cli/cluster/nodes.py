@@ -6,11 +6,12 @@ from typing import Any
 
 import click
 
-from ringraft.cli.support import completion
+from ringraft.cli.support import completion, losses
+from ringraft.cli.support.confirmation import announce, confirm
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import format_duration, plural, render
 from ringraft.cli.support.reasons import NODE_STATES
-from ringraft.cli.support.request import Answer, Commands, Rows, fields_and
+from ringraft.cli.support.request import YES, Answer, Commands, Rows, fields_and
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.client.admin import Admin
 from ringraft.client.nodes import Nodes
@@ -49,13 +50,25 @@ node_config = commands.read(
     fields_and(Rows("settings", {"KEY": "key", "!VALUE~": "value", "!ORIGIN~": "origin"})),
     example="node config --addr 127.0.0.1:8771",
 )  # fmt: skip
-shutdown = commands.write(
-    "shutdown", Nodes.shutdown, "Stop the node at --addr.\n\nIt first drains, and transfers leadership if it leads.",
-    "{node_id} is shutting down",
-    example="node shutdown --addr 127.0.0.1:8771 --yes",
-    options=(click.option("--graceful/--at-once", default=True, help="Drain the node first, or stop it at once."),),
-    question="Stop the node at --addr?",
-)  # fmt: skip
+
+
+@click.command()
+@click.option("--graceful/--at-once", default=True, help="Drain the node first, or stop it at once.")
+@YES
+@cluster_command
+async def shutdown(target: Target, graceful: bool, yes: bool) -> None:
+    """Stop the node at --addr.
+
+    It first drains, and transfers leadership if it leads. Of several addresses, only the first is used.
+
+    \b
+    Examples:
+      ringraft node shutdown --addr 127.0.0.1:8771 --yes
+    """
+    address = target.client.addresses[0]
+    await confirm("Stop this node?", lambda: losses.of_node(target.client, address), yes=yes)
+    done = await Nodes(target.client, address=address).shutdown(graceful=graceful)
+    render(done, f"{done['node_id']} is shutting down")
 
 
 NODE_ID = click.argument("node_id", shell_complete=completion.node_ids)
@@ -100,16 +113,29 @@ CONFIRM = click.option(
 )
 
 
-reset_node = commands.write(
-    "reset", Nodes.reset, "Stop the node at --addr and erase its data.\n\n"
-    "At its next start the node empties its data directory and rejoins as a learner.",
-    "the node is stopping; start it again to erase its data and rejoin the cluster",
-    example='node reset --addr 127.0.0.1:8771 --confirm "$CLUSTER_ID"', options=[CONFIRM],
-)  # fmt: skip
+@click.command("reset")
+@CONFIRM
+@cluster_command
+async def reset_node(target: Target, confirm: str) -> None:
+    """Stop the node at --addr and erase its data.
+
+    At its next start the node empties its data directory and rejoins as a learner. Of several addresses, only the first
+    is used.
+
+    \b
+    Examples:
+      ringraft node reset --addr 127.0.0.1:8771 --confirm "$CLUSTER_ID"
+    """
+    address = target.client.addresses[0]
+    await announce(lambda: losses.of_node(target.client, address))
+    done = await Nodes(target.client, address=address).reset(confirm)
+    render(done, "the node is stopping; start it again to erase its data and rejoin the cluster")
+
+
 reset_queue = Commands(Admin).write(
     "reset", Admin.reset_queue, "Cancel every unfinished item in the cluster.",
     lambda done: f"cancelled {plural(done['count'], 'item')}",
-    example='work reset --confirm "$CLUSTER_ID"', options=[CONFIRM],
+    example='work reset --confirm "$CLUSTER_ID"', options=[CONFIRM], loss=lambda client, **_: losses.of_queue(client),
 )  # fmt: skip
 loglevel = commands.write(
     "loglevel", Nodes.log_level, "Show or change the log level of the node at --addr.\n\n"

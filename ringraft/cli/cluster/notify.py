@@ -10,6 +10,7 @@ import click
 
 from ringraft.base.credentials import FILE_BYTES_MAX, CredentialError, parse_credentials, read_credentials
 from ringraft.base.topics import DEFAULT_TOPICS, TOPICS
+from ringraft.cli.support import losses
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import ago, echo, echo_err, printed, render
@@ -142,7 +143,7 @@ async def resume(target: Target, receiver: str | None) -> None:
 
 Commands(Notifications, notify).write(
     "remove", Notifications.remove, "Remove a receiver, by its id or URL.", "{id} is removed",
-    example="notify remove slack-4c1f09", options=[click.argument("receiver")],
+    example="notify remove slack-4c1f09", options=[click.argument("receiver")], loss=losses.of_receiver,
 )  # fmt: skip
 
 

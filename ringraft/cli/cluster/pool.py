@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from ringraft.cli.support.confirmation import announce, read_loss
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.game_options import checked_params, games_option, param_option
@@ -288,6 +289,8 @@ async def remove(target: Target, name: str, waits: bool, force: bool) -> None:
     pools = Pools(target.client)
     before = await pools.get(name)
     left, spend = before["machines"], before["spend"]
+    machines = [f"its machine {machine['label']}, which runs {plural(machine['items'], 'item')}" for machine in left]
+    await announce(lambda: read_loss(target.client, f"the pool {name} at {before['provider']}", *machines))
     done = await pools.remove(name, force=force)
     if waits and done["status"] == "removing":
         spend = await _wait_until_gone(pools, name, len(left), spend)

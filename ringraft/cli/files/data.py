@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from ringraft.cli.files import check, transfer
+from ringraft.cli.support import losses
 from ringraft.cli.support.output import ago, echo, echo_err, format_duration, plural, print_ids
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
@@ -112,7 +113,8 @@ commands.write("pin", Files.pin, "Protect a file from garbage collection.", "{sh
                example="data pin \"$SHA256\" --note 'opening book'",
                options=[SHA256, click.option("--note", help="A description of the file.")])  # fmt: skip
 commands.write("unpin", Files.unpin, "Let a pinned file, former best model or kept state expire.",
-               "{sha256} is {status}", example='data unpin "$SHA256"', options=[SHA256])  # fmt: skip
+               "{sha256} is {status}", example='data unpin "$SHA256"', options=[SHA256],
+               loss=losses.of_pin)  # fmt: skip
 commands.read(
     "pins", listed(Files.pins), "List the pinned files.",
     Rows("items", {"SHA-256": "sha256", "!NOTE~": "note", "BY": "by", "SINCE": lambda one: ago(one["at"])},

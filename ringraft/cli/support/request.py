@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import click
 
+from ringraft.cli.support.confirmation import Loss, announce
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.output import (
     OutputFormat,
@@ -83,20 +82,23 @@ class Commands:
 
     def write(
         self, name: str, method: Method, doc: str, message: str | Callable[[Answer], str], *, example: str,
-        options: Sequence[Option] = (), question: str = "",
+        options: Sequence[Option] = (), loss: Callable[..., Awaitable[Loss]] | None = None,
     ) -> click.Command:  # fmt: skip
-        """``message`` may name the options and the answer's fields. ``question`` must be confirmed first."""
+        """``message`` may name the options and the answer's fields.
 
-        async def ask(target: Target, yes: bool = False, **given: Any) -> None:
-            if question and not yes:
-                ask_confirmation(question)
+        A command that destroys something has ``loss``, which takes the client and the options.
+        """
+
+        async def ask(target: Target, **given: Any) -> None:
+            if loss is not None:
+                await announce(lambda: loss(target.client, **given))
             answer = await method(self.subject(target.client), **given)
             warn(answer.get("warnings", ()))
             render(
                 answer, lambda _: echo_err(message(answer) if callable(message) else message.format_map(given | answer))
             )
 
-        return self._add(name, with_examples(doc, example), ask, (*options, YES) if question else options)
+        return self._add(name, with_examples(doc, example), ask, options)
 
     def _add(self, name: str, doc: str, body: Body, own: Sequence[Option]) -> click.Command:
         command = click.command(name, help=doc)(options(own)(cluster_command(body)))
@@ -130,14 +132,6 @@ def _print_all(answer: Answer, rows: Sequence[Rows]) -> None:
         if is_terminal() and (fields or index):
             echo()
         stdout_console().print(table)
-
-
-def ask_confirmation(question: str) -> None:
-    """Ask a yes-or-no question. Raises CommandFailed on no, and UsageError if stdin is not a terminal."""
-    if not sys.stdin.isatty():
-        raise click.UsageError(f"{question} Pass --yes to confirm without a terminal")
-    if not click.confirm(question, err=True):
-        raise CommandFailed(ExitCode.INTERRUPTED, "stopped, because the answer was no")
 
 
 def _flatten(answer: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:

@@ -9,6 +9,8 @@ import click
 
 from ringraft.base.outcomes import use_text
 from ringraft.cli.files.transfer import local_files
+from ringraft.cli.support import losses
+from ringraft.cli.support.confirmation import confirm
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
@@ -24,7 +26,7 @@ from ringraft.cli.support.output import (
     wants_document,
 )
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import YES, Answer, Commands, Rows, ask_confirmation, listed
+from ringraft.cli.support.request import YES, Answer, Commands, Rows, listed
 from ringraft.cli.support.run_argument import ABOUT_RUNS, run_argument
 from ringraft.cli.support.sizes import size
 from ringraft.cli.support.tables import print_table
@@ -226,8 +228,8 @@ async def delete(target: Target, run: RunKey, yes: bool) -> None:
     Examples:
       ringraft dataset delete hex8:baseline --yes
     """
-    if not yes:
-        ask_confirmation(f"Forget the games and the trainer's state of {run}?")
+    question = f"Forget the games and the trainer's state of {run}?"
+    await confirm(question, lambda: losses.of_dataset(target.client, run.run), yes=yes)
     done = await Datasets(target.client).delete(run.run)
     warn(done.get("warnings", ()))
     render(done, f"{done['dataset']} is deleted")

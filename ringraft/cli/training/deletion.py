@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ringraft.cli.support import completion
+from ringraft.cli.support import completion, losses
+from ringraft.cli.support.confirmation import Loss, announce, confirm, read_loss
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import echo, echo_err, plural, render
+from ringraft.cli.support.output import echo, plural, render
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import DRY_RUN, YES, Answer, ask_confirmation
+from ringraft.cli.support.request import DRY_RUN, YES, Answer
 from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.support.sizes import size
 from ringraft.cli.training.loop_selection import Selection
@@ -37,6 +38,7 @@ PARTS = {"games_bytes": "games", "models_bytes": "models", "states_bytes": "stat
 @click.option("--all-seeds", is_flag=True, help="Instead, the runs that loop start --seeds has made from these names.")
 @click.option("--group", "groups", multiple=True, metavar="NAME", help="Instead of runs, the files of this group.")
 @click.option("--item", "items", multiple=True, metavar="ID", help="Instead of runs, the files of this item.")
+@click.option("--submitter", "submitters", multiple=True, metavar="NAME", help="With --group: whose files go.")
 @DRY_RUN
 @YES
 @cluster_command
@@ -47,6 +49,7 @@ async def delete(
     all_seeds: bool,
     groups: tuple[str, ...],
     items: tuple[str, ...],
+    submitters: tuple[str, ...],
     dry_run: bool,
     yes: bool,
 ) -> None:
@@ -55,6 +58,8 @@ async def delete(
     It says what goes and what stays, and asks. It frees only the files that they made and nothing else refers to. GAME
     alone is the run without a name; "game delete" deletes a whole game. Requires the admin role.
 
+    If several submitters have used a group's name, only your own files go, or those of each --submitter.
+
     \b
     Examples:
       ringraft delete hex8:wide hex8:narrow --dry-run
@@ -62,22 +67,19 @@ async def delete(
     """
     if sum(map(bool, (runs, groups, items))) != 1 or (not runs and (all_variants or all_seeds)):
         raise click.UsageError("name runs, or instead give either --group or --item")
+    if submitters and not groups:
+        raise click.UsageError(f"--submitter {submitters[0]} chooses among a group's items; give --group too")
     if not runs:
-        delete_outputs = partial(Files(target.client).delete_outputs, groups=groups, items=items)
-        plan = await delete_outputs(dry_run=True) if dry_run or not yes else None
-        await _confirm_and_delete(plan, delete_outputs, dry_run=dry_run)
+        send = partial(Files(target.client).delete_outputs, groups=groups, items=items, submitters=submitters)
+        await _confirm_and_delete(target.client, send, dry_run=dry_run, yes=yes)
         return
     arguments = [parse_run(text, takes_generation=False) for text in runs]
     names = [argument.run for argument in arguments]
     if all_seeds:
         names = await _selected_runs(target.client, Selection(all_variants, all_seeds), arguments)
         all_variants = False
-    models = Models(target.client)
-    plan = await models.delete(names, all_variants=all_variants, dry_run=True) if dry_run or not yes else None
-    if plan is not None and plan["runs"]:
-        # Exactly what was shown goes, even if another run of that name starts meanwhile.
-        names, all_variants = [row["run"] for row in plan["runs"]], False
-    await _confirm_and_delete(plan, partial(models.delete, names, all_variants=all_variants), dry_run=dry_run)
+    send = partial(Models(target.client).delete, names, all_variants=all_variants)
+    await _confirm_and_delete(target.client, send, dry_run=dry_run, yes=yes)
 
 
 async def _selected_runs(client: Client, selection: Selection, arguments: Sequence[RunKey]) -> list[str]:
@@ -111,29 +113,46 @@ async def delete_game(target: Target, name: str, dry_run: bool, yes: bool) -> No
     Examples:
       ringraft game delete nim --dry-run
     """
-    games = Games(target.client)
-    plan = await games.delete(name, dry_run=True) if dry_run or not yes else None
-    await _confirm_and_delete(plan, partial(games.delete, name), dry_run=dry_run)
+    await _confirm_and_delete(target.client, partial(Games(target.client).delete, name), dry_run=dry_run, yes=yes)
 
 
 async def _confirm_and_delete(
-    plan: RunsDeleted | None, carry_out: Callable[[], Awaitable[RunsDeleted]], *, dry_run: bool
+    client: Client, send: Callable[..., Awaitable[RunsDeleted]], *, dry_run: bool, yes: bool
 ) -> None:
-    """``plan`` is None if the user has confirmed in advance."""
-    if plan is not None and (dry_run or plan["status"] == "deleted"):
+    """``send`` makes the request, and takes ``dry_run``."""
+
+    async def describe() -> Loss:
+        return await _loss_of(client, await send(dry_run=True))
+
+    if dry_run or yes:
+        await announce(lambda: read_loss(client))
+    if dry_run or not yes:
+        plan = await send(dry_run=True)
         warn(plan["warnings"])
-        render(plan, lambda _: echo(*_lines(plan)), "nothing was changed")
-        return
-    if plan is not None:
-        echo_err(*_lines(plan))
-        warn(plan["warnings"])
+        if dry_run or plan["status"] == "deleted":
+            render(plan, lambda _: echo(*_lines(plan)), "nothing was changed")
+            return
         what = f"the game {plan['game']}" if plan["game"] else ", ".join(row["run"] for row in plan["runs"])
         what = what or f"the files of {', '.join(plan['outputs'])}"
-        ask_confirmation(f"Delete {what} for good?")
-    done = await carry_out()
-    warn(done["warnings"] if plan is None else ())
+        await confirm(f"Delete {what} for good?", describe, loss=await _loss_of(client, plan))
+    done = await send()
+    warn(done["warnings"] if yes else ())
     unfinished = "the leader goes on removing the records; ringraft data usage shows what is left"
     render(done, lambda _: echo(*_lines(done)), unfinished if done["status"] == "deleting" else "")
+
+
+async def _loss_of(client: Client, plan: RunsDeleted) -> Loss:
+    code = (await losses.of_game(client, plan["game"])).lines if plan["game"] else ()
+    runs = [
+        f"{row['run']} {row['generations']} {row['games']} {row['loops']} {row.get('submitters')}"
+        for row in plan["runs"]
+    ]
+    submissions = map(str, plan.get("submissions", ()))
+    return await read_loss(client, *code, *_lines(plan), parts=[*code, *runs, *submissions])
+
+
+def _local_time(time: str) -> str:
+    return datetime.fromisoformat(time).astimezone().strftime("%Y-%m-%d %H:%M %Z")
 
 
 def _lines(answer: RunsDeleted) -> Iterator[str]:
@@ -145,13 +164,20 @@ def _lines(answer: RunsDeleted) -> Iterator[str]:
     outputs = answer.get("outputs", ())
     if answer["already_deleted"] and not (answer["runs"] or outputs):
         return
-    yield from (f"{verb} the files of {owner}" for owner in outputs)
+    for output in outputs:
+        yield f"{verb} the files of {output}"
+        for part in answer.get("submissions", ()):
+            if part["output"] == output:
+                times = dict.fromkeys(map(_local_time, (part["first_created_at"], part["last_created_at"])))
+                yield f"  {plural(part['items'], 'item')} by {part['submitter']}, added {' to '.join(times)}"
     if answer["game"]:
         yield f"{verb} the game {answer['game']} with its ratings"
     for row in answer["runs"]:
         parts = [plural(row["generations"], "generation"), plural(row["games"], "game"), plural(row["loops"], "loop")]
         if row["cancelled"]:
             parts.append(plural(row["cancelled"], "unfinished item"))
+        if row.get("submitters"):
+            parts.append(f"by {' and '.join(row['submitters'])}")
         yield f"{verb} {row['run']}: {', '.join(parts)}"
     for kept in answer["kept"]:
         yield f"{size(kept['bytes'])} {'would stay' if is_plan else 'stay'} for {kept['owner']}: {kept['why']}"
@@ -161,6 +187,6 @@ def _lines(answer: RunsDeleted) -> Iterator[str]:
         return
     parts_of_runs = {} if outputs else PARTS
     by_part = ", ".join(f"{label} {size(freed[name])}" for name, label in parts_of_runs.items() if freed[name])
-    at = datetime.fromisoformat(answer["freed_at"]).astimezone().strftime("%Y-%m-%d %H:%M %Z")
+    at = _local_time(answer["freed_at"])
     amount = f"{size(freed['bytes'])} in {plural(freed['files'], 'file')}" + (f" ({by_part})" if by_part else "")
     yield f"{amount} {'would' if is_plan else 'will'} be freed on each node that has a copy, by {at}"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from ringraft.cli.support import losses
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import ago, echo, echo_err, plural, render
@@ -186,5 +187,5 @@ COMMANDS: Final = (
                    example="game restore nim 3", options=RESTORE),
     commands.write("remove", Games.remove, "Remove a registered game.\n\nIts queued items still run, and its models "
                    "are kept. 'game delete' deletes those too.", "{name} removed", example="game remove nim",
-                   options=[NAME]),
+                   options=[NAME], loss=losses.of_game),
 )  # fmt: skip

@@ -7,6 +7,8 @@ from typing import Any
 
 import click
 
+from ringraft.cli.support import losses
+from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, echo, plural, render
 from ringraft.cli.support.reasons import warn
@@ -126,6 +128,7 @@ async def rollback(target: Target, run: RunKey, best: int | None, keep_games: bo
     if not run.generation:
         fix = f"`ringraft model list {run.run}` shows them"
         raise click.UsageError(f"{run} names no generation to go back to; write {run.run}@N with N from 1. {fix}")
+    await announce(lambda: losses.of_rollback(target.client, run.run))
     done = await Models(target.client).rollback(
         run.run, run.generation, best=best, keep_games=keep_games, dry_run=dry_run
     )

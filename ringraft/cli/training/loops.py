@@ -24,7 +24,8 @@ from ringraft.base.outcomes import (
     verdict_text,
 )
 from ringraft.base.problem_kinds import Kind
-from ringraft.cli.support import completion
+from ringraft.cli.support import completion, losses
+from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.help import with_examples
@@ -561,6 +562,7 @@ async def change(target: Target, plan_id: str, config: tuple[str, ...], selectio
 @run_argument(takes_generation=True, older=["to"])
 @cluster_command
 async def recover(target: Target, run: RunKey) -> None:
+    await announce(lambda: losses.of_rollback(target.client, run.run))
     answer = await Loops(target.client).recover(run.run, to=run.generation)
     warn(answer["warnings"])
     render(answer, lambda _: echo(*recovery_lines(answer)))

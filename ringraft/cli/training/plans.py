@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.outcomes import even_text, unfinished_text
-from ringraft.cli.support import completion
+from ringraft.cli.support import completion, losses
+from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
@@ -203,6 +204,7 @@ def start_options(kind: Kind) -> Option:
 
 async def cancel_plan(client: Client, kind: Kind, before: Report) -> None:
     """Cancel the plan that has the status ``before``. Raises CommandFailed if it is not cancelled afterwards."""
+    await announce(lambda: losses.of_plan(client, before))
     done = await kind.subject(client).cancel(before["id"])
     title = kind.title(before) if kind.title else done["id"]
     others = unfinished_text(before.get("unfinished_runs", ()))

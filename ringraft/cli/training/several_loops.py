@@ -14,6 +14,8 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from ringraft.base.outcomes import answer_text, first_few
+from ringraft.cli.support import losses
+from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.output import echo, echo_err, plural, render, wants_document
 from ringraft.cli.support.reasons import readable, warn
@@ -176,6 +178,8 @@ async def steer(client: Client, action: Action, selection: Selection, *names: st
             loops.append(await Loops(client).status(name, consistency="linearizable"))
     loops = list({loop["id"]: loop for loop in loops if loop.get("config")}.values())
     due = [loop for loop in loops if action.applies_to(loop["state"])]
+    if action is CANCEL and due:
+        await announce(lambda: losses.of_loops(client, due))
     stopped = [loop for loop in due if action is RESUME and selection.is_several and _has_stopped_itself(loop)]
     if stopped:
         lines = [f"{loop['config']} stays {loop['state']}: {loop.get('why') or loop['error']}" for loop in stopped]

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from ringraft.cli.support import completion
+from ringraft.cli.support import completion, losses
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.items import parse_pairs
@@ -159,7 +159,7 @@ commands.write("pause", Campaigns.pause, "Stop creating items; running items con
 commands.write("resume", Campaigns.resume, "Resume a paused campaign.", CHANGED,
                example="campaign resume hex8-selfplay", options=ID)  # fmt: skip
 commands.write("cancel", Campaigns.cancel, "Cancel a campaign and its unfinished items.", CHANGED,
-               example="campaign cancel hex8-selfplay", options=ID)  # fmt: skip
+               example="campaign cancel hex8-selfplay", options=ID, loss=losses.of_campaign)  # fmt: skip
 
 
 @campaign.command("target")

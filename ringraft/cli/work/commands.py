@@ -14,7 +14,8 @@ import click
 
 from ringraft.cli.cluster.nodes import reset_queue
 from ringraft.cli.files import transfer
-from ringraft.cli.support import completion, items
+from ringraft.cli.support import completion, items, losses
+from ringraft.cli.support.confirmation import announce, confirm
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import SectionedGroup, add_alias
@@ -37,7 +38,7 @@ from ringraft.cli.support.output import (
     wants_ids,
 )
 from ringraft.cli.support.reasons import mismatch, readable
-from ringraft.cli.support.request import Answer, Commands, Method, Rows, ask_confirmation, listed
+from ringraft.cli.support.request import Answer, Commands, Method, Rows, listed
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.work import arrays, policy
@@ -417,8 +418,14 @@ async def cancel(target: Target, work_ids: tuple[str, ...], group: str | None, y
       ringraft work cancel 7f3a
       ringraft work cancel --group night --yes
     """
-    if group is not None and not yes:
-        ask_confirmation(f"Cancel all unfinished items of group {group}?")
+    if bool(work_ids) == bool(group):
+        raise click.UsageError("give either work ids or --group")
+    if group is None:
+        named = [await items.read(target.client, work_id) for work_id in work_ids]
+        await announce(lambda: losses.of_items(target.client, named))
+    else:
+        question = f"Cancel all unfinished items of group {group}?"
+        await confirm(question, lambda: losses.of_group(target.client, group), yes=yes)
     await _change(target, Items.cancel, work_ids, group)
 
 

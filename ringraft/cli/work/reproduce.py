@@ -14,11 +14,11 @@ import click
 
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support import completion, items
+from ringraft.cli.support.confirmation import ask_confirmation
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.debugging import START_AGAIN, cache_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo, echo_err, log_text, print_fields, render, transfer_bar
-from ringraft.cli.support.request import ask_confirmation
 
 if TYPE_CHECKING:
     from ringraft.worker.executors import Executor

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from ringraft.cli.support import completion
+from ringraft.cli.support import completion, losses
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.items import parse_pairs
@@ -94,4 +94,5 @@ commands.write("resume", Schedules.resume, "Resume a paused schedule at its next
                example="schedule resume nightly", options=ID)  # fmt: skip
 commands.write("run", Schedules.run, "Add a schedule's item now.", _changed, example="schedule run nightly", options=ID)
 commands.write("delete", Schedules.delete, "Delete a schedule; the items that it added remain.",
-               "{schedule_id} is deleted", example="schedule delete nightly", options=ID)  # fmt: skip
+               "{schedule_id} is deleted", example="schedule delete nightly", options=ID,
+               loss=losses.of_schedule)  # fmt: skip

@@ -24,7 +24,7 @@ import msgspec
 from ringraft.base.atomic_file import write_durably
 from ringraft.data.objects.access import Access
 from ringraft.data.objects.bucket import Bucket, NoSuchKey, StoreFault
-from ringraft.data.objects.layout import FOLDER, relatives_of
+from ringraft.data.objects.layout import FOLDER
 
 TIME: Final = "%Y%m%dT%H%M%S.%fZ"
 KEY: Final = re.compile(r"(?:\A|/)([0-9a-f]{12}-[0-9a-f]{12})/backups/(\d{8}T\d{6}\.\d{6}Z)\.(backup|files)\Z")
@@ -275,10 +275,6 @@ class Maker(msgspec.Struct):
     node_id: str
     generation: int
 
-    def may_be_copy_of(self, generation: int) -> bool:
-        """A restore raises the generation. The original's may have risen too since then, by a recovery."""
-        return self.generation >= max(1, generation)
-
 
 async def maker_of(bucket: Bucket, backup: Backup) -> Maker | None:
     """None if the backup is damaged, or is of an earlier format."""
@@ -288,37 +284,41 @@ async def maker_of(bucket: Bucket, backup: Backup) -> Maker | None:
     return None
 
 
-async def rehearsal_of(access: Access, cluster_id: str) -> tuple[Bucket, list[Backup]]:
-    """The backups of one copy of a cluster, oldest first. Raises StoreFault, also if it may be the original."""
-    bucket, found = await find_backups(access)
-    newest = {one.folder: one for one in reversed(found)}
-    makers = {folder: await maker_of(bucket, backup) for folder, backup in newest.items()}
-    folders = [folder for folder, maker in makers.items() if maker is not None and maker.cluster_id == cluster_id]
+async def choose_backups(access: Access, cluster_id: str | None) -> tuple[Bucket, list[Backup]]:
+    """The backups that a URL names, oldest first: one, or those of one folder. Raises StoreFault.
+
+    Under a whole store, ``cluster_id`` names the folder.
+    """
+    bucket, whole = await find_backups(access)
+    newest = {backup.folder: backup for backup in reversed(whole)}
+    if cluster_id is None:
+        folders = [] if bucket.access.prefix == access.prefix else list(newest)
+        fault = "is a whole store"
+    else:
+        makers = {folder: await maker_of(bucket, backup) for folder, backup in newest.items()}
+        folders = [folder for folder, maker in makers.items() if maker is not None and maker.cluster_id == cluster_id]
+        fault = f"has {len(folders)} folders with backups of a cluster {cluster_id}"
     if len(folders) != 1:
         choices = "; ".join([await _describe(bucket, backup) for backup in newest.values()])
-        fault = f"{len(folders)} folders with backups of a cluster {cluster_id}"
-        raise StoreFault(f"{access.url} has {fault}, so nothing was removed; give one of these: {choices}")
-    relatives = relatives_of(folders[0], await bucket.folders())
-    whole = [[one for one in await backups_in(bucket, folder) if one.size_bytes] for folder in relatives]
-    others = [await maker_of(bucket, of_folder[-1]) for of_folder in whole if of_folder]
-    if not others:
-        raise StoreFault(f"{cluster_id} has the only backups of its files, so it is no rehearsal; nothing was removed")
-    own = makers[folders[0]]
-    assert own is not None
-    if not any(own.may_be_copy_of(0 if other is None else other.generation) for other in others):
-        fix = f"if another cluster has replaced it, add {folders[0]} to that one's data.store_adopts"
-        raise StoreFault(f"{cluster_id} seems to be the original, and no rehearsal; nothing was removed; {fix}")
-    return bucket, await backups_in(bucket, folders[0])
+        raise StoreFault(f"{access.url} {fault}, so nothing was removed; give one of these: {choices}")
+    return bucket, sorted(backup for backup in whole if backup.folder == folders[0])
 
 
-async def remove_backups(bucket: Bucket, folder: str) -> None:
-    """Delete all backups of a folder. Its files stay, because a relative may read them."""
-    found = await backups_in(bucket, folder)
-    # The lists of files go last, because a backup without its list would stop the relatives' collections.
-    await bucket.delete([one.key for one in found])
+async def remove_backups(bucket: Bucket, chosen: Sequence[Backup]) -> None:
+    """Delete backups of one folder. Its files stay, because a relative may read them.
+
+    A running leader may be reusing their parts, and deletes the others itself. So parts go only with the last backup.
+    """
+    folder = chosen[0].folder
+    # The lists of files go second, because a backup without its list would stop the relatives' collections.
+    await bucket.delete([backup.key for backup in chosen])
+    await bucket.delete([backup.files_key for backup in chosen])
+    left = await backups_in(bucket, folder)
+    if any(backup.size_bytes for backup in left):
+        return
+    await bucket.delete([unfinished.files_key for unfinished in left])
     async for page in bucket.pages(f"{folder}/parts"):
-        await bucket.delete([one.key for one in page])
-    await bucket.delete([one.files_key for one in found])
+        await bucket.delete([part.key for part in page])
 
 
 async def _describe(bucket: Bucket, backup: Backup) -> str:

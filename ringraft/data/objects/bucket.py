@@ -217,6 +217,12 @@ class Bucket:
             for one in page:
                 yield one
 
+    async def direct_objects(self, folder: str) -> list[Object]:
+        """Return the objects directly in ``folder``."""
+        with self._reported():
+            listing = await self._store.list_with_delimiter_async(folder)
+        return list(map(_object, listing["objects"]))
+
     async def folders(self, folder: str | None = None) -> list[str]:
         """Return the names of the folders directly in ``folder``."""
         with self._reported():

@@ -9,7 +9,8 @@
     FOLDER/parts/TIME-abcd…         a part of that backup, and of any later ones
     FOLDER/owner, FOLDER/shared     show whether a copy of the cluster uses the folder (``duties.store_owner``)
     FOLDER/location-DATA_ID         where a voter's data directory is, to tell it from its copies
-    FOLDER/probe-NODE               written by each voter to test the store, like FOLDER/trial-NODE/
+    FOLDER/probe-NODE               written by each voter to test the store, like FOLDER/trial-NODE/; has its interval
+    FOLDER/clock                    written for a moment by ``backup remove``, to read the store's time
     probe-versions                  the version of a deleted object, while the bucket keeps versions
 
 Parts are objects of their own, because the parts of a multipart upload cannot be presigned with obstore.

@@ -16,7 +16,7 @@ from ringraft.base.clock import Clock
 from ringraft.base.filenames import FileName
 from ringraft.client import presigned
 from ringraft.data.objects.access import Access, BadAccess
-from ringraft.data.objects.bucket import Bucket, StoreFault
+from ringraft.data.objects.bucket import Bucket, Object, StoreFault
 from ringraft.data.objects.index import Index
 from ringraft.data.objects.layout import USED, file_key, parts_of, relatives_of
 from ringraft.data.objects.trial import try_everything
@@ -28,6 +28,10 @@ ANSWER_S: Final = 10.0
 """A store that takes longer for a probe or a lookup counts as failing."""
 REPROBE_S: Final = 1.0
 """The pause between probes while the store fails, and the shortest pause at all."""
+PROBE_EVERY_S: Final = 30.0
+"""The interval of a probe that does not state it, as before 0.9: the default of ``data.sync_s``."""
+PROBE_LATE_S: Final = 60.0
+"""A voter whose probe is overdue by this long counts as stopped. That allows for a slow store and for a restart."""
 TRIAL_EVERY_S: Final = 600.0
 """How often a probe goes on to try every kind of request. It does so each time while something fails."""
 REPORT_S: Final = 60.0
@@ -79,6 +83,7 @@ class ObjectStore:
         self._relatives_of: str | None = None
         """The cluster's folder when ``_relatives`` was listed."""
         self._probe_now = asyncio.Event()
+        self._probe_every_s = PROBE_EVERY_S
         self._listing = asyncio.Lock()
         self.probe_fault: str | None = None
         self._trial_fault: str | None = None
@@ -206,6 +211,7 @@ class ObjectStore:
 
     async def watch(self, every_s: float) -> None:
         """Probe the store until cancelled: every ``every_s``, and sooner after a failure."""
+        self._probe_every_s = every_s
         while True:
             self._probe_now.clear()
             await self.probe()
@@ -247,7 +253,7 @@ class ObjectStore:
                 if (folder := self._folder()) is not None:
                     self._relatives, is_readable = relatives_of(folder, names), True
                     self._relatives_of = folder
-                    await self.bucket.write(f"{folder}/probe-{self._node_id}", b"probe")
+                    await self.bucket.write(f"{folder}/probe-{self._node_id}", b"%d" % math.ceil(self._probe_every_s))
         except (StoreFault, BadAccess) as fault:
             if self.probe_fault != str(fault):
                 log.warning("%s action=store_fails", fault)
@@ -301,3 +307,32 @@ class ObjectStore:
             "unmoved": self.unmoved,
             "last_backup": self.last_backup,
         }
+
+
+async def find_running_voter(bucket: Bucket, folder: str, on_wait: Callable[[float], None]) -> str | None:
+    """Return a voter that still writes its probe into a folder, or None once all are overdue. Raises StoreFault.
+
+    A recent probe may be a voter's last, so this waits for the next one, and tells ``on_wait`` the most seconds.
+    """
+    prefix = f"{folder}/probe-"
+
+    async def list_probes() -> set[Object]:
+        return {stored for stored in await bucket.direct_objects(folder) if stored.key.startswith(prefix)}
+
+    # The time is the store's own. This also fails if the store is full, when no voter can write a probe.
+    await bucket.write(f"{folder}/clock", b"clock")
+    clock = await bucket.head(f"{folder}/clock")
+    await bucket.delete([f"{folder}/clock"])
+    probes, wait_s = await list_probes(), 0.0
+    for probe in probes:
+        content = await bucket.read(probe.key) or b""
+        every_s = int(content) if content.isdigit() else PROBE_EVERY_S
+        age_s = 0.0 if clock is None else clock.stored_wall_s - probe.stored_wall_s
+        wait_s = max(wait_s, every_s + PROBE_LATE_S - age_s)
+    if wait_s:
+        on_wait(wait_s)
+    for _ in range(math.ceil(wait_s / REPROBE_S)):
+        await asyncio.sleep(REPROBE_S)
+        if written := await list_probes() - probes:
+            return min(written).key.removeprefix(prefix)
+    return None

@@ -44,18 +44,18 @@ def run_against(run_at, monkeypatch):
     return run
 
 
-def removed():
-    return web.json_response({"name": "nim"})
+def drained():
+    return web.json_response({"node_id": "w1", "status": "drained"})
 
 
 async def test_a_slow_answer_and_the_cause_of_a_retry_are_each_told_once(run_against):
-    answers = [problem(503, "no_leader"), problem(503, "no_leader"), removed()]
-    code, out, err = await run_against(answers, "game", "remove", "nim")
+    answers = [problem(503, "no_leader"), problem(503, "no_leader"), drained()]
+    code, out, err = await run_against(answers, "node", "drain", "w1")
     assert (code, out) == (0, "")
     assert err.splitlines() == [
-        "waiting for an answer to POST /games/nim/remove",
+        "waiting for an answer to POST /admin/drain",
         "waiting, and trying again: it is no_leader",
-        "nim removed",
+        "w1 is drained",
     ]
 
 
@@ -63,14 +63,14 @@ async def test_a_slow_answer_and_the_cause_of_a_retry_are_each_told_once(run_aga
     ("code", "told"), [("upgrading", "waiting, and trying again: it is upgrading\n"), ("no_leader", "")]
 )
 async def test_only_a_wait_for_an_upgrade_is_told_at_once(run_against, code, told):
-    answers = [problem(503, code), removed()]
-    _, _, err = await run_against(answers, "game", "remove", "nim", "--timeout", "600", notice_after_s=600)
-    assert err == f"{told}nim removed\n"
+    answers = [problem(503, code), drained()]
+    _, _, err = await run_against(answers, "node", "drain", "w1", "--timeout", "600", notice_after_s=600)
+    assert err == f"{told}w1 is drained\n"
 
 
 async def test_with_json_a_scripts_stderr_is_still_one_document(run_against):
     answers = [problem(503, "upgrading", retry_after_s=0.1), problem(404, "not_found")]
-    code, out, err = await run_against(answers, "game", "remove", "nim", "--json", "--timeout", "600")
+    code, out, err = await run_against(answers, "node", "drain", "w1", "--json", "--timeout", "600")
     assert (code, out, json.loads(err)["code"]) == (4, "", "not_found")
 
 

@@ -72,8 +72,9 @@ def test_an_older_form_sends_the_same_request(run_at, line):
     with FakeNode() as node:
         run_at(node.address, *line.split())
         run_at(node.address, *SAME[line].split())
-    today, older = node.requests
-    assert today == older
+    half = len(node.requests) // 2
+    today, older = node.requests[:half], node.requests[half:]
+    assert half and today == older
 
 
 @pytest.mark.parametrize("line", REFUSED)

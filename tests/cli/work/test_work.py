@@ -252,11 +252,13 @@ def test_why_explains_each_worker_and_gives_a_position_only_if_the_item_can_run(
 
 def test_cancelling_a_group_needs_confirmation(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/work/cancel"] = (200, {"status": "cancelled", "count": 7})
+    node.answers["GET", "/status"] = (200, {"cluster_id": "c-1"})
+    node.answers["GET", "/work/items"] = (200, {"items": [item("a")]})
     code, _, err = run("cancel", "--group", "g")
     assert code == 2
     assert "--yes" in err
     code, _, err = run("cancel", "--group", "g", "--yes")
-    assert (code, err) == (0, "cancelled 7 items\n")
+    assert (code, err.splitlines()[-1]) == (0, "cancelled 7 items")
     assert node.requests[-1][2] == {"group": "g"}
 
 
@@ -449,6 +451,7 @@ def test_the_answer_no_is_not_called_an_interruption(node: FakeNode, run: Any, m
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("click.termui.visible_prompt_func", lambda _: "n")
     node.answers["GET", "/work/items"] = (200, {"items": [item("a")]})
+    node.answers["GET", "/status"] = (200, {"cluster_id": "c-1"})
     code, _, stderr = run("cancel", "--group", "s")
     assert code == 130 and "the answer was no" in stderr and "interrupted" not in stderr
 

@@ -1,0 +1,129 @@
+"""Reads what the commands that destroy something will take, and whose that is. ``confirmation.py`` shows it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from ringraft.base.outcomes import first_few
+from ringraft.cli.support.confirmation import Loss, read_loss
+from ringraft.cli.support.output import plural
+from ringraft.client.admin import Admin
+from ringraft.client.automation import Campaigns, Schedules
+from ringraft.client.files import Files
+from ringraft.client.items import Items
+from ringraft.client.nodes import Nodes
+from ringraft.client.notifications import Notifications
+from ringraft.client.plans import Loops
+from ringraft.client.policy import Policy
+from ringraft.client.records import FINAL
+from ringraft.client.subject import if_found
+from ringraft.client.training import Datasets, Games
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
+
+Record = Mapping[str, Any]
+
+
+def _author_text(record: Record) -> str:
+    """Voters before 0.9 name no author."""
+    return f", by {record['author']}" if record.get("author") else ""
+
+
+async def of_items(client: Client, items: Sequence[Record]) -> Loss:
+    unfinished = [item for item in items if item["state"] not in FINAL]
+    ids_by_author: dict[str, list[str]] = {}
+    for item in unfinished:
+        ids_by_author.setdefault(item.get("author", "admin"), []).append(item["work_id"])
+    lines = [
+        f"{plural(len(ids), 'unfinished item')} by {author}: {first_few(ids)}"
+        for author, ids in sorted(ids_by_author.items())
+    ]
+    # A plan or a campaign adds items all the time. They go on with the work that was listed.
+    submitted = [item["work_id"] for item in unfinished if not (item.get("parent") or item.get("campaign"))]
+    return await read_loss(client, *(lines or ["no unfinished item"]), parts=[*ids_by_author, *submitted])
+
+
+async def of_group(client: Client, group: str) -> Loss:
+    return await of_items(client, await Items(client).all(group=group, consistency="linearizable"))
+
+
+async def of_queue(client: Client) -> Loss:
+    shares = (await Policy(client).shares())["items"]
+    lines = [f"{plural(row['items'], 'unfinished item')} by {row['submitter']}" for row in shares if row["items"]]
+    return await read_loss(client, *lines)
+
+
+async def of_loops(client: Client, loops: Sequence[Record]) -> Loss:
+    return await read_loss(client, *(f"{loop['id']} of {loop['config']}{_author_text(loop)}" for loop in loops))
+
+
+async def of_plan(client: Client, plan: Record) -> Loss:
+    """Only a loop has a record with its author. Another plan is its group of items."""
+    if "author" in plan:
+        return await of_loops(client, [plan])
+    return await of_group(client, plan["id"])
+
+
+async def of_rollback(client: Client, run: str) -> Loss:
+    loop = await if_found(Loops(client).status(run))
+    return await read_loss(client, f"the trainings and gates in flight of {run}{_author_text(loop)}")
+
+
+async def of_dataset(client: Client, run: str) -> Loss:
+    dataset = await Datasets(client).get(run)
+    loop = await if_found(Loops(client).status(dataset["dataset"]))
+    games = plural(0 if dataset["games_from"] else dataset["games"], "game")
+    line = f"{games} and the trainer's states of {dataset['dataset']}{_author_text(loop)}"
+    return await read_loss(client, line, parts=[line, *dataset["trained"]])
+
+
+async def of_game(client: Client, name: str) -> Loss:
+    game = await if_found(Games(client).get(name))
+    if not game.get("version"):
+        return await read_loss(client)
+    return await read_loss(client, f"the game {name} in version {game['version']}, by {game['added_by']}")
+
+
+async def of_campaign(client: Client, campaign_id: str) -> Loss:
+    campaign = await Campaigns(client).get(campaign_id)
+    items = plural(campaign["items"]["live"], "unfinished item")
+    return await read_loss(client, f"the campaign {campaign_id} with {items}{_author_text(campaign)}")
+
+
+async def of_schedule(client: Client, schedule_id: str) -> Loss:
+    schedule = await Schedules(client).get(schedule_id)
+    work_type = schedule["item"]["work_type"]
+    return await read_loss(client, f"the schedule {schedule_id} of {work_type} items{_author_text(schedule)}")
+
+
+async def of_pin(client: Client, sha256: str) -> Loss:
+    for pin in await Files(client).pins():
+        if pin["sha256"] == sha256.lower():
+            return await read_loss(client, f"the pin of {pin['note'] or sha256}, by {pin['by']}")
+    return await read_loss(client, f"{sha256} as a former model or kept state of any run, because it has no pin")
+
+
+async def of_receiver(client: Client, receiver: str) -> Loss:
+    for row in await Notifications(client).all():
+        if receiver in (row["id"], row["url"]):
+            return await read_loss(client, f"the receiver {row['id']}, by {row['by']}")
+    # The list hides the credentials in a URL, so only the leader can match that.
+    return await read_loss(client, "the receiver with that id or URL")
+
+
+async def of_token(client: Client, token_id: str, *, workers: bool) -> Loss:
+    lines = [
+        f"the token {token['role']}:{token['name'] or token['node_id'] or token_id}, by {token['by']}"
+        for token in await Admin(client).tokens()
+        if token["token_id"] == token_id
+    ]
+    if workers:
+        lines.append("the tokens of the workers that joined with it")
+    return await read_loss(client, *lines)
+
+
+async def of_node(client: Client, address: str) -> Loss:
+    status = await Nodes(client, address=address).status()
+    return Loss(f"the cluster {status['cluster_id']}", [f"the node {status['node_id']} at {address}"])
