@@ -17,6 +17,8 @@ import msgspec
 
 EARLIER: Final = "earlier/"
 """The directory for an earlier attempt's file whose name a later attempt has taken."""
+UNFINISHED: Final = ".unfinished"
+"""The ending of a copy that may be cut off, while the whole version before it keeps the name."""
 LISTING_BYTES_MAX: Final = 256 << 20
 CHUNK_BYTES: Final = 1 << 20
 
@@ -91,12 +93,14 @@ def result_names(versions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], s
     The newest keeps its name. The others are ``earlier/NAME``, ``earlier/2/NAME`` and so on, from the oldest.
     """
     hashes_by_name: dict[str, list[str]] = {}
+    newest: dict[str, str] = {}
     for name, sha256 in versions:
         hashes_by_name.setdefault(name, []).append(sha256)
-    names = {}
+        newest[name] = sha256
+        newest.pop(name + UNFINISHED, None)  # It would look newer than this version.
+    names = {(name, sha256): name for name, sha256 in newest.items()}
     for name, hashes in hashes_by_name.items():
-        names[name, hashes[-1]] = name
-        older = dict.fromkeys(sha256 for sha256 in hashes if sha256 != hashes[-1])
+        older = dict.fromkeys(sha256 for sha256 in hashes if sha256 != newest.get(name))
         for number, sha256 in enumerate(older, 1):
             names[name, sha256] = EARLIER + (name if number == 1 else f"{number}/{name}")
     return names

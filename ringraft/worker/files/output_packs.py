@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -15,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
-from ringraft.base.saved_output import Listing, Piece, SavedFile, read_chunks, read_piece
+from ringraft.base.saved_output import UNFINISHED, Listing, Piece, SavedFile, read_chunks, read_piece
 from ringraft.data.checkpoints import HEADER_BYTES_MAX, Origin
 from ringraft.data.store import NoSuchFile, Store, open_plain
 from ringraft.state.queue.decide.checkpoint import CHECKPOINT_FILES_MAX
@@ -32,8 +33,8 @@ SMALL_PACK_BYTES: Final = 256 << 10
 KEPT_PACKS_MAX: Final = 128
 JOINED_AT_ONCE: Final = 8
 """Beyond ``KEPT_PACKS_MAX``, the smallest packs are joined until there are so many fewer."""
-UNFINISHED: Final = ".unfinished"
-"""The ending of a copy that may be cut off, while the whole version before it keeps the name."""
+STREAM: Final = re.compile(r"\.(log|txt|out|err|csv|tsv|jsonl|ndjson|pgn|sgfs)$|(^|/)(log|stdout|stderr)$")
+"""Files of lines. Each attempt writes its own part of one, which is of use however short it is."""
 PENDING: Final = ""
 """The pack of a piece that is not stored yet. Its offset counts all the bytes that this save stores."""
 LABEL: Final = "a part of the output"
@@ -139,6 +140,7 @@ class OutputPacker:
         """Yield the stream, and list each file once its bytes are in it."""
         for file in earlier:
             yield from self._keep(file)
+        earlier_by_name = {file.name: file for file in earlier if not STREAM.search(file.name)}
         for source, entry in entries.items():
             position = self.before.positions.get(source)
             saved = None if position is None else self.before.listing.files[position]
@@ -147,9 +149,9 @@ class OutputPacker:
                 self._entries[source] = entry
                 yield from self._keep(saved)
             else:
-                yield from self._read(source, saved)
+                yield from self._read(source, saved, earlier_by_name.get(source.name))
             if len(self._files) > count:
-                self._positions[source] = len(self._files) - 1
+                self._positions[source] = count
 
     def _keep(self, saved: SavedFile) -> Iterator[bytes]:
         pieces: list[Piece] = []
@@ -164,8 +166,11 @@ class OutputPacker:
             else:
                 pieces.append(piece)
 
-    def _read(self, source: Source, saved: SavedFile | None) -> Iterator[bytes]:
-        """Store a new or changed file. One that may be cut off does not displace its ``saved`` version."""
+    def _read(self, source: Source, saved: SavedFile | None, earlier: SavedFile | None) -> Iterator[bytes]:
+        """Store a new or changed file.
+
+        One that may be cut off leaves the name to the version that this attempt has ``saved``, or an ``earlier`` one.
+        """
         try:
             file = open_plain(source.path, self.uid)
         except NoSuchFile as error:
@@ -187,9 +192,11 @@ class OutputPacker:
             has_changed = _entry(os.fstat(file.fileno())) != entry
             is_mixed = has_changed and self._hash_start(file, copy.size_bytes).hexdigest() != copy.sha256
         may_be_cut = has_changed or self.may_be_cut(source.name, entry)
-        if saved is not None and (is_mixed or (may_be_cut and copy.size_bytes < saved.size_bytes)):
+        whole = saved if saved is not None and saved.name == source.name else earlier
+        if whole is not None and (is_mixed or (may_be_cut and copy.size_bytes < whole.size_bytes)):
+            if whole is saved:
+                yield from self._keep(whole)
             self._files.append(copy._replace(name=copy.name + UNFINISHED))
-            yield from self._keep(saved)
         else:
             self._entries[source] = entry
             self._files.append(copy)

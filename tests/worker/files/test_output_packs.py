@@ -103,3 +103,22 @@ def test_half_a_model_does_not_displace_the_whole_one(tmp_path):
     assert saves.unpacked() == {(1, "best.pt"): b"the first model", (1, "best.pt.unfinished"): b"the sec"}
     saves.save()
     assert saves.unpacked() == {(1, "best.pt"): b"the sec"}, "a closed file is whole, however small"
+
+
+def test_half_a_model_does_not_displace_an_earlier_attempts_but_an_open_log_does(tmp_path):
+    saves = Saves(tmp_path)
+
+    def attempt(text, being_written=()):
+        saves.next_attempt()
+        for name in ("best.pt", "loss.csv"):
+            (saves.out / name).write_text(text)
+        for _ in range(2):
+            saves.save(being_written)
+        names = saved_output.result_names((name, content) for (_, name), content in saves.unpacked().items())
+        return {name: content.decode() for (_, content), name in names.items()}
+
+    attempt("first")
+    expected = {"best.pt": "first", "best.pt.unfinished": "se", "loss.csv": "se", "earlier/loss.csv": "first"}
+    assert attempt("se", being_written=["best.pt", "loss.csv"]) == expected
+    models = {name: text for name, text in attempt("third").items() if "best" in name}
+    assert models == {"best.pt": "third", "earlier/best.pt": "first", "earlier/best.pt.unfinished": "se"}
