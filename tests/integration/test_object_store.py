@@ -800,7 +800,7 @@ async def test_the_url_of_one_backup_removes_only_that_one(leader, remove, tmp_p
     live = await restored_with_the_same_id(leader)
     older, newer = await backups.backups_in(live.store.bucket, live.folder)
     url = f"{live.store.url}/{older.key}"
-    assert (await remove(url, "--cluster-id", "other", "--yes"))[0] == 1
+    assert await remove(url, "--cluster-id", "other", "--yes") == (1, Naming(url, "other", "backup list"))
     code, stderr = await remove(url, "--cluster-id", "c", "--yes", late_s=600)
     assert await live.keys("backups") == [newer.key, newer.files_key]
     assert (code, stderr) == (0, Naming("cluster c", live.folder, "1 of 2"))

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import click
@@ -21,10 +22,12 @@ STORE_OPTIONS = (
                  envvar="RINGRAFT_DATA__STORE_CREDENTIALS_FILE",
                  help="For s3://…: an AWS credentials file. Default: the AWS_ variables."),
 )  # fmt: skip
+THREAD_RETURN_S = 0.1
+"""The time for obstore's thread to return after its last answer. If Python exits before that, the process aborts."""
 
 
-@contextmanager
-def _store_errors(credentials_file: Path | None) -> Iterator[None]:
+@asynccontextmanager
+async def _using_store(credentials_file: Path | None) -> AsyncIterator[None]:
     from ringraft.data.objects.access import BadAccess
     from ringraft.data.objects.bucket import CREDENTIALS_FIX, StoreFault
 
@@ -33,6 +36,8 @@ def _store_errors(credentials_file: Path | None) -> Iterator[None]:
     except (BadAccess, StoreFault) as fault:
         used = "this shell's AWS_ variables" if credentials_file is None else f"the key in {credentials_file}"
         raise CommandFailed(ExitCode.ERROR, str(fault).replace(CREDENTIALS_FIX, f"check {used}")) from None
+    finally:
+        await asyncio.sleep(THREAD_RETURN_S)
 
 
 def _require_store(store: str) -> None:
@@ -49,7 +54,7 @@ async def stored_backups(
     from ringraft.data.objects.access import access_of
     from ringraft.data.objects.backups import find_backups, maker_of
 
-    with _store_errors(credentials_file):
+    async with _using_store(credentials_file):
         bucket, found = await find_backups(access_of(store, aws_variables(), endpoint, None, credentials_file))
         clusters = {}
         for newest in {one.folder: one for one in reversed(found)}.values():
@@ -80,7 +85,7 @@ async def remove_stored(
         names = [backup.name for backup in reversed(chosen)]
         return Loss(place, [f"{len(chosen)} of {plural(len(whole), 'backup')}: {first_few(names)}"], names)
 
-    with _store_errors(credentials_file):
+    async with _using_store(credentials_file):
         access = access_of(url, aws_variables(), endpoint, None, credentials_file)
         bucket, chosen = await backups.choose_backups(access, cluster_id)
         folder = chosen[0].folder
@@ -111,9 +116,10 @@ async def local_backup(
 
     path = scratch / "cluster.backup"
     try:
-        with _store_errors(credentials_file), transfer_bar("downloading the backup") as progress:
+        async with _using_store(credentials_file):
             access = access_of(source, aws_variables(), endpoint, region, credentials_file)
-            url = await download_newest(access, path, Writer(), progress)
+            with transfer_bar("downloading the backup") as progress:
+                url = await download_newest(access, path, Writer(), progress)
     except OSError as error:
         raise CommandFailed(ExitCode.ERROR, f"{path}: {error.strerror}; set TMPDIR to a disk with room") from None
     echo_err(f"the backup is {url}")

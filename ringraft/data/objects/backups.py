@@ -247,7 +247,8 @@ async def find_backups(access: Access) -> tuple[Bucket, list[Backup]]:
     folders = [named[1]] if named else [last] if FOLDER.match(last) else filter(FOLDER.match, await bucket.folders())
     found = [one for folder in folders for one in await backups_in(bucket, folder) if one.size_bytes]
     if not (found := [one for one in found if named is None or one.name == named[2]]):
-        raise StoreFault(f"there is no backup at {access.url}; give the value of the cluster's data.store")
+        fix = "'ringraft backup list' with the value of the cluster's data.store gives each backup's URL"
+        raise StoreFault(f"there is no backup at {access.url}; {fix}")
     return bucket, sorted(found, reverse=True)
 
 
@@ -298,6 +299,9 @@ async def choose_backups(access: Access, cluster_id: str | None) -> tuple[Bucket
         makers = {folder: await maker_of(bucket, backup) for folder, backup in newest.items()}
         folders = [folder for folder, maker in makers.items() if maker is not None and maker.cluster_id == cluster_id]
         fault = f"has {len(folders)} folders with backups of a cluster {cluster_id}"
+    if not folders and bucket.access.prefix != access.prefix:
+        fix = "check the URL and --cluster-id against 'ringraft backup list'"
+        raise StoreFault(f"{access.url} is not of the cluster {cluster_id}, so nothing was removed; {fix}")
     if len(folders) != 1:
         choices = "; ".join([await _describe(bucket, backup) for backup in newest.values()])
         raise StoreFault(f"{access.url} {fault}, so nothing was removed; give one of these: {choices}")
