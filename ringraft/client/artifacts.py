@@ -7,13 +7,14 @@ import itertools
 import shutil
 import tarfile
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base import saved_output
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
 from ringraft.base.mac_files import path_key
+from ringraft.base.outcomes import first_few
 from ringraft.base.saved_output import SavedFile, listing_hash
 from ringraft.base.scratch import scratch_directory
 from ringraft.client.cluster import Client
@@ -73,6 +74,8 @@ class Artifact:
 
     Set only for the tar archive of the files that exceeded the item's artifact limit.
     """
+    has_replaced: bool = False
+    """After a download: whether ``path`` had other content."""
 
 
 def unfinished(items: Iterable[Item], saved: Iterable[Artifact]) -> list[str]:
@@ -83,6 +86,13 @@ def unfinished(items: Iterable[Item], saved: Iterable[Artifact]) -> list[str]:
 def unfinished_note(work_ids: list[str]) -> str:
     names = ", ".join(work_ids[:5]) + (f" and {len(work_ids) - 5} more" if len(work_ids) > 5 else "")
     return f"the files of {names} are from attempts that did not complete, and may be unfinished"
+
+
+def download_warnings(items: Iterable[Item], saved: Collection[Artifact]) -> Iterator[str]:
+    if replaced := [str(artifact.path) for artifact in saved if artifact.has_replaced]:
+        yield f"these files had other content, and were replaced: {first_few(replaced)}"
+    if work_ids := unfinished(items, saved):
+        yield unfinished_note(work_ids)
 
 
 def downloadable(item: Item) -> Item:
@@ -235,7 +245,7 @@ class _OutputDownload:
             if _is_downloaded(artifact):
                 self.saved.append(artifact)
             else:
-                lacking[artifact] = file
+                lacking[replace(artifact, has_replaced=artifact.path.exists())] = file
         return lacking
 
     def _install(self, unpacked: Mapping[Path, Artifact]) -> None:
@@ -273,15 +283,20 @@ async def download(client: Client, wanted: list[Artifact], to: Path, progress: P
     await asyncio.to_thread(to.mkdir, parents=True, exist_ok=True)
     for artifact in wanted:
         await asyncio.to_thread(_make_parent, artifact.path, to)
+        has_replaced = False
         try:
             if not await asyncio.to_thread(_is_downloaded, artifact):
+                has_replaced = await asyncio.to_thread(artifact.path.exists)
                 await get_file(client, artifact.sha256, artifact.path, report)
         except ApiError as error:
             if error.status != 404:
                 raise
             missing.append(artifact)
         else:
-            saved += await asyncio.to_thread(_unpack, artifact, to) if artifact.unpack_to else [artifact]
+            if artifact.unpack_to:
+                saved += await asyncio.to_thread(_unpack, artifact, to)
+            else:
+                saved.append(replace(artifact, has_replaced=has_replaced))
         done += artifact.size_bytes
         report(0)
     if missing:
@@ -305,8 +320,12 @@ def _make_parent(path: Path, to: Path) -> None:
 def _is_downloaded(artifact: Artifact) -> bool:
     if not artifact.path.is_file() or artifact.path.stat().st_size != artifact.size_bytes:
         return False
-    with artifact.path.open("rb") as file:
-        return hash_file(file) == artifact.sha256
+    return _hash_of(artifact.path) == artifact.sha256
+
+
+def _hash_of(path: Path) -> str:
+    with path.open("rb") as file:
+        return hash_file(file)
 
 
 def _unpack(archive: Artifact, to: Path) -> list[Artifact]:
@@ -321,10 +340,12 @@ def _unpack(archive: Artifact, to: Path) -> list[Artifact]:
                     raise tarfile.ReadError(f"{member.name!r} is not a regular file")
                 path = archive.unpack_to.take(member.name)
                 _make_parent(path, to)
+                old_hash = _hash_of(path) if path.is_file() else None
                 path.unlink(missing_ok=True)
                 with path.open("x+b") as file:
                     shutil.copyfileobj(content, file)
-                    saved.append(Artifact(archive.work_id, member.name, hash_file(file), member.size, path))
+                    artifact = Artifact(archive.work_id, member.name, hash_file(file), member.size, path)
+                saved.append(replace(artifact, has_replaced=old_hash not in (None, artifact.sha256)))
     except tarfile.TarError as error:
         raise TransferError(f"{archive.path} cannot be unpacked: {error}") from None
     archive.path.unlink()

@@ -133,8 +133,8 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
     with local_files(), transfer_bar(work_id or str(group)) as progress:
         saved = await artifacts.download_items(target.client, found, to, progress, by_item=work_id is None)
     incomplete = [item["work_id"] for item in found if item["state"] != "COMPLETED"]
-    if unfinished := artifacts.unfinished(found, saved):
-        echo_err(f"warning: {artifacts.unfinished_note(unfinished)}")
+    for warning in artifacts.download_warnings(found, saved):
+        echo_err(f"warning: {warning}")
     rows = [{"work_id": one.work_id, **_described(one.sha256, one.path), "name": one.name} for one in saved]
     left_out = f"; {len(incomplete)} of {len(found)} items are not completed" if incomplete else ""
     told = f"{plural(len(saved), 'file')} in {to}{left_out}"

@@ -202,8 +202,8 @@ async def _download(queue: Queue, job: Job, found: Sequence[items.Item], to: Pat
 
     with local_errors(), transfer_bar("downloading") as progress:
         saved = await artifacts.download_items(queue.client, found, to, progress, by_item=job.is_array)
-    if unfinished := artifacts.unfinished(found, saved):
-        echo_err(f"warning: {artifacts.unfinished_note(unfinished)}")
+    for warning in artifacts.download_warnings(found, saved):
+        echo_err(f"warning: {warning}")
     echo_err(f"{plural(len(saved), 'file')} in {to}")
     return [str(artifact.path) for artifact in saved]
 
