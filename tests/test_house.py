@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import gc
 import re
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
@@ -16,11 +17,6 @@ from tests.waiting import HANG_S
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "ringraft"
 FUNCTION_LINES_MAX = 70
-
-TREES = {
-    path.relative_to(ROOT).as_posix(): ast.parse(path.read_text("utf-8"), str(path))
-    for path in sorted(PACKAGE.rglob("*.py"))
-}
 
 PURE_MODULES = {
     "__future__", "abc", "array", "base64", "bisect", "collections", "collections.abc", "contextlib", "dataclasses",
@@ -38,6 +34,18 @@ BANNED_CALLS = {
     "os.system", "os.popen", "asyncio.create_subprocess_shell", "subprocess.getoutput", "subprocess.getstatusoutput",
     "yaml.load", "yaml.unsafe_load", "yaml.full_load", "time.sleep", "tempfile.mktemp",
 }  # fmt: skip
+
+
+@functools.cache
+def source_trees(directory: Path = PACKAGE) -> dict[str, ast.Module]:
+    """Parse the modules at their first use. At import, every process of a parallel run would do it."""
+    return {path.relative_to(ROOT).as_posix(): parse(path) for path in sorted(directory.rglob("*.py"))}
+
+
+def parse(path: Path) -> ast.Module:
+    tree = ast.parse(path.read_text("utf-8"), str(path))
+    gc.freeze()  # The trees stay, and each collection would scan their millions of nodes.
+    return tree
 
 
 @functools.cache
@@ -80,7 +88,7 @@ def test_state_is_pure() -> None:
     pure = ("state", "responses", "run_key")  # The state's views have the types of the responses.
     wrong = [
         f"{path}:{line} imports {module}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         if package_of(path) in pure
         for module, line in imports(tree)
         if module not in PURE_MODULES
@@ -94,7 +102,7 @@ def test_state_uses_no_clock_and_no_randomness() -> None:
     impure = ("now", "utcnow", "today", "time", "monotonic", "random", "urandom", "uuid4", "getpid", "open")
     wrong = [
         f"{path}:{call.lineno} calls {dotted(call.func)}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         if package_of(path) == "state"
         for call in calls(tree)
         if dotted(call.func).rpartition(".")[2] in impure
@@ -107,7 +115,7 @@ def test_every_request_to_another_node_verifies_the_peer() -> None:
     verbs = ("client.get", "client.post", "client.put", "client.request", "client.ws_connect")
     wrong = [
         f"{path}:{call.lineno}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         if package_of(path) in ("api", "membership")
         for call in calls(tree)
         if dotted(call.func).endswith(verbs)
@@ -122,7 +130,7 @@ COMPOSITION_ROOT = {"ringraft/node/app.py", "ringraft/node/membership.py", "ring
 def test_only_the_composition_root_picks_a_mode() -> None:
     wrong = [
         f"{path}:{node.lineno}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         if path not in COMPOSITION_ROOT and package_of(path) != "settings"
         for node in nodes_of(tree)
         if isinstance(node, ast.If | ast.IfExp | ast.Match)
@@ -134,7 +142,7 @@ def test_only_the_composition_root_picks_a_mode() -> None:
 
 def test_nothing_dangerous_is_called() -> None:
     wrong = []
-    for path, tree in TREES.items():
+    for path, tree in source_trees().items():
         wrong += [
             f"{path}:{line} imports {name}" for name, line in imports(tree) if name.split(".")[0] in BANNED_MODULES
         ]
@@ -156,7 +164,7 @@ def test_nothing_ages_by_the_systems_own_clock() -> None:
     )  # fmt: skip
     wrong = [
         f"{path}:{call.lineno}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         for call in calls(tree)
         if dotted(call.func) in ("time.time", "time.time_ns")
         and str(path).startswith("ringraft/")
@@ -168,7 +176,7 @@ def test_nothing_ages_by_the_systems_own_clock() -> None:
 def test_no_http_client_follows_proxy_variables() -> None:
     wrong = [
         f"{path}:{call.lineno}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         for call in calls(tree)
         if dotted(call.func).endswith("urlopen") or any(keyword.arg == "trust_env" for keyword in call.keywords)
     ]
@@ -178,7 +186,7 @@ def test_no_http_client_follows_proxy_variables() -> None:
 def test_only_config_reads_the_environment() -> None:
     wrong = [
         f"{path}:{node.lineno}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         # warm_entry.py runs in a user's program, and only sets the variables of each item there.
         if path not in ("ringraft/config.py", "ringraft/worker/process/warm_entry.py")
         # These two run on a bare machine, before ringraft is installed there.
@@ -220,7 +228,7 @@ def test_only_run_key_splits_or_joins_the_name_of_a_run() -> None:
         assert list(splits_and_joins_of_runs(ast.parse(example), is_about_runs=True)) == [1], example
     wrong = [
         f"{path}:{line}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         if path != "ringraft/run_key.py"
         for line in splits_and_joins_of_runs(tree, is_about_runs=any(name in path for name in KEY_PACKAGES))
     ]
@@ -248,7 +256,7 @@ def reports_failure(handler: ast.ExceptHandler) -> bool:
 def test_no_failure_is_swallowed() -> None:
     wrong = [
         f"{path}:{node.lineno}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         for node in nodes_of(tree)
         if isinstance(node, ast.ExceptHandler) and catches_everything(node) and not reports_failure(node)
     ]
@@ -258,7 +266,7 @@ def test_no_failure_is_swallowed() -> None:
 def test_no_import_error_is_ignored() -> None:
     wrong = [
         f"{path}:{node.lineno}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         for node in nodes_of(tree)
         if isinstance(node, ast.ExceptHandler)
         and node.type is not None
@@ -278,11 +286,11 @@ def table_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
     return lines_of(last) if isinstance(last, ast.Return) and isinstance(last.value, ast.List | ast.Tuple) else 0
 
 
-@pytest.mark.parametrize("path", TREES)
-def test_functions_fit_a_screen(path: str) -> None:
+def test_functions_fit_a_screen() -> None:
     long = [
         f"{path}:{node.lineno} {node.name} has {lines_of(node)} lines"
-        for node in ast.walk(TREES[path])
+        for path, tree in source_trees().items()
+        for node in nodes_of(tree)
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         and lines_of(node) - table_lines(node) > FUNCTION_LINES_MAX
     ]
@@ -293,19 +301,19 @@ def test_no_mixins_and_no_managers() -> None:
     endings = ("Mixin", "Manager", "Handler", "Coordinator", "Helper", "Utils")
     wrong = [
         f"{path}:{node.lineno} {node.name}"
-        for path, tree in TREES.items()
+        for path, tree in source_trees().items()
         for node in nodes_of(tree)
         if isinstance(node, ast.ClassDef) and node.name.endswith(endings)
     ]
     assert wrong == []
-    assert [path for path in TREES if Path(path).stem in ("utils", "helpers", "common", "misc")] == []
+    assert [path for path in source_trees() if Path(path).stem in ("utils", "helpers", "common", "misc")] == []
 
 
 def test_no_todo_comments() -> None:
     words = ("TODO", "FIXME", "XXX", "HACK")
     wrong = [
         f"{path}:{number}"
-        for path in TREES
+        for path in source_trees()
         for number, line in enumerate((ROOT / path).read_text("utf-8").splitlines(), 1)
         if any(word in line for word in words)
     ]
@@ -316,15 +324,15 @@ def test_no_message_loses_its_second_line() -> None:
     """An f-string on a line of its own is dropped, and the linter does not report it."""
     unused = [
         f"{path}:{node.lineno}"
-        for path, tree in TREES.items()
-        for node in ast.walk(tree)
+        for path, tree in source_trees().items()
+        for node in nodes_of(tree)
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.JoinedStr)
     ]
     assert unused == []
 
 
 def test_every_module_has_a_docstring() -> None:
-    assert [path for path, tree in TREES.items() if tree.body and not ast.get_docstring(tree)] == []
+    assert [path for path, tree in source_trees().items() if tree.body and not ast.get_docstring(tree)] == []
 
 
 # Rules for the tests: none may pass or fail by chance. tests/waiting.py has the forms to use instead.
@@ -340,7 +348,7 @@ def trees_of_tests() -> dict[str, ast.Module]:
         name = path.relative_to(ROOT).as_posix()
         if name in trees or name == "tests/waiting.py" or not path.is_file():
             continue
-        trees[name] = ast.parse(path.read_text("utf-8"), name)
+        trees[name] = parse(path)
         for node in trees[name].body:
             if isinstance(node, ast.ImportFrom) and str(node.module).partition(".")[0] == "tests":
                 modules = [node.module, *(f"{node.module}.{alias.name}" for alias in node.names)]

@@ -10,7 +10,7 @@ from ringraft.base import shipped
 from ringraft.cli import manual
 from ringraft.cli.main import ringraft
 from tests.cli.kit import ROOT, all_commands
-from tests.test_house import TREES
+from tests.test_house import source_trees
 
 CHECKOUT_ONLY = re.compile(
     r"(?<![\w/.-])(?:\.\./)*(?:docs|examples)/\w[\w./-]*|[\w./-]+\.md\b|config/(?:defaults|\w+\.template)\.yaml"
@@ -33,7 +33,9 @@ def strings_of(tree):
 def shown():
     """Each text that a user can see, by where it comes from."""
     texts = {
-        path: strings_of(tree) for path, tree in TREES.items() if path.startswith("ringraft/") and path not in NOT_SHOWN
+        path: strings_of(tree)
+        for path, tree in source_trees().items()
+        if path.startswith("ringraft/") and path not in NOT_SHOWN
     }
     texts |= {" ".join(words): command.help or "" for words, command in all_commands(ringraft, "ringraft")}
     directories = [ROOT / "ringraft" / "web", ROOT / "ringraft" / "games" / "template", *shipped.examples().values()]
