@@ -42,7 +42,8 @@ def test_a_whole_run_goes_on_after_a_failure_and_lists_all_failures(run):
     done = run()
     results = done.stdout.split("== results\n")[1].splitlines()
     assert done.returncode == 1
-    assert [line.split(":")[0] for line in results[:-1]] == run("--list").stdout.split()
+    long_results = run("--long").stdout.split("== results\n")[1].splitlines()
+    assert [line.split(":")[0] for line in results[:-1] + long_results] == run("--list").stdout.split()
     assert [line.split(":")[0] for line in results if "FAILED" in line] == ["js", "sim"]
     assert results[-1].endswith(".ci/run js sim")
 

@@ -21,7 +21,8 @@ def chosen(files, **given):
 
 def test_each_file_is_in_one_tier_and_one_part_and_so_is_a_new_one():
     files = sorted([*TESTS.rglob("test_*.py"), TESTS / "new/test_new.py", TESTS / "integration/test_new.py"])
-    assert sorted(chosen(files) + chosen(files, rest=True)) == files
+    only_long = [file for file in files if tiers.group_of(file, TIERS) == "long"]
+    assert sorted(chosen(files) + chosen(files, rest=True) + only_long) == files
     assert sorted(file for part in PARTS for file in chosen(files, long=True, part=part)) == files
     assert chosen(files, long=True) == chosen(files, file_or_dir=["tests"]) == chosen(files, keyword="x") == files
 

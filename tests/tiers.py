@@ -16,82 +16,92 @@ TESTS = Path(__file__).parent
 
 TIERS = {
     "default": (
-        # Whatever is not listed under "rest": mostly tests in one process or on a virtual clock.
+        # Whatever is not listed below: mostly tests in one process or on a virtual clock.
         "",
         # The guarantees, on real processes and through real failovers.
         "chaos/test_disk_deaths.py", "integration/test_contract_keys.py",
         "integration/test_contract_minority.py", "integration/test_contract_reads.py",
         "integration/test_trainer_state.py", "node/test_lost_tail_process.py", "node/test_voters_process.py",
-        # The simulator with all its monitors, and the checkers that judge it.
-        "chaos/test_sim.py", "chaos/test_conservation.py", "chaos/test_linearizability.py",
+        # The checkers that judge the fault runs.
+        "chaos/test_conservation.py", "chaos/test_linearizability.py",
         # What every user meets first: the queue's API and an authenticated cluster.
         "integration/test_contract_queue.py", "defences/test_authorization.py",
     ),
     "rest": (
         # Whole clusters of real processes.
-        "integration", "defences", "properties", "run/test_cluster.py", "run/test_dev.py", "run/test_lightning.py",
-        "node/enrolment", "node/test_cluster_process.py", "membership/conformance", "relay/test_nat.py",
-        "relay/test_thin_link.py",
-        "tls/test_tls_cluster.py", "tls/test_secure_docs.py", "worker/test_live.py", "cli/demo/test_processes.py",
-        "compat/test_release.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
-        "api/training/test_versions.py", "relay/test_relaying.py", "api/training/test_deleted_files.py",
+        "integration", "defences", "run/test_cluster.py", "run/test_dev.py", "run/test_lightning.py", "node/enrolment",
+        "node/test_cluster_process.py", "membership/conformance", "tls/test_tls_cluster.py", "tls/test_secure_docs.py",
+        "worker/test_live.py", "cli/demo/test_processes.py", "compat/test_release.py", "compat/test_old_programs.py",
+        "compat/test_repeated_requests.py", "api/training/test_versions.py", "relay/test_relaying.py",
+        "api/training/test_deleted_files.py", "run/test_moved_jobs.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         "worker/process/test_programs.py", "worker/process/test_warm.py", "worker/games/test_stage.py",
         "games/test_katago_example.py", "training/builtin/test_selfplay.py", "worker/games/test_rounds.py",
-        "worker/machine/test_cards.py", "run/test_trial.py", "run/test_reruns.py",
-        "worker/bundles/test_bundles.py", "worker/process/test_sessions.py", "worker/process/test_parents.py",
-        "worker/bundles/test_full_disk.py", "games/test_katago_setup.py",
+        "worker/machine/test_cards.py", "run/test_trial.py", "run/test_reruns.py", "worker/bundles/test_bundles.py",
+        "worker/process/test_sessions.py", "worker/process/test_parents.py", "worker/bundles/test_full_disk.py",
+        "games/test_katago_setup.py", "worker/games/test_match_results.py",
         # Every route, crash point or mode in turn. The default tier has a smaller test of each of these subjects.
         "api/server/test_auth.py", "api/admin/test_tokens.py", "api/files/test_sync.py", "api/files/test_keeping.py",
-        "problems/test_advice.py",
-        "api/training/test_games.py", "api/training/test_branches.py", "api/training/test_elo.py",
-        "cli/training/test_spellings.py", "cli/training/test_points_compared.py",
+        "problems/test_advice.py", "api/training/test_games.py", "api/training/test_branches.py",
+        "api/training/test_elo.py", "cli/training/test_spellings.py", "cli/training/test_points_compared.py",
         "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
         "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "worker/files/test_checkpoints.py",
         "pools/test_lifecycle.py", "training/ratings/test_ratings.py", "compat/test_logs.py",
         "api/training/test_rollback.py", "api/training/test_progress.py", "scheduling/test_choice_of_copies.py",
-        "data/test_output.py", "fleet/test_update.py",
+        "data/test_output.py", "fleet/test_update.py", "api/cluster/test_events.py",
         # Statistics and schedules that need many samples, and stores that need many files.
         "training/ratings/test_statistics.py", "training/planners/test_cmaes.py", "api/files/test_volumes.py",
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
         "api/training/test_slow_machines.py", "scheduling/test_machine_time.py", "api/training/test_controller.py",
         "api/training/test_safeguards.py", "api/training/test_changes.py", "api/training/test_league.py",
-        "worker/games/test_opponent.py", "api/training/test_trainer_plays.py",
-        "api/training/test_lag.py", "api/training/test_isolation.py", "api/training/test_full_items.py",
-        "api/training/test_groups.py", "api/training/test_points.py", "api/training/test_usable_games.py",
-        "api/training/test_boards.py", "api/training/test_milestones.py", "problems/test_stalls.py",
-        "api/training/test_match_budget.py",
-        "api/training/test_match_workers.py",
-        "problems/test_failing_items.py",
-        "problems/test_matches.py", "problems/test_gpu_load.py", "api/server/test_review.py",
-        "api/work/test_websocket.py", "state/training/test_history_properties.py", "pools/providers/test_rented.py",
+        "worker/games/test_opponent.py", "api/training/test_trainer_plays.py", "api/training/test_lag.py",
+        "api/training/test_isolation.py", "api/training/test_full_items.py", "api/training/test_groups.py",
+        "api/training/test_points.py", "api/training/test_usable_games.py", "api/training/test_boards.py",
+        "api/training/test_milestones.py", "problems/test_stalls.py", "api/training/test_match_budget.py",
+        "api/training/test_match_workers.py", "problems/test_failing_items.py", "problems/test_matches.py",
+        "problems/test_gpu_load.py", "api/server/test_review.py", "api/work/test_websocket.py",
+        "state/training/test_history_properties.py", "pools/providers/test_rented.py",
         "state/queue/test_failing_workers.py", "worker/files/test_files.py", "worker/games/test_timing.py",
         "api/admin/test_archive_upkeep.py", "api/admin/test_archive_sync.py", "api/files/test_transfer.py",
         "api/training/test_runs_side_by_side.py", "api/training/test_repeats.py", "pools/test_replacing.py",
         "training/planners/test_plans.py", "state/queue/scheduling/test_submitters.py", "state/test_old_logs.py",
+        "api/training/stateful",
         # Commands and pages against such a cluster.
-        "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/demo/test_loop.py", "cli/support/test_options.py",
+        "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/support/test_options.py",
         "cli/support/test_tables.py", "cli/test_live.py", "cli/training/test_elo.py", "cli/training/test_names.py",
         "cli/work/test_lock.py", "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
-        "docs/test_training_pages.py", "cli/training/test_run_argument.py", "cli/training/test_result_import.py",
-        "cli/laptop/test_commands.py", "cli/training/test_seeds.py", "cli/training/test_experiments.py",
-        "cli/test_manual.py", "cli/work/test_policy_names.py",
+        "cli/training/test_run_argument.py", "cli/training/test_result_import.py", "cli/laptop/test_commands.py",
+        "cli/training/test_seeds.py", "cli/training/test_experiments.py", "cli/test_manual.py",
+        "cli/work/test_policy_names.py", "cli/test_uploads.py", "dashboard/test_dashboard_command.py",
         # Other programs: a browser, sshd, pip, Slurm, Prometheus, and pytest itself.
-        "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_release.py",
-        "fleet/test_rolling.py", "fleet/test_ssh.py", "release/test_bare_machine.py", "test_wheel.py",
-        "node/test_libraries.py", "bin",
-        "pools/providers/test_slurm.py", "ops", "worker/games/test_check.py", "games/test_examples.py",
-        "worker/games/test_check_trainer.py", "worker/test_frameworks.py",
+        "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_ssh.py",
+        "release/test_bare_machine.py", "test_wheel.py", "bin", "pools/providers/test_slurm.py", "ops",
+        "worker/games/test_check.py", "games/test_examples.py", "worker/games/test_check_trainer.py",
         "pools/test_real_faults.py", "worker/test_not_root.py", "dashboard/test_training_pages.py",
         "dashboard/test_run_pages.py",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
         "api/test_schemathesis.py", "fuzz", "gossip/test_core.py", "pools/test_properties.py",
         "training/builtin/test_learning.py", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
-        "consensus/modes/test_election_model.py", "chaos", "bench", "api/server/test_json.py", "test_sandbox.py",
+        "consensus/modes/test_election_model.py", "chaos", "bench", "api/server/test_json.py",
+    ),
+    "long": (
+        # Whole trainings and deployments. The tier before keeps one of each kind.
+        "docs/test_training_pages.py", "cli/demo/test_loop.py", "fleet/test_rolling.py", "fleet/test_release.py",
+        # Real clusters for rules that are also tested in one process.
+        "integration/test_boards.py", "integration/test_branches.py", "integration/test_folding.py",
+        "integration/test_hung_training.py", "integration/test_outliers.py",
+        # Rare surroundings: an engine at its limits, bad links, missing libraries, and users' frameworks.
+        "integration/test_engine_limits.py", "relay/test_nat.py", "relay/test_thin_link.py", "node/test_libraries.py",
+        "worker/test_frameworks.py",
+        # Searches that the stages sim and chaos of .ci/run repeat, and tests of the tools that those stages run.
+        "properties", "chaos/test_sim_property.py", "chaos/test_sim_modes.py", "chaos/test_sim_commands.py",
+        "chaos/test_live_run.py", "chaos/live/test_loopback.py", "chaos/live/test_netns.py", "test_sandbox.py",
+        # Statistics over many simulated runs.
+        "bench/test_circle.py", "bench/test_variants.py", "bench/test_verdicts.py",
     ),
 }  # fmt: skip
-"""``bin/test`` runs the default tier, and ``bin/test --rest`` the other. ``.ci/run`` runs both."""
+"""``bin/test`` runs the default tier, and ``bin/test --rest`` the next. ``.ci/run`` runs both, and ``--long`` all."""
 
 PARTS = {
     "core": ("",),
@@ -110,6 +120,7 @@ PARTS = {
 """The parts of ``bin/test --long``. Each should end within 30 minutes on 2 cores."""
 
 STARTED_FIRST = (
+    "integration/test_upgrade.py", "compat", "cli/laptop", "test_house.py",
     "fleet/test_rolling.py", "run/test_cluster.py", "worker/test_not_root.py", "dashboard/test_dashboard.py",
     "release/test_bare_machine.py", "integration", "node", "state/queue/test_model_queue.py", "cli/demo", "worker",
 )  # fmt: skip
@@ -129,7 +140,7 @@ def group_of(file: Path, groups: Mapping[str, Iterable[str]]) -> str | None:
 
 
 def is_chosen(file: Path, config: pytest.Config) -> bool:
-    """Whether the command line asks for this file. Paths and ``-k`` choose from both tiers."""
+    """Whether the command line asks for this file. Paths and ``-k`` choose from all tiers."""
     option = config.option
     if option.part:
         return group_of(file, PARTS) == option.part

@@ -102,6 +102,7 @@ async def test_stale_file_fault_skips_an_unreadable_disk(tmp_path: Path) -> None
     assert (fault.effect().count, fault.effect().reason) == (0, "n1: Is a directory")
 
 
+@pytest.mark.long
 @needs_volumes
 def test_corrupted_voter_recovers_or_refuses_to_start_and_rejoins(tmp_path: Path) -> None:
     results = tmp_path / "damage.jsonl"

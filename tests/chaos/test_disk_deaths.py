@@ -47,6 +47,7 @@ def test_wal_survives_a_crash_or_error_at_every_syscall(tmp_path: Path) -> None:
     assert results.faults > 800
 
 
+@pytest.mark.long
 @needs_strace
 @needs_volumes
 def test_voters_lose_nothing_after_syscall_faults() -> None:

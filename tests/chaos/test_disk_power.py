@@ -43,6 +43,7 @@ def test_wal_keeps_synced_data_across_power_cuts(tmp_path: Path) -> None:
     assert line["command"].startswith("python -m chaos.disk.power --nodes 0 --cuts 60")
 
 
+@pytest.mark.long
 @needs_volumes
 def test_wal_without_fsync_is_detected() -> None:
     code, output = power("--nodes", "0", "--cuts", "60", "--seed", "5", "--mutant", "sync_that_syncs_nothing")
@@ -124,6 +125,7 @@ def test_leader_without_a_majority_and_two_leaders_are_detected(tmp_path: Path) 
     assert votes.read_log("n2", other) == ["n2 and n1 both led term 5"]
 
 
+@pytest.mark.long
 @needs_volumes
 def test_voters_keep_acknowledged_writes_across_power_cuts() -> None:
     code, output = power("--nodes", "3", "--cuts", "6", "--seed", "5")

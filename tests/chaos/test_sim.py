@@ -30,11 +30,10 @@ def test_another_seed_gives_another_trace() -> None:
     assert simulate(SeedSpec(1, 5.0, 3)).trace != simulate(SeedSpec(2, 5.0, 3)).trace
 
 
-@pytest.mark.parametrize("seed", sampled(range(10), usual=range(2)))
-def test_seed_has_no_violation(seed: int) -> None:
-    """This is a small sample. ``.ci/run`` runs more seeds, and longer ones."""
-    result = simulate(SeedSpec(seed, 30.0, None))
-    assert result.violation is None, f"{result.violation}\npython -m chaos.sim replay {seed} --seconds 30 --timeline"
+def test_seed_has_no_violation() -> None:
+    """``.ci/run`` and ``test_sim_long.py`` run more seeds, and longer ones."""
+    result = simulate(SeedSpec(0, 30.0, None))
+    assert result.violation is None, f"{result.violation}\npython -m chaos.sim replay 0 --seconds 30 --timeline"
     assert result.endings["done"] > 20
 
 

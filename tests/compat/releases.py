@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from tests.breadth import sampled
 
 
 class Release(NamedTuple):
@@ -27,7 +29,15 @@ RELEASES = {
 }
 
 
+LAST = list(RELEASES)[-1]
+
+
 def since(first: str) -> list[str]:
     """The names of this release and of all later ones."""
     names = list(RELEASES)
     return names[names.index(first) :]
+
+
+def sampled_since(first: str) -> list[Any]:
+    """``since`` for ``parametrize``. Only ``--long`` tries the releases before the last."""
+    return sampled(since(first), usual=[LAST])

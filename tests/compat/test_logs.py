@@ -14,8 +14,12 @@ from ringraft.state.encoding.codec import decode_entry
 from ringraft.state.encoding.versions import OPS, TAGS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Done
+from tests.breadth import by_tier
 from tests.compat.recorded_logs import digest_of, read_logs
-from tests.compat.releases import RELEASES
+from tests.compat.releases import LAST, RELEASES, sampled_since
+
+OLDER_LOGS_STEP = by_tier(5, long=1)
+"""Of the releases before the last, one log in so many is replayed."""
 
 
 class Replay(NamedTuple):
@@ -28,7 +32,8 @@ class Replay(NamedTuple):
 @functools.cache
 def replay(name):
     release, found = RELEASES[name], Replay([], set())
-    for log in read_logs(release.directory / "logs.msgpack.xz"):
+    step = 1 if name == LAST else OLDER_LOGS_STEP
+    for log in read_logs(release.directory / "logs.msgpack.xz")[::step]:
         machine = StateMachine(strict=True, version=log.version)
         with log.sizes_set():
             for (index, encoded), digest in zip(log.entries, log.digests, strict=True):
@@ -50,7 +55,7 @@ def test_the_logs_of_a_release_give_its_digests(name):
     assert not differences, "\n".join([f"{len(differences)} logs of {name} differ: {advice}", *differences])
 
 
-@pytest.mark.parametrize("name", RELEASES)
+@pytest.mark.parametrize("name", sampled_since("0.1.0"))
 def test_every_command_of_a_release_takes_effect_in_one_of_its_logs(name):
     released = {tag for tag, op in OPS.items() if op.declared.since <= RELEASES[name].command_version}
     missing = sorted(released - replay(name).accepted)

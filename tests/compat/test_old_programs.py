@@ -13,7 +13,7 @@ import pytest
 from chaos.live.builds import LAST_RELEASE, NO_HISTORY, has_history, release_code
 from ringraft.state.model import COMMAND_VERSION
 from tests import forking
-from tests.compat.releases import RELEASES, since
+from tests.compat.releases import RELEASES, sampled_since, since
 from tests.integration.cluster import Process
 from tests.integration.loops import SECRET, SECURED, Loops
 from tests.waiting import HANG_S, eventually
@@ -125,7 +125,7 @@ def test_the_last_releases_client_adds_waits_lists_and_transfers(cluster, tmp_pa
     assert found == [{"number": 7}, ["COMPLETED"], "some weights"]
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", sampled_since("0.1.0"))
 def test_every_release_saves_a_backup_that_todays_restores_whole(cluster, loop, release, tmp_path):
     path = tmp_path / "daily.backup"
     files = ("--files", tmp_path / "files") if release in since("0.3.0") else ()

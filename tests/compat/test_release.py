@@ -23,7 +23,7 @@ from ringraft.state.machine import StateMachine
 from tests import forking
 from tests.compat import receiver
 from tests.compat.public_names import REQUIRED, metric_names, public_names
-from tests.compat.releases import RELEASES, since
+from tests.compat.releases import RELEASES, sampled_since
 from tests.integration.backup_kit import ringraft
 from tests.integration.cluster import Cluster, Process
 from tests.waiting import eventually
@@ -166,7 +166,7 @@ def test_a_voter_and_a_worker_resume_from_their_data_directories(cluster, expect
     assert list(breaking_changes(recorded, live)) == []
 
 
-@pytest.mark.parametrize("release", since("0.2.0"), indirect=True)
+@pytest.mark.parametrize("release", sampled_since("0.2.0"), indirect=True)
 def test_a_loop_and_a_checkpointed_command_go_on_after_the_upgrade(cluster, expected):
     assert_reads(cluster.start(), expected["output"])
     cluster.post("n1", "/work/types/evaluation/resume").ok()
@@ -183,7 +183,7 @@ def test_a_loop_and_a_checkpointed_command_go_on_after_the_upgrade(cluster, expe
     assert (status["state"], len(status["history"])) == ("done", 2), status
 
 
-@pytest.mark.parametrize("release", since("0.3.0"), indirect=True)
+@pytest.mark.parametrize("release", sampled_since("0.3.0"), indirect=True)
 def test_an_endless_loop_pools_and_receivers_go_on_after_the_upgrade(cluster, expected):
     recorded, status = expected["others"], f"/loop/status?id={expected['endless loop']}"
     cluster.start()
@@ -217,7 +217,7 @@ def test_an_endless_loop_pools_and_receivers_go_on_after_the_upgrade(cluster, ex
     assert [one["parent_generation"] for one in rows.values()] == [None, *list(rows)[:-1]]
 
 
-@pytest.mark.parametrize("release", since("0.3.0"), indirect=True)
+@pytest.mark.parametrize("release", sampled_since("0.3.0"), indirect=True)
 def test_a_joined_worker_keeps_its_identity_and_a_join_token_still_enrols(cluster, expected, tmp_path):
     # Only the voter's port differs from the recording.
     addresses, old = (f"127.0.0.1:{cluster.ports[0]}",), JoinToken.parse(expected["join token"])
@@ -236,7 +236,7 @@ def test_a_joined_worker_keeps_its_identity_and_a_join_token_still_enrols(cluste
         eventually(lambda work_id=work_id: cluster.item(work_id)["state"] == "COMPLETED")
 
 
-@pytest.mark.parametrize("release", since("0.4.0"), indirect=True)
+@pytest.mark.parametrize("release", sampled_since("0.4.0"), indirect=True)
 def test_volumes_exclusions_rollbacks_and_verdicts_on_workers_can_be_read_and_undone(cluster, expected):
     cluster.start()
     positions, first = [], 0
@@ -269,7 +269,7 @@ def test_volumes_exclusions_rollbacks_and_verdicts_on_workers_can_be_read_and_un
 
 @pytest.mark.process
 @pytest.mark.skipif(object_store.find_weed() is None, reason=object_store.MISSING)
-@pytest.mark.parametrize("release", since("0.3.0"), indirect=True)
+@pytest.mark.parametrize("release", sampled_since("0.3.0"), indirect=True)
 def test_a_bucket_serves_its_voter_and_restores_a_cluster(release, expected, tmp_path):
     url = f"s3://{object_store.BUCKET}/recorded"
     with object_store.seaweedfs(unpacked(release, tmp_path) / "weed") as endpoint:

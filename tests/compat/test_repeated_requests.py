@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from chaos.live.builds import NO_HISTORY, ROOT, has_history, release_code
-from tests.compat.releases import RELEASES, since
+from tests.compat.releases import RELEASES, sampled_since
 from tests.integration.cluster import Process
 from tests.integration.loops import SECRET, SECURED, Loops
 
@@ -46,7 +46,7 @@ def run_script(cluster):
 
 
 @pytest.mark.skipif(not has_history(), reason=NO_HISTORY)
-@pytest.mark.parametrize("release", since("0.5.0"))
+@pytest.mark.parametrize("release", sampled_since("0.5.0"))
 def test_repeated_requests_exist_after_the_upgrade_and_after_a_change_of_the_run(release, tmp_path):
     (game := tmp_path / "toy").mkdir()
     (game / "game.yaml").write_text(GAME)

@@ -117,6 +117,7 @@ async def test_overview_shows_strength_gpus_and_failures_and_links_to_output(pag
     assert {request.split("/")[2] for request in page.requests if "//" in request} == {url.split("/")[2]}
 
 
+@pytest.mark.long
 async def test_every_page_fits_phone_and_desktop_and_labels_its_controls(page, cluster, tmp_path):
     gauntlet, tournament = (
         cluster.get("n1", f"/{kind}/list").ok()["items"][0]["id"] for kind in ("gauntlet", "tournament")

@@ -120,6 +120,7 @@ def test_a_worker_that_is_told_to_stop_hands_in_the_last_files(go):
     assert go.events("end") and go.games() == 2 * len(go.events("file"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("code", "error"),
     [
@@ -142,6 +143,7 @@ def test_a_fault_shows_as_an_error_and_the_games_before_it_are_kept(go, code, er
     eventually(lambda: not go.items("RUNNING") and go.games() == 2 * len(go.events("file")))
 
 
+@pytest.mark.long
 def test_a_hang_ends_at_the_time_limit(go):
     go.add_engine(timeout_s=15, max_attempts=1, grace_s=1)
     go.player("w1")
@@ -154,6 +156,7 @@ def test_a_hang_ends_at_the_time_limit(go):
     assert go.games() >= 2 * sum(line["pid"] == first for line in go.events("file"))
 
 
+@pytest.mark.long
 def test_an_engine_outlives_a_silent_cluster(go):
     go.add_engine()
     go.player("w1", "worker.lease_s=5")
@@ -192,6 +195,7 @@ def test_a_second_run_gets_its_share_by_moving_as_few_slots_as_needed(go):
     assert len(go.events("start")) == 6
 
 
+@pytest.mark.long
 def test_a_loop_with_an_end_a_single_item_and_a_check_take_enough_games(go):
     game = go.add_engine()
     go.player("w1", types=("selfplay", "training", "evaluation"))
@@ -227,6 +231,7 @@ def test_ordinary_self_play_that_is_stopped_keeps_its_games_and_the_rest_is_play
     assert go.games() == 10
 
 
+@pytest.mark.long
 def test_status_and_loop_start_name_a_stage_whose_items_are_lost_with_their_machines(go):
     go.add_engine(is_batch=True)
     (go.directory / "hold").touch()

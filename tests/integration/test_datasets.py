@@ -69,6 +69,7 @@ def trained(cluster, work_id):
     return tuple(map(int, head)), files
 
 
+@pytest.mark.long
 def test_a_loop_and_then_a_campaign_train_on_windows_of_one_dataset_through_a_killed_leader(toy):
     sizes = {"num_games": 6, "games_per_item": 2, "judge_games": 2, "final_games": 2, "rating_share": 0}
     name = toy.post("n1", "/loop/start", {"board_type": "toy", "generations": 2, "window_games": 7, **sizes}).ok()["id"]

@@ -20,6 +20,7 @@ while not journal.with_name("may_exit").exists():
 """
 
 
+@pytest.mark.long
 def test_matches_take_turns_on_the_rest_of_a_card_and_the_engine_plays_on(go):  # noqa: F811
     go.add_engine(requirements={"gpu": {"count": 0.75}})
     card = {"gpus": [{"name": "card", "vram_gb": 24}]}

@@ -18,6 +18,7 @@ def states(cluster: Cluster, asked: str) -> dict[str, str]:
     return {peer["node_id"]: peer["state"] for peer in cluster.get(asked, "/peers").ok()}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", ["swim", "hybrid"])
 def test_all_nodes_see_a_kill_and_a_restart_and_exit_cleanly(tmp_path: Path, mode: str) -> None:
     cluster = Cluster(tmp_path, *QUICK, "--set", f"membership.mode={mode}", environment=SECRET)

@@ -254,6 +254,7 @@ def test_a_url_signs_the_md5_and_the_store_refuses_a_damaged_upload(stored):
     assert put_to(url, data, headers) == 200
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not has_history(), reason=NO_HISTORY)
 def test_the_last_releases_worker_and_command_store_files_under_aws_rules(tmp_path, endpoint, proxy):
     old = last_release(tmp_path / "release")
@@ -334,6 +335,7 @@ def test_a_failing_store_shows_its_reason_and_everything_catches_up(stored, prox
     assert stored.get("n1", "/status").ok()["term"] == term
 
 
+@pytest.mark.long
 def test_setting_the_store_on_a_running_cluster_moves_its_files(tmp_path, endpoint):
     with closing(Stored(tmp_path, endpoint, has_store=False)) as cluster:
         cluster.start()
@@ -364,6 +366,7 @@ def test_a_wrong_key_in_the_shell_is_not_blamed_on_the_voters(endpoint):
     assert done.returncode == 1 and "check this shell's AWS_ variables" in done.stderr
 
 
+@pytest.mark.long
 def test_a_wrong_bucket_is_reported_at_start_and_by_doctor(tmp_path, endpoint):
     wrong = ("--set", "data.store=s3://no-such-bucket/runs", "--set", f"data.store_endpoint={endpoint}")
     with closing(Stored(tmp_path, endpoint, *wrong, voters=1, has_store=False)) as cluster:
@@ -444,6 +447,7 @@ def test_one_restore_from_the_store_brings_back_a_training_whose_disks_are_all_l
         assert after["games"][: len(before["games"])] == before["games"]
 
 
+@pytest.mark.long
 def test_the_list_of_older_games_survives_the_loss_of_every_disk(tmp_path, endpoint):
     flags = ("--set", "backup.every_s=1", "--set", "campaign.listed_files_max=100", "--set", "data.games_bytes_max=1")
     with closing(Stored(tmp_path, endpoint, *flags, voters=1)) as cluster:
@@ -961,6 +965,7 @@ async def test_a_clone_of_the_machine_deletes_nothing_until_the_original_could_o
     assert not await one.has(loose) and stored.isdisjoint(await one.keys("backups"))
 
 
+@pytest.mark.long
 def test_a_drill_and_a_copied_directory_are_never_taken_for_the_original(tmp_path, endpoint):
     def back_up(cluster, times=1):
         for _ in range(times):

@@ -186,6 +186,7 @@ def test_campaigns_without_a_gate_promote_every_model_and_rate_it_against_the_on
     assert 'judge={"gate": false}' in warning
 
 
+@pytest.mark.long
 def test_gauntlets_tournaments_and_tuning_take_a_registered_game(cluster):
     judged = cluster.plan("gauntlet", board_type="nim", candidate="perfect", opponents=["random"], games_per_item=40)
     assert judged["passed"]

@@ -78,6 +78,7 @@ def uploaded_bytes(cluster: Cluster) -> float:
     return sum(float(line.split()[-1]) for line in lines if "bytes" in line and '="result"' in line)
 
 
+@pytest.mark.long
 def test_more_games_than_the_disk_holds_are_uploaded_once_and_reach_every_voter(small: Cluster) -> None:
     before = uploaded_bytes(small)
     for item in run(small, "selfplay", 11):

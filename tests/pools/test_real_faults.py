@@ -159,6 +159,7 @@ async def test_a_slurm_pool_seldom_logs_in(world, monkeypatch, jobs, logins_max)
     assert waits(world) == [Naming("queue", "Priority")] * jobs and not world.problems()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(by_tier(1, long=8)))
 @pytest.mark.parametrize("provider", ["vast", "runpod"])
 @simulated

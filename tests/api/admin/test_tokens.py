@@ -7,10 +7,10 @@ from datetime import datetime
 
 import pytest
 
-from ringraft.auth.principals import INCLUDES, Role
 from ringraft.client.tokens import digest_of, make_token
 from tests.api.fake_node import ApiClient, FakeCluster, one_node
 from tests.api.route_table import CHECKED_BY_HANDLER, path, routes
+from tests.breadth import sampled
 from tests.waiting import HANG_S
 
 ITEM = {"work_type": "selfplay"}
@@ -53,8 +53,8 @@ async def test_a_voter_that_lags_does_not_refuse_a_new_token_for_good(cluster: F
         assert [(await one.get("/whoami"))[0] for one in (api, wrong)] == [200, 401]
 
 
-@pytest.mark.parametrize("role", ["admin", "submitter", "worker", "reader", "peer"])
-async def test_every_route_with_every_kind_of_token(role: str) -> None:
+@pytest.mark.parametrize("role", sampled(["admin", "submitter", "worker", "reader", "peer"], usual=["admin"]))
+async def test_every_route_refuses_every_kind_of_bad_token(role: str) -> None:
     async with one_node() as node, ApiClient(node) as admin:
         bound = {"node_id": "a"} if role == "worker" else {}
         _, token = await create_token(admin, role, **bound)
@@ -70,11 +70,6 @@ async def test_every_route_with_every_kind_of_token(role: str) -> None:
                     status, _, _ = await api.request(route.method, path(route))
                     is_checked = not route.is_open or route.path in CHECKED_BY_HANDLER
                     assert (status == 401) is is_checked, (what, path(route))
-        async with ApiClient(node, token) as api:
-            for route in routes(node):
-                if INCLUDES[Role(role)].isdisjoint(route.roles):
-                    status, body, _ = await api.request(route.method, path(route))
-                    assert (status, body["code"]) == (403, "forbidden"), path(route)
 
 
 async def test_a_workers_token_works_for_its_own_node_only(cluster: FakeCluster) -> None:

@@ -218,6 +218,7 @@ async def test_after_a_fall_is_accepted_the_next_is_measured_from_the_new_level(
     assert left == 14 and toy.elos[run.model(to)] == 50 and list(toy.told.values())[-1] == "rolled_back"
 
 
+@pytest.mark.long
 async def test_after_a_fall_is_accepted_a_plateau_is_measured_from_the_new_level(run, toy):
     await toy.start(on_collapse="pause", on_plateau="pause")
     await toy.collapse()
@@ -312,6 +313,7 @@ async def test_a_plateau_pauses_and_a_resumed_loop_gets_more_generations(run, to
     assert toy.loop.state == "ACTIVE"
 
 
+@pytest.mark.long
 async def test_a_slow_decline_that_pauses_as_a_plateau_is_not_told_to_resume(run, toy):
     toy.gain = 0
     await toy.start(on_plateau="pause")
@@ -324,6 +326,7 @@ async def test_a_slow_decline_that_pauses_as_a_plateau_is_not_told_to_resume(run
     assert "loop recover" in problem.fix
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("action", ["warn", "pause"])
 async def test_a_plateau_says_what_the_last_third_gained_and_cost(run, toy, action):
     await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True, cost_per_hour=360)

@@ -154,7 +154,7 @@ def judged(loop):
 
 
 @pytest.mark.parametrize("score", sampled([ROUT, CLOSE], usual=[ROUT]))
-@pytest.mark.parametrize("slots", [4, 1])
+@pytest.mark.parametrize("slots", sampled([4, 1], usual=[1]))
 @pytest.mark.parametrize("kind", LOOPS)
 async def test_an_added_machine_never_makes_a_loop_a_tenth_slower(tmp_path, kind, slots, score):
     fast, ratios = {"fast": (slots, 1)}, {}
@@ -186,6 +186,7 @@ async def test_equal_machines_lose_no_time_to_copies_and_keep_their_trainer(tmp_
     assert run.now_ms <= 1.02 * without.now_ms and len(run.done_by("training")) == 1
 
 
+@pytest.mark.long
 async def test_trials_cost_little_where_the_fast_machine_has_room_for_every_round(tmp_path):
     alone = await run_loop(tmp_path, "with an end", {"fast": (16, 1)}, generations=12)
     both = await run_loop(tmp_path, "with an end", {"fast": (16, 1), "slow": (16, 10)}, generations=12)
@@ -328,6 +329,7 @@ class Varying(Machines):
         return sorted(names, key=lambda name: place(Claim(name, None, 1, None, None)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "more"),
     [

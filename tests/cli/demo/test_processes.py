@@ -16,6 +16,7 @@ from tests.node.processes import free_ports
 from tests.waiting import HANG_S, eventually
 
 
+@pytest.mark.long
 def test_demo_kills_the_leader_and_records_every_game_once(tmp_path: Path) -> None:
     pytest.importorskip("pyspiel", reason="the games need the extra [selfplay]")
     forking.server()  # It outlives the test, so it must not count as a process of the demo.
@@ -51,6 +52,7 @@ def test_dev_cluster_survives_killing_the_leader(tmp_path: Path) -> None:
     assert run(tmp_path, "dev", "status").returncode == 4
 
 
+@pytest.mark.long
 def test_dev_cluster_with_a_secret_starts_and_kills_a_node(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     words = ("dev", "--voters", "1", "--workers", "1", "--port", str(free_ports(1)[0]))
@@ -69,6 +71,7 @@ def test_dev_cluster_with_a_secret_starts_and_kills_a_node(tmp_path: Path) -> No
         assert stop_process(process) == 0
 
 
+@pytest.mark.long
 def test_two_dev_clusters_run_side_by_side(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ports = dict(zip("ab", map(str, free_ports(2)), strict=True))
     small = ("dev", "--voters", "1", "--workers", "0")

@@ -203,6 +203,7 @@ def test_events_are_posted(laptop, cluster):
     assert b"idle" in bodies.get_nowait()
 
 
+@pytest.mark.long
 def test_the_script_of_the_macos_job_passes(laptop):
     make_locks(laptop.home)
     (laptop.home / "ringraft").write_text(f'#!/bin/sh\nexec {shlex.join(LIKE_MACOS)} "$@"\n')

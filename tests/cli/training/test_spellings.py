@@ -15,6 +15,7 @@ from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import finish, ok
 from tests.api.training.test_boards import BOTH
 from tests.api.training.test_games import upload
+from tests.breadth import sampled
 from tests.cli.training.test_run_argument import Shell
 
 RUNS = (
@@ -102,7 +103,7 @@ def corrected(spelling, command):
     return released.removesuffix(" advises discs")
 
 
-@pytest.mark.parametrize("spelling", SPELLINGS)
+@pytest.mark.parametrize("spelling", sampled(SPELLINGS, usual=list(SPELLINGS)[::4]))
 async def test_only_the_wrong_answers_have_changed(spelling, run_at, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     expected = {command: corrected(spelling, command) for command in RELEASED[spelling]}

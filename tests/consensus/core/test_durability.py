@@ -13,7 +13,7 @@ from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.messages import Append, Appended, ChunkAck, RequestVote, Vote
 from ringraft.state.model import Done
-from tests.breadth import by_tier, examples
+from tests.breadth import by_tier, examples, sampled
 from tests.consensus.raft_kit import Cluster, cluster, note, run
 from tests.consensus.support import Watchdog, virtual
 from tests.waiting import advance, within
@@ -278,7 +278,7 @@ def test_acknowledged_writes_survive_random_faults(
     run(survive(count, seed, schedule))
 
 
-@pytest.mark.parametrize("count", [1, 3, 5])
+@pytest.mark.parametrize("count", sampled([1, 3, 5], usual=[1, 3]))
 @pytest.mark.parametrize("seed", range(by_tier(1, long=4)))
 def test_acknowledged_writes_survive_repeated_power_cuts(count: int, seed: int) -> None:
     rng = random.Random(f"{count} {seed}")

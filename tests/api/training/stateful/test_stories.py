@@ -8,10 +8,10 @@ from ringraft.games import manifest
 from tests.api.training.stateful import choices
 from tests.api.training.stateful.machine import Runs, draw_stories, healthy_story
 from tests.api.training.stateful.world import play
-from tests.breadth import by_tier
 
 
-@pytest.mark.parametrize("seed", range(by_tier(1, long=20)))
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(20))
 def test_runs_advance_on_usable_games_and_stop_no_other(seed):
     draw_stories(Runs, seed)
 
