@@ -95,7 +95,8 @@ async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path:
         assert status["quorum_size"] == 3
 
         code, _, stderr = await cli("node", "members", "remove", leader, "--addr", known)
-        assert (code, stderr) == (0, f"{leader} was removed\n")
+        assert (code, stderr.splitlines()[-1]) == (0, f"{leader} was removed")
+        assert status["cluster_id"] in stderr
         left = cluster.voters.pop(leader)
         assert await asyncio.to_thread(left.wait) == 0
         assert "was removed from the cluster" in left.errors()
