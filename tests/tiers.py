@@ -24,65 +24,37 @@ TIERS = {
         "integration/test_trainer_state.py", "node/test_lost_tail_process.py", "node/test_voters_process.py",
         # The checkers that judge the fault runs.
         "chaos/test_conservation.py", "chaos/test_linearizability.py",
-        # What every user meets first: the queue's API and an authenticated cluster.
-        "integration/test_contract_queue.py", "defences/test_authorization.py",
+        # What every user meets first: the queue's API, its commands, a game's file and a loop.
+        "integration/test_contract_queue.py", "cli/work/test_work.py", "games/test_manifest.py",
+        "api/training/test_loops.py",
     ),
     "rest": (
+        # The features that build on the log, the queue and the worker.
+        "api/admin", "api/cluster", "api/files", "api/training", "cli", "client", "dashboard", "duties/notify", "fleet",
+        "games", "gossip", "membership", "pools", "problems", "relay", "release", "rescue", "run", "tls",
+        "training/builtin", "worker/bundles", "worker/files", "worker/games", "worker/machine", "worker/process",
         # Whole clusters of real processes.
-        "integration", "defences", "run/test_cluster.py", "run/test_dev.py", "run/test_lightning.py", "node/enrolment",
-        "node/test_cluster_process.py", "membership/conformance", "tls/test_tls_cluster.py", "tls/test_secure_docs.py",
-        "worker/test_live.py", "cli/demo/test_processes.py", "compat/test_release.py", "compat/test_old_programs.py",
-        "compat/test_repeated_requests.py", "api/training/test_versions.py", "relay/test_relaying.py",
-        "api/training/test_deleted_files.py", "run/test_moved_jobs.py",
+        "integration", "defences", "node/enrolment", "node/test_cluster_process.py", "worker/test_live.py",
+        "compat/test_release.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
-        "worker/process/test_programs.py", "worker/process/test_warm.py", "worker/games/test_stage.py",
-        "games/test_katago_example.py", "training/builtin/test_selfplay.py", "worker/games/test_rounds.py",
-        "worker/machine/test_cards.py", "run/test_trial.py", "run/test_reruns.py", "worker/bundles/test_bundles.py",
-        "worker/process/test_sessions.py", "worker/process/test_parents.py", "worker/bundles/test_full_disk.py",
-        "games/test_katago_setup.py", "worker/games/test_match_results.py",
         # Every route, crash point or mode in turn. The default tier has a smaller test of each of these subjects.
-        "api/server/test_auth.py", "api/admin/test_tokens.py", "api/files/test_sync.py", "api/files/test_keeping.py",
-        "problems/test_advice.py", "api/training/test_games.py", "api/training/test_branches.py",
-        "api/training/test_elo.py", "cli/training/test_spellings.py", "cli/training/test_points_compared.py",
-        "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
-        "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "worker/files/test_checkpoints.py",
-        "pools/test_lifecycle.py", "training/ratings/test_ratings.py", "compat/test_logs.py",
-        "api/training/test_rollback.py", "api/training/test_progress.py", "scheduling/test_choice_of_copies.py",
-        "data/test_output.py", "fleet/test_update.py", "api/cluster/test_events.py",
-        # Statistics and schedules that need many samples, and stores that need many files.
-        "training/ratings/test_statistics.py", "training/planners/test_cmaes.py", "api/files/test_volumes.py",
+        "api/server/test_auth.py", "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
+        "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "training/ratings/test_ratings.py",
+        "compat/test_logs.py", "scheduling/test_choice_of_copies.py", "data/test_output.py",
+        "api/server/test_forward.py",
+        # Statistics and schedules that need many samples.
+        "training/ratings/test_statistics.py", "training/planners/test_cmaes.py",
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
-        "api/training/test_slow_machines.py", "scheduling/test_machine_time.py", "api/training/test_controller.py",
-        "api/training/test_safeguards.py", "api/training/test_changes.py", "api/training/test_league.py",
-        "worker/games/test_opponent.py", "api/training/test_trainer_plays.py", "api/training/test_lag.py",
-        "api/training/test_isolation.py", "api/training/test_full_items.py", "api/training/test_groups.py",
-        "api/training/test_points.py", "api/training/test_usable_games.py", "api/training/test_boards.py",
-        "api/training/test_milestones.py", "problems/test_stalls.py", "api/training/test_match_budget.py",
-        "api/training/test_match_workers.py", "problems/test_failing_items.py", "problems/test_matches.py",
-        "problems/test_gpu_load.py", "api/server/test_review.py", "api/work/test_websocket.py",
-        "state/training/test_history_properties.py", "pools/providers/test_rented.py",
-        "state/queue/test_failing_workers.py", "worker/files/test_files.py", "worker/games/test_timing.py",
-        "api/admin/test_archive_upkeep.py", "api/admin/test_archive_sync.py", "api/files/test_transfer.py",
-        "api/training/test_runs_side_by_side.py", "api/training/test_repeats.py", "pools/test_replacing.py",
+        "scheduling/test_machine_time.py", "api/server/test_review.py", "api/work/test_websocket.py",
+        "state/training/test_history_properties.py", "state/queue/test_failing_workers.py",
         "training/planners/test_plans.py", "state/queue/scheduling/test_submitters.py", "state/test_old_logs.py",
-        "api/training/stateful",
-        # Commands and pages against such a cluster.
-        "cli/cluster/test_node.py", "cli/cluster/test_pool.py", "cli/support/test_options.py",
-        "cli/support/test_tables.py", "cli/test_live.py", "cli/training/test_elo.py", "cli/training/test_names.py",
-        "cli/work/test_lock.py", "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
-        "cli/training/test_run_argument.py", "cli/training/test_result_import.py", "cli/laptop/test_commands.py",
-        "cli/training/test_seeds.py", "cli/training/test_experiments.py", "cli/test_manual.py",
-        "cli/work/test_policy_names.py", "cli/test_uploads.py", "dashboard/test_dashboard_command.py",
-        # Other programs: a browser, sshd, pip, Slurm, Prometheus, and pytest itself.
-        "dashboard/test_dashboard.py", "fleet/test_login.py", "fleet/test_onhost.py", "fleet/test_ssh.py",
-        "release/test_bare_machine.py", "test_wheel.py", "bin", "pools/providers/test_slurm.py", "ops",
-        "worker/games/test_check.py", "games/test_examples.py", "worker/games/test_check_trainer.py",
-        "pools/test_real_faults.py", "worker/test_not_root.py", "dashboard/test_training_pages.py",
-        "dashboard/test_run_pages.py",
+        # The manual's commands against such a cluster.
+        "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
+        # Other programs: pip, Prometheus, and pytest itself.
+        "test_wheel.py", "bin", "ops", "worker/test_not_root.py",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
-        "api/test_schemathesis.py", "fuzz", "gossip/test_core.py", "pools/test_properties.py",
-        "training/builtin/test_learning.py", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
+        "api/test_schemathesis.py", "fuzz", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
         "consensus/modes/test_election_model.py", "chaos", "bench", "api/server/test_json.py",
     ),
     "long": (
@@ -129,7 +101,11 @@ STARTED_FIRST = (
 
 def entry_of(file: Path, entries: Iterable[str]) -> str | None:
     """Return the longest entry that is this file or one of its directories."""
-    return max((entry for entry in entries if file.is_relative_to(TESTS / entry)), key=len, default=None)
+    if not file.is_relative_to(TESTS):
+        return None
+    parts = file.relative_to(TESTS).parts
+    enclosing = {"/".join(parts[:count]) for count in range(len(parts) + 1)}
+    return max(enclosing.intersection(entries), key=len, default=None)
 
 
 def group_of(file: Path, groups: Mapping[str, Iterable[str]]) -> str | None:

@@ -38,7 +38,7 @@ from chaos.run.replacement import replace_voters
 from chaos.run.runner import Runner
 from chaos.run.shrink import shrink as find_shortest
 from chaos.run.soak.command import soak
-from chaos.run.suite import SUITE_RUNS, SUITE_S, left, plans, replacements, rows, run_all, store_plans
+from chaos.run.suite import QUICK_RUNS, SUITE_RUNS, SUITE_S, left, plans, replacements, rows, run_all, store_plans
 from chaos.run.table import bugs, render
 
 EXIT_VIOLATION, EXIT_UNSUPPORTED = 1, 2
@@ -229,8 +229,11 @@ reports_option = click.option(
 @env_option
 @reports_option
 @record_option
-def suite(duration: float, jobs: int, env: str | None, reports: Path, record: Path | None) -> None:
+@click.option("--quick", is_flag=True, help="Only the first runs: one in each mode, and an upgrade.")
+def suite(duration: float, jobs: int, env: str | None, reports: Path, record: Path | None, quick: bool) -> None:
     """Run the standard suite over all modes; exit with 1 if a run fails, and 2 if one cannot run."""
+    if quick:
+        sys.exit(_run_all(list(plans(env or _default_environment(), QUICK_RUNS, duration)), jobs, reports, record))
     runs = [*plans(env or _default_environment(), SUITE_RUNS, duration), *store_plans(duration)]
     worst = _run_all(runs, jobs, reports, record)
     for command, code, output in replacements(jobs):

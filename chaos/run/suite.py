@@ -15,6 +15,7 @@ from chaos.live.object_store import find_weed
 from chaos.run.plan import MODES, RunPlan
 
 SUITE_RUNS, SUITE_S = 8, 60.0
+QUICK_RUNS = 4
 FIRST_SEED = 1000
 GRACE_S = 600.0
 """The time allowed for a run beyond its fault phase. Each later phase also has its own time-out."""
