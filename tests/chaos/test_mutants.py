@@ -96,6 +96,7 @@ SAMPLE = (
 Rarer ones, such as ``conflict_not_cut``, are for ``python -m chaos.mutants run``, which searches for all."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", sampled(SAMPLE, usual=("token_not_compared", "term_not_kept")))
 def test_simulator_finds_the_mutant(name: str) -> None:
     with quiet():
@@ -103,6 +104,7 @@ def test_simulator_finds_the_mutant(name: str) -> None:
     assert result.rule is not None, f"{name} was not found in {result.seeds} seeds"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "how", "again"),
     [

@@ -44,6 +44,7 @@ def test_dense_faults_cause_no_violation(seed: int) -> None:
     assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --ops 4 --dense --timeline"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", sampled(range(14, 200, 20), usual=[14]))
 def test_forks_and_restores_among_faults_cause_no_violation(first: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Any change of the rules changes what a seed does. So seeds run until one has had both commands."""

@@ -136,6 +136,7 @@ def cluster(release, tmp_path):
         yield found
 
 
+@pytest.mark.parametrize("release", sampled_since("0.1.0"), indirect=True)
 def test_a_voter_and_a_worker_resume_from_their_data_directories(cluster, expected, names):
     assert_answers_as_recorded(cluster.start(), expected)
     assert cluster.item("after-the-snapshot")["state"] == "PENDING"

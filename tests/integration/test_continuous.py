@@ -173,6 +173,7 @@ def test_an_engine_outlives_a_silent_cluster(go):
     assert len(go.events("start")) == 1
 
 
+@pytest.mark.long
 def test_one_slot_alternates_with_trainings_and_a_command_with_a_model_is_started_again(go):
     go.add_engine(models="{model}")
     go.player("w1", types=("selfplay", "training", "evaluation"))
@@ -212,6 +213,7 @@ def test_a_loop_with_an_end_a_single_item_and_a_check_take_enough_games(go):
     assert go.engines() == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("source", ["item", "loop"])
 def test_ordinary_self_play_that_is_stopped_keeps_its_games_and_the_rest_is_played_again(go, source):
     go.add_engine(is_batch=True)

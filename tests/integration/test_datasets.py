@@ -150,6 +150,7 @@ match: {command: [sh, match.sh, "{num_games}"]}
 }
 
 
+@pytest.mark.long
 def test_a_loop_that_fails_on_a_damaged_file_trains_once_that_is_excluded_by_its_name(toy, tmp_path):
     for name, text in PACKED.items():
         (tmp_path / "game").mkdir(exist_ok=True)

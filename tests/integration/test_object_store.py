@@ -395,6 +395,7 @@ else:
 """
 
 
+@pytest.mark.long
 def test_one_restore_from_the_store_brings_back_a_training_whose_disks_are_all_lost(tmp_path, endpoint):
     def trained(steps):
         """The best model, once it has had at least this many trainings."""

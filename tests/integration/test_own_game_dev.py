@@ -106,6 +106,7 @@ def test_a_loop_improves_the_model_while_the_leader_and_a_worker_are_killed(dev)
     assert rated[report["best"]]["elo"] > rated[first]["elo"]
 
 
+@pytest.mark.long
 def test_a_restored_dev_cluster_runs_the_games_of_the_backup(dev):
     played = {"work_type": "selfplay", "board_type": "nim", "num_games": 2, "game_dataset": {"name": "saved"}}
     work_id = call(dev.urls[0], "POST", "/work/add", played).ok()["work_id"]

@@ -108,6 +108,7 @@ def test_work_goes_on_through_a_killed_leader(tmp_path, body_limit):
         assert "proxy" in alone.stderr and "<html>" not in alone.stderr and "applied" not in alone.stderr
 
 
+@pytest.mark.long
 def test_an_upload_that_cannot_pass_is_a_problem_that_names_the_limit(tmp_path):
     with behind_nginx(tmp_path, "8k") as cluster:
         work_id = cluster.add(work_type="t-write")

@@ -107,7 +107,6 @@ def test_a_loop_goes_on_from_the_good_generation_through_a_killed_leader_and_a_r
     assert words_of(undone["next_generation"])[: left + 1] == [*history, "good"], json.dumps(undone)
 
 
-@pytest.mark.long
 def test_a_training_does_not_wait_for_the_expired_games_that_a_rollback_reaches(tmp_path):
     flags = ("--set", "campaign.training_window=1")
     with closing(Cluster(tmp_path, *flags, voters=1, environment=SECURED)) as toy:

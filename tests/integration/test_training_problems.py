@@ -84,7 +84,6 @@ def test_faults_of_a_game_are_shown_and_told_and_go_when_it_is_corrected(cluster
         eventually(lambda: hook.about("diverged"))
 
 
-@pytest.mark.long
 def test_a_loop_undoes_a_typing_error_by_itself_and_says_so_once(cluster):
     with webhook() as hook:
         cluster.cli("notify", "add", f"json://{hook.address}/")

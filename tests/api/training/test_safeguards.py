@@ -203,6 +203,7 @@ async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(
     assert (await run.post("/loop/recover", id=toy.id, to=5))["generation"] == 5 and toy.problems == {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("gate", [False, True])
 async def test_after_a_fall_is_accepted_the_next_is_measured_from_the_new_level(run, toy, gate):
     await toy.start(gate=gate, on_collapse="pause")
@@ -238,6 +239,7 @@ async def test_a_fall_that_only_warns_ends_when_the_run_has_caught_up(toy):
     assert toy.problems == {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "gate"), [("endless", True), ("with an end", False)])
 async def test_a_fall_whose_models_rise_is_told_and_not_undone(toy, kind, gate):
     await toy.start(kind, gate=gate, on_collapse="rollback")
@@ -249,6 +251,7 @@ async def test_a_fall_whose_models_rise_is_told_and_not_undone(toy, kind, gate):
     assert list(toy.told.values()) == ["models_collapsed"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("gate", [False, True])
 async def test_a_fall_is_undone_once_its_models_have_stopped_rising(toy, gate):
     await toy.start(gate=gate, on_collapse="rollback")

@@ -153,8 +153,9 @@ def judged(loop):
     return sum(one["promoted"] is not None for one in unpacked_map(loop.report).get("history", ()))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("score", sampled([ROUT, CLOSE], usual=[ROUT]))
-@pytest.mark.parametrize("slots", sampled([4, 1], usual=[1]))
+@pytest.mark.parametrize("slots", [4, 1])
 @pytest.mark.parametrize("kind", LOOPS)
 async def test_an_added_machine_never_makes_a_loop_a_tenth_slower(tmp_path, kind, slots, score):
     fast, ratios = {"fast": (slots, 1)}, {}
@@ -258,6 +259,7 @@ class HangingBySeed(Hanging):
         await super().step()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("work_type", sampled(STAGES, usual=["training"]))
 @pytest.mark.parametrize("kind", ["with an end", "endless with a lead"])
 @pytest.mark.parametrize("names", sampled(["ab", "a"], usual=["ab"]))

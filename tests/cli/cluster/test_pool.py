@@ -6,6 +6,8 @@ import json
 import re
 from contextlib import closing
 
+import pytest
+
 from chaos.providers.server import stand_in
 from tests.node.enrolment.kit import JoinCluster
 from tests.waiting import eventually
@@ -49,6 +51,7 @@ def test_an_item_brings_a_machine_and_removing_the_pool_gives_it_back(tmp_path):
         assert not [one for one in (tmp_path / "cluster").rglob("*") if one.is_file() and key in one.read_bytes()]
 
 
+@pytest.mark.long
 def test_a_trial_whose_machine_does_not_join_says_so_and_gives_it_back(tmp_path):
     path = tmp_path / "pool.yaml"
     (tmp_path / "cluster").mkdir()

@@ -91,6 +91,7 @@ def test_two_dev_clusters_run_side_by_side(tmp_path: Path, monkeypatch: pytest.M
         assert [stop_process(process) for process in both] == [0, 0]
 
 
+@pytest.mark.long
 def test_killed_demo_leaves_nothing_running(tmp_path: Path) -> None:
     process = start_process(tmp_path, "dev", "--workers", "1", "--port", str(free_ports(3)[0]))
     assert process.stdout is not None

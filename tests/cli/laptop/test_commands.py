@@ -140,6 +140,7 @@ def test_every_other_command_works_against_a_cluster(laptop, cluster):
     assert len({path.name.lower() for path in (home / "results").glob("[Ll]oss*")}) == 2
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not Path(SSHD).exists(), reason="no sshd here (Debian: openssh-server)")
 @pytest.mark.skipif(USER.pw_uid == 0 and Path("/run/systemd/system").is_dir(), reason="it would install a service")
 def test_a_cluster_is_deployed_over_ssh(laptop, server):  # noqa: F811

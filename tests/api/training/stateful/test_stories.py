@@ -16,6 +16,7 @@ def test_runs_advance_on_usable_games_and_stop_no_other(seed):
     draw_stories(Runs, seed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("traits", "loop"),
     [
