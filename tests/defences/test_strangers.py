@@ -65,7 +65,7 @@ def test_an_item_of_one_game_counts_as_one(voter):
 def test_status_names_a_worker_that_is_over_its_quota(voter):
     complete(voter, "fan", {}, spawn=[{"work_type": "tile"}] * 6).refused(413, "too_large")
     eventually(lambda: voter.get("n1", "/problems?subject=w9").ok()["items"])
-    assert "quota.follow_ups_per_hour" in voter.cli("status").stdout
+    eventually(lambda: "quota.follow_ups_per_hour" in voter.cli("status").stdout)
 
 
 def test_a_loop_runs_on_a_stranger_and_trains_only_on_the_trusted_worker(tmp_path):

@@ -52,7 +52,7 @@ def test_a_restored_cluster_says_once_that_it_is_paused_and_sends_what_waited_wh
         titles = ["A cluster was restored from a backup", "Group of-the-original failed"]
         assert [one["title"] for one in hook.messages] == titles
         assert f"ringraft notify resume {name}" in hook.messages[0]["message"]
-        assert f"ringraft notify resume {name}" in " ".join(copy.cli("status").stdout.split())
+        eventually(lambda: f"ringraft notify resume {name}" in " ".join(copy.cli("status").stdout.split()))
         assert "paused" in copy.cli("notify", "list").stdout
         assert f"{name} is resumed" in copy.cli("notify", "resume").stderr
         eventually(lambda: hook.about("of-the-copy"))

@@ -31,7 +31,7 @@ def test_a_failed_loop_is_resumed_with_the_corrected_game_and_an_experiment_is_c
     cluster.catch_up()
     [loop] = [row["id"] for row in cluster.get("n1", "/loop/list").ok()["items"] if row["name"] == "a"]
     assert "ringraft game add" in failed.stderr and "ringraft loop resume mend_2p:a" in failed.stderr
-    assert f"{loop} failed: no game of the match finished" in cluster.cli("status").stdout
+    eventually(lambda: f"{loop} failed: no game of the match finished" in cluster.cli("status").stdout)
     assert cluster.get("n1", "/models/mend_2p:a").ok()["model"] is None
     cluster.add_game("mend")
     cluster.cli("loop", "set", loop, "final_games=2", 'params={"visits": 9}')

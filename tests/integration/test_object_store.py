@@ -325,7 +325,7 @@ def test_a_failing_store_shows_its_reason_and_everything_catches_up(stored, prox
         work_id = stored.add(work_type="t-train", net=net, max_attempts=1)
         eventually(lambda: all(REASONS[fault] in (stored.store(name)["fault"] or "") for name in stored.voters))
         assert REASONS[fault] in stored.get("w1", "/sync/status").ok()["store"]["fault"]
-        assert "degraded: the object store" in stored.cli("status")
+        eventually(lambda: "degraded: the object store" in stored.cli("status"))
         assert REASONS[fault] in stored.cli("doctor", "--no-node", code=1)
         assert stored.item(work_id)["finished_at"] is None
     finally:

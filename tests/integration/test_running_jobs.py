@@ -381,7 +381,7 @@ def test_items_complete_beside_a_worker_that_fails_every_program(jobs, queue):
     assert {jobs.final(one["work_id"])["state"] for one in added} == {"COMPLETED"}
 
     jobs.catch_up()
-    assert f"degraded: {broken.node_id} out of service for {kind}" in jobs.cli("status").stdout
+    eventually(lambda: f"degraded: {broken.node_id} out of service for {kind}" in jobs.cli("status").stdout)
     assert f"out of service for {kind}" in jobs.cli("doctor", "--json").stdout
     logs = "".join(path.read_text() for path in jobs.directory.glob("n?.err"))
     assert f"action=out_of_service node={broken.node_id} work_type={kind}" in logs
