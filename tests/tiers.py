@@ -22,6 +22,7 @@ TIERS = {
         "chaos/test_disk_deaths.py", "integration/test_contract_keys.py",
         "integration/test_contract_minority.py", "integration/test_contract_reads.py",
         "integration/test_trainer_state.py", "node/test_lost_tail_process.py", "node/test_voters_process.py",
+        "api/server/test_read_your_writes.py",
         # The checkers that judge the fault runs.
         "chaos/test_conservation.py", "chaos/test_linearizability.py",
         # What every user meets first: the queue's API, its commands, a game's file and a loop.
@@ -29,33 +30,30 @@ TIERS = {
         "api/training/test_loops.py",
     ),
     "rest": (
-        # The features that build on the log, the queue and the worker.
-        "api/admin", "api/cluster", "api/files", "api/training", "cli", "client", "dashboard", "duties/notify", "fleet",
-        "games", "gossip", "membership", "pools", "problems", "relay", "release", "rescue", "run", "tls",
-        "training/builtin", "worker/bundles", "worker/files", "worker/games", "worker/machine", "worker/process",
+        # What surrounds the log, the queue and the worker.
+        "api", "archive", "base", "cli", "client", "dashboard", "data", "duties", "fleet", "games", "gossip",
+        "membership", "pools", "problems", "relay", "release", "rescue", "run", "tls", "training", "worker/bundles",
+        "worker/files", "worker/games", "worker/machine", "worker/process",
         # Whole clusters of real processes.
         "integration", "defences", "node/enrolment", "node/test_cluster_process.py", "worker/test_live.py",
         "compat/test_release.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
-        # Every route, crash point or mode in turn. The default tier has a smaller test of each of these subjects.
-        "api/server/test_auth.py", "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
-        "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "training/ratings/test_ratings.py",
-        "compat/test_logs.py", "scheduling/test_choice_of_copies.py", "data/test_output.py",
-        "api/server/test_forward.py",
-        # Statistics and schedules that need many samples.
-        "training/ratings/test_statistics.py", "training/planners/test_cmaes.py",
+        # Every crash point or mode in turn. The default tier has a smaller test of each of these subjects.
+        "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
+        "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "compat/test_logs.py",
+        "scheduling/test_choice_of_copies.py",
+        # Schedules that need many samples.
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
-        "scheduling/test_machine_time.py", "api/server/test_review.py", "api/work/test_websocket.py",
-        "state/training/test_history_properties.py", "state/queue/test_failing_workers.py",
-        "training/planners/test_plans.py", "state/queue/scheduling/test_submitters.py", "state/test_old_logs.py",
+        "scheduling/test_machine_time.py", "state/training/test_history_properties.py",
+        "state/queue/test_failing_workers.py", "state/queue/scheduling/test_submitters.py", "state/test_old_logs.py",
         # The manual's commands against such a cluster.
         "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
         # Other programs: pip, Prometheus, and pytest itself.
         "test_wheel.py", "bin", "ops", "worker/test_not_root.py",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
-        "api/test_schemathesis.py", "fuzz", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
-        "consensus/modes/test_election_model.py", "chaos", "bench", "api/server/test_json.py",
+        "fuzz", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
+        "consensus/modes/test_election_model.py", "chaos", "bench",
     ),
     "long": (
         # Whole trainings and deployments. The tier before keeps a loop through killed nodes, and an upgrade.
