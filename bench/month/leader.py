@@ -23,8 +23,8 @@ from ringraft.problems import strength, training, work
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.problem import Problem
 from ringraft.responses.ratings import Verdict
-from ringraft.scheduling import claims, engines, upkeep
-from ringraft.scheduling.slots import Slots
+from ringraft.scheduling import engines, upkeep
+from ringraft.scheduling.scheduler import Scheduler
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Command, Done, Entry, Epoch, Limits, Outcome
@@ -68,7 +68,7 @@ class Leader:
         self.machine = StateMachine(strict=True, version=COMMAND_VERSION)
         self.now_ms = 0
         self._sums = ResultSums()
-        self._slots = Slots()
+        self._scheduler = Scheduler()
         self._fits: dict[bytes, Fitted] = {}
         self._watch = Watch(NOTIFY.clear_s)
         self._of_ratings: list[Problem] = []
@@ -86,7 +86,7 @@ class Leader:
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
         other = copy.copy(self)
         other.machine = StateMachine.restore(list(self.machine.snapshot()), strict=True)
-        other._sums, other._watch, other._slots = copy.deepcopy((self._sums, self._watch, self._slots))
+        other._sums, other._watch, other._scheduler = copy.deepcopy((self._sums, self._watch, self._scheduler))
         other._fits = dict(self._fits)
         return other
 
@@ -112,7 +112,9 @@ class Leader:
 
     def apply(self, op: ops.Op) -> Outcome:
         entry = Entry(self.now_ms, self.wall_ms, Epoch(1, 1), (Command(op),))
-        return self.machine.apply(self.machine.index + 1, entry).outcomes[0]
+        applied = self.machine.apply(self.machine.index + 1, entry)
+        self._scheduler.applied(entry, applied)
+        return applied.outcomes[0]
 
     def do(self, op: ops.Op) -> dict[str, Any]:
         outcome = self.apply(op)
@@ -121,16 +123,13 @@ class Leader:
 
     def claim(self, worker: str, slots: int) -> list[tuple[str, int]]:
         """Return the ids and tokens of the items that a worker gets for its free slots."""
-        claim = claims.advise(self.tables, ops.Claim(worker, None, slots, None, None), self.now_ms)
-        granted = self.do(self._slots.advise(self.tables, claim, self.now_ms))
+        granted = self.do(self._scheduler.choose(self.tables, ops.Claim(worker, None, slots, None, None), self.now_ms))
         return list(zip(granted["claimed"], granted["tokens"], strict=True))
 
     def ask(self, work_id: str, token: int, engine: engines.Engine) -> tuple[str, tuple[str, int] | None]:
         """Do what ``POST /work/successor`` does. Return the action, and the successor's id and token."""
         item = self.tables.items[work_id.lower()]
-        verdict = engines.decide(self.tables, self._slots, item, engine, self.now_ms)
-        if verdict.taker is not None:
-            self._slots.note_move(item, verdict.taker)
+        verdict = engines.decide(self.tables, self._scheduler, item, engine, self.now_ms)
         if verdict.action != "next":
             return verdict.action, None
         granted = self.do(ops.GrantSuccessor(work_id, token, None, verdict.queued))
@@ -161,7 +160,7 @@ class Leader:
             has_moved = any(isinstance(outcome, Done) for outcome in outcomes)
 
     def keep_up(self) -> None:
-        for command in upkeep.decide(self.tables, self.now_ms):
+        for command in (*upkeep.decide(self.tables, self.now_ms), *self._scheduler.run(self.tables, self.now_ms)):
             self.apply(command)
 
     def read_ratings(self) -> None:

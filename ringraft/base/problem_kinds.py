@@ -165,6 +165,7 @@ class Kind(StrEnum):
         Area.TRAINING,
         "A loop cannot go on, for example because it lacks a worker or its setup fails.",
     )
+    LOOP_WAITS = "loop_waits", Area.TRAINING, "Other work [has the workers](../queue.md#scheduling) that a loop needs."
     LOOP_STALLED = (
         "loop_stalled",
         Area.TRAINING,

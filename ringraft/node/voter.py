@@ -369,7 +369,7 @@ class Voter:
         self._loops.continuous("controller", controller.run)
         watch = strength.StrengthWatch(self.duty_context, self.archive, self.results)
         self._loops.every("strength", strength.EVERY_S, watch.run, deadline_s=strength.DEADLINE_S)
-        self._loops.every("upkeep_of_work", UPKEEP_S, UpkeepOfWork(self.duty_context).run)
+        self._loops.every("upkeep_of_work", UPKEEP_S, UpkeepOfWork(self.duty_context, self.replica.scheduler).run)
         self._loops.every("outliers", OUTLIERS_S, Outliers(self.duty_context, self.results).run)
         self._loops.every("data_keeper", self.replicator.every_s, self.replicator.run, deadline_s=DEADLINE_S)
         self._loops.every("disk_space", self.replicator.every_s, self._space.run)

@@ -181,9 +181,10 @@ def _able(
     size, busy, free = max(1, shape.gang_size), 0, 0
     if size == 1 and unsatisfiable_because(tables, shape) is not None:
         return 0, 0
+    reserved = {name for one in tables.logged_reservations if one.queue.shape != shape for name in one.workers}
     for node in workers:
         name = node.node_id.lower()
-        is_busy = tables.is_busy(name)
+        is_busy = tables.is_busy(name) or name in reserved
         if (busy if is_busy else free) >= size or limit_of(tables, name, shape.work_type) == 0:
             continue
         if worker_refused_because(tables, shape, node) is not None:

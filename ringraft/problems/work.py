@@ -11,19 +11,18 @@ from ringraft.base.problem_kinds import Kind
 from ringraft.base.setup_wait import setup_wait_in
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed
-from ringraft.scheduling import hangs
+from ringraft.scheduling import hangs, reasons
+from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.speeds import ran_ms, usual_ms
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.queue.decide import restarts
 from ringraft.state.queue.scheduling.policy import is_quarantined
-from ringraft.state.queue.scheduling.reservations import reserved_workers
 from ringraft.state.records import ACTIVE, FAILED, PAUSED, Item, LoopRecord, ShapeKey, is_for_leader
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import awaits_selfplay, cycle_of, shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.loops import campaign_id, live_items, loop_of, why_delayed
 from ringraft.state.training.timings import SELFPLAY
-from ringraft.state.waiting.explain import first_of
 from ringraft.state.waiting.stuck import SEE_POOLS, why_waits
 from ringraft.state.waiting.unmet_demand import unmet_demands
 from ringraft.training.history.loops import run_or_id
@@ -38,6 +37,7 @@ RECENT_MS: Final = 86_400_000
 """A loop that failed longer ago is only a warning, because its owner may have given it up."""
 COPY_STARTS_S: Final = 60.0
 """A hang is told only if no copy starts within this time, or if the copy hangs too."""
+LOOP_WAIT_MS: Final = 60_000
 ENDS_SOON_MS: Final = 86_400_000
 """Nor is it told if the item's time limit is shorter than this."""
 
@@ -217,22 +217,31 @@ def _holds_nothing_up(tables: Tables, item: Item, log_ms: int) -> bool:
     return len(running) > len(list(hangs.hung_among(tables, running, log_ms)))
 
 
-def long_reservations(tables: Tables, log_ms: int) -> Iterator[Problem]:
-    """The workers that leave resources idle for a large item, because one of their items does not end."""
-    if not any(log_ms - record.since_log_ms >= HOUR_MS for record in tables.reservations.values()):
-        return
-    for node_id, shape in reserved_workers(tables).items():
-        record = tables.reservations.get(node_id)
-        if record is None or (held_ms := log_ms - record.since_log_ms) < HOUR_MS:
+def long_reservations(snapshot: Snapshot) -> Iterator[Problem]:
+    """The workers that start no jobs for a large item's sake, because what it waits for does not end."""
+    longest = sorted(snapshot.holds, key=lambda hold: -hold.reservation.since_log_ms)
+    by_worker = {name: hold for hold in longest for name in hold.reservation.workers}
+    for node_id, hold in by_worker.items():
+        held_ms = snapshot.log_ms - hold.reservation.since_log_ms
+        if held_ms < HOUR_MS or not hold.reservation.awaits or node_id not in snapshot.tables.nodes:
             continue
-        name = tables.nodes[node_id].node_id
-        running = sorted(tables.items[work_id].spec.work_id for work_id in tables.indexes.leases.get(node_id, ()))
+        name = snapshot.tables.nodes[node_id].node_id
+        awaited = listed(reasons.awaited_ids(snapshot, hold)) or "other items"
         cause = (
-            f"{name} has taken no smaller work for {counted(held_ms // HOUR_MS, 'hour')}, "
-            f"because {first_of(tables, shape)} waits there for the end of {listed(running) or 'its items'}"
+            f"{name} has taken no smaller job for {counted(held_ms // HOUR_MS, 'hour')}, "
+            f"because {hold.reservation.item} waits there for the end of {awaited}"
         )
         fix = f"wait, add a worker of that size, or cancel one of these items; see ringraft work list --node {name}"
         yield Problem(Kind.WORKER_RESERVED, name, INFO, cause, fix, page_of("machines", node=name))
+
+
+def waiting_loops(snapshot: Snapshot) -> Iterator[Problem]:
+    """The loops that other work keeps from their workers."""
+    overdue = (queue for queue in snapshot.queues.values() if snapshot.log_ms - queue.since_log_ms >= LOOP_WAIT_MS)
+    for name in sorted({queue.key.source for queue in overdue} & snapshot.tables.loops.keys()):
+        if (why := reasons.why_loop_waits(snapshot, name)) is not None:
+            fix = "wait, add a worker, or change the weights; see ringraft work shares"
+            yield Problem(Kind.LOOP_WAITS, name, INFO, f"{name}: {why}", fix, page_of("plan", "loop", name))
 
 
 def full_queue(tables: Tables) -> Iterator[Problem]:

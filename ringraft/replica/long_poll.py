@@ -60,12 +60,15 @@ RECLAIM_PAUSE_S = 0.02
 
 
 class Ready(Protocol):
-    """The part of the state machine that long polling reads."""
+    """The part of the replica that long polling reads."""
 
     def could_claim(self, op: Claim) -> bool: ...
 
     @property
     def tables(self) -> Tables: ...
+
+    @property
+    def reserved_workers(self) -> set[str]: ...
 
 
 class WaitingClaim:
@@ -142,7 +145,7 @@ class WaitingClaims:
             if claim.was_woken:
                 self._wake_next()
 
-    def applied(self, machine: Ready, applied: Applied, *, timers_fired: bool) -> None:
+    def applied(self, replica: Ready, applied: Applied, *, timers_fired: bool) -> None:
         """Wake as many claims as the applied entry could serve."""
         credits = TIMER_CREDITS if timers_fired else 0
         freed: dict[str, None] = {}
@@ -156,7 +159,7 @@ class WaitingClaims:
             if event.type in READYING_EVENTS:
                 credits += 1
                 if order is None and "group" in event.data:
-                    order = fastest_first(machine.tables, event.data["work_id"])
+                    order = fastest_first(replica.tables, event.data["work_id"])
             elif event.type in FREEING_EVENTS or event.type == "HOST_ONLINE":
                 freed[event.data.get("node_id", "")] = None
             elif event.type in RESUMED_EVENTS:
@@ -172,36 +175,34 @@ class WaitingClaims:
         if credits > CREDITS_MAX:
             credits, self._has_wave = CREDITS_MAX, True
         if credits:
-            self.sweep(machine, credits, order)
-        if self._reserved or machine.tables.reservations:
-            # Any entry may end a reservation, such as a cancellation or another node's claim.
-            freed.update(dict.fromkeys(sorted(self._reserved)))
-            self._reserved = set(machine.tables.reservations)
+            self.sweep(replica, credits, order)
+        before, self._reserved = self._reserved, replica.reserved_workers
+        freed.update(dict.fromkeys(sorted(before ^ self._reserved)))
         for node_id in freed:
             for claim in self._of_node.get(node_id.lower(), ()):
-                if claim.is_asleep and machine.could_claim(claim.op):
+                if claim.is_asleep and replica.could_claim(claim.op):
                     claim.wake()
 
-    def pass_on(self, machine: Ready, op: Claim) -> None:
+    def pass_on(self, replica: Ready, op: Claim) -> None:
         """After a successful claim, wake another if more work of its kind is ready."""
-        if self._claims and (self._has_wave or machine.could_claim(op)):
+        if self._claims and (self._has_wave or replica.could_claim(op)):
             self._has_wave_moved = self._has_wave
-            self.sweep(machine, 1)
+            self.sweep(replica, 1)
 
-    def look_again(self, machine: Ready) -> None:
+    def look_again(self, replica: Ready) -> None:
         """Start a wave, unless one has moved since the last call."""
         if not (self._has_wave and self._has_wave_moved):
             self._has_wave = True
-            self.sweep(machine, WAVE_CREDITS)
+            self.sweep(replica, WAVE_CREDITS)
         self._has_wave_moved = False
 
-    def sweep(self, machine: Ready, credits: int, order: Callable[[Claim], Any] | None = None) -> None:
+    def sweep(self, replica: Ready, credits: int, order: Callable[[Claim], Any] | None = None) -> None:
         """Wake up to ``credits`` claims that could get work, by default longest-waiting first. No surplus is saved."""
         claims = self._claims.values()
         for claim in claims if order is None else sorted(claims, key=lambda one: order(one.op)):
             if credits <= 0:
                 break
-            if claim.is_asleep and machine.could_claim(claim.op):
+            if claim.is_asleep and replica.could_claim(claim.op):
                 claim.wake()
                 credits -= 1
         if credits > 0:

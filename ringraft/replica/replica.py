@@ -7,8 +7,10 @@ never blocks or raises.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import heapq
 import itertools
+import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Protocol
@@ -29,14 +31,18 @@ from ringraft.replica.events import EventRing
 from ringraft.replica.long_poll import RECLAIM_PAUSE_S, WaitingClaim, WaitingClaims
 from ringraft.responses.work import WorkItem
 from ringraft.scheduling import claims, copies
-from ringraft.scheduling.slots import Slots
+from ringraft.scheduling.scheduler import Scheduler
+from ringraft.scheduling.snapshot import Snapshot
 from ringraft.state.commands import Claim
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Outcome, Rejected, WorkState
 from ringraft.state.queue.scheduling.policy import DRAINING, is_drained
 from ringraft.state.records import VoterTable
+from ringraft.state.tables import Tables
 from ringraft.telemetry import trace
+
+log = logging.getLogger(__name__)
 
 FINAL_STATES = frozenset({WorkState.COMPLETED.value, WorkState.FAILED.value, WorkState.CANCELLED.value})
 
@@ -46,6 +52,7 @@ FINAL_EVENTS = frozenset({"WORK_COMPLETED", "WORK_FAILED", "WORK_CANCELLED"})
 ENDING_EVENTS = FINAL_EVENTS | {"WORK_RETIRED"}
 """Events that end a wait for an item."""
 
+LOG_RESERVATIONS_S = 5.0
 
 REASONS: dict[type[ProposalError], str] = {
     NotLeader: "not_leader",
@@ -104,7 +111,7 @@ class Replica:
         self._waiters_max = waiters_max
         self._waiters = 0
         self._waiting_claims = WaitingClaims()
-        self.slots = Slots()
+        self.scheduler = Scheduler()
         """Only the leader uses it."""
         self._finals: dict[str, list[asyncio.Future[None]]] = {}
         self._indexes: list[tuple[int, int, asyncio.Future[None]]] = []
@@ -184,13 +191,16 @@ class Replica:
         applied = machine.apply(index, entry)
         self.applied_at_s = self._clock.monotonic_s()
         self.events.append(applied.events)
+        memory, contacts = self.scheduler.memory, self.scheduler.memory.contacts
+        if memory.proposals or memory.reservations or contacts.engines or contacts.claims or contacts.absent:
+            self.scheduler.applied(entry, applied)
         self._notify_archive(index, applied)
         if self._finals:
             self._wake_final(applied)
         if self._indexes:
             self._wake_index(index)
         if self._waiting_claims.any:
-            self._waiting_claims.applied(machine, applied, timers_fired=may_ready)
+            self._waiting_claims.applied(self, applied, timers_fired=may_ready)
         for listener in self._listeners:
             listener(applied)
         return applied
@@ -234,7 +244,7 @@ class Replica:
 
         A command that not every voter supports is rejected here, because the leader may not support it either.
         """
-        if type(command.op) is Claim and (self.machine.tables.loops or self.machine.tables.campaigns):
+        if type(command.op) is Claim and self.scheduler.has_choice(self.machine.tables):
             command = self.advised(command)
         self.pending += 1
         try:
@@ -257,8 +267,34 @@ class Replica:
         assert isinstance(command.op, Claim)
         if self._log().brief_status().role is not Role.LEADER:
             return command
-        tables, log_ms = self.machine.tables, self.log_now_ms()
-        return Command(self.slots.advise(tables, claims.advise(tables, command.op, log_ms), log_ms), command.key)
+        return Command(self.scheduler.choose(self.machine.tables, command.op, self.log_now_ms()), command.key)
+
+    @property
+    def tables(self) -> Tables:
+        return self.machine.tables
+
+    @property
+    def reserved_workers(self) -> set[str]:
+        return self.scheduler.reserved_workers | self.machine.tables.reservations.keys()
+
+    def could_claim(self, op: Claim, *, with_copies: bool = False) -> bool:
+        """Return whether a claim that has got nothing would get work now. This runs within ``apply``."""
+        try:
+            return self.scheduler.has_work(self.machine.tables, op, self.log_now_ms(), with_copies=with_copies)
+        except Exception:
+            log.exception("the scheduler failed action=scheduler_failed node_id=%s", op.node_id)
+            return False
+
+    def scheduling_view(self) -> Snapshot:
+        """Return what the scheduler sees. Any other node than the leader has only what is in the log."""
+        scheduler = self.scheduler if self._log().brief_status().role is Role.LEADER else Scheduler()
+        return scheduler.view(self.machine.tables, self.log_now_ms())
+
+    async def log_reservations(self) -> None:
+        """Write the reservations before a stop begins, so that the next leader knows what it was for."""
+        for op in self.scheduler.unlogged_reservations(self.machine.tables):
+            with contextlib.suppress(ProposalError):
+                await self.submit(Command(op), deadline_s=LOG_RESERVATIONS_S)
 
     async def claim(self, command: Command, *, deadline_s: float, wait_s: float) -> Outcome:
         """Propose a claim. If it gets nothing, wait up to ``wait_s`` seconds for work and propose it again.
@@ -267,7 +303,7 @@ class Replica:
         errors of ``submit``.
         """
         outcome = await self.submit(command, deadline_s=deadline_s)
-        if wait_s <= 0 or not may_wait(outcome):
+        if not may_wait(outcome):
             return outcome
         return await self.claim_later(command, outcome, deadline_s=deadline_s, wait_s=wait_s)
 
@@ -275,6 +311,9 @@ class Replica:
         """Wait for work and propose the claim again, after a first attempt got nothing."""
         op = command.op
         assert isinstance(op, Claim)
+        if wait_s <= 0:
+            # The leader chose before the claim's own entry fired its timers, and before earlier ones were applied.
+            return await self.submit(command, deadline_s=deadline_s) if self.could_claim(op) else outcome
         loop = asyncio.get_running_loop()
         until_s = loop.time() + wait_s
         with _Waiting(self), self._waiting_claims.register(op) as waiting:
@@ -284,7 +323,7 @@ class Replica:
                 if remaining_s <= 0:
                     return outcome
                 # Work may have become ready while this claim was in flight, when it could not be woken.
-                if self.machine.could_claim(claims.making_room(self.machine.tables, op, self.log_now_ms())):
+                if self.could_claim(op):
                     await waiting.woken(min(remaining_s, pause_s))
                 elif not await self._has_work_by(waiting, until_s):
                     return outcome
@@ -292,7 +331,7 @@ class Replica:
                 outcome = await self.submit(command, deadline_s=deadline_s)
                 pause_s = RECLAIM_PAUSE_S
             # The entry that woke this claim may have made more items ready than the claim took.
-            self._waiting_claims.pass_on(self.machine, op)
+            self._waiting_claims.pass_on(self, op)
         return outcome
 
     async def _has_work_by(self, waiting: WaitingClaim, until_s: float) -> bool:
@@ -305,7 +344,8 @@ class Replica:
             if await waiting.woken(every_ms / 1000):
                 return True
             if copies.choose(self.machine.tables, waiting.op, self.log_now_ms()):
-                return True
+                if self.could_claim(waiting.op, with_copies=True):
+                    return True
         return await waiting.woken(until_s - loop.time())
 
     async def read_barrier(self, *, deadline_s: float) -> int:
@@ -357,7 +397,7 @@ class Replica:
         This covers changes that have no event, such as a node falling below its lease limit.
         """
         if self._waiting_claims.any:
-            self._waiting_claims.look_again(self.machine)
+            self._waiting_claims.look_again(self)
 
     def status(self) -> Status:
         """Return the consensus status, which is the only authority on who leads."""

@@ -20,10 +20,25 @@ class Set(TypedDict):
     warnings: NotRequired[list[str]]
 
 
+class ResourceShares(TypedDict):
+    gpu_share: NotRequired[float]
+    """The part of all used GPU time that it got, mostly in the last hours."""
+    cpu_share: NotRequired[float]
+    """The same among the work without GPUs."""
+
+
+class WeightInForce(ResourceShares):
+    submitter: str
+    work_type: str
+    variant: str
+    weight: float
+
+
 class Weights(TypedDict):
     types: dict[str, int]
     configs: dict[str, int]
     default: int
+    in_force: NotRequired[list[WeightInForce]]
     warnings: NotRequired[list[str]]
 
 
@@ -57,7 +72,7 @@ class DefaultShare(TypedDict):
     leases_max: int | None
 
 
-class Share(DefaultShare):
+class Share(DefaultShare, ResourceShares):
     submitter: str
     items: int
     leases: int

@@ -1,5 +1,14 @@
-"""The leader's decisions on where and when the items of loops run. All are pure functions of the state and the time.
+"""The scheduler: the leader's decision on who gets a worker. ``DESIGN.md`` has the rule with an example.
 
-``claims`` adds them to a worker's claim, and ``upkeep`` returns the others as commands. The state machine only checks
-that they still apply, so no number in this package is part of the replicated rules.
+Start at ``plan.py``, whose one function decides all starts, reservations and stops. It reads:
+
+- ``queues.py``: what waits, and on whose account. ``affinity.py`` says which worker a training waits for.
+- ``shares.py``: which queue goes first, and whose engines it may stop. ``usage.py`` keeps the past for that.
+- ``workers.py``: what runs where. ``room.py`` counts one worker's resources, and ``capacity.py`` the fleet's.
+- ``preemption.py``: the cheapest way to make room on one worker.
+
+``scheduler.py`` calls it at each claim, at each report of an engine, and once a second, and ``reasons.py`` says why an
+item waits. The state machine only checks that a choice still fits, so no number here is part of the replicated rules.
+
+The other modules decide what work is wanted at all: an engine's next item, copies of slow or hung items, and timeouts.
 """

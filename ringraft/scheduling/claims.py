@@ -24,24 +24,10 @@ IDLE_RECHECK_MS: Final = 2000
 
 
 def advise(tables: Tables, claim: Claim, log_ms: int) -> Claim:
-    """The claim with the copies that its worker should run, and the sizes of its items."""
+    """The claim with the copies that would be worth running on its worker, and the sizes of its items."""
     items = copies.choose(tables, claim, log_ms)
     leases = tuple((item.spec.id, item.grant.token) for item in items if item.grant is not None)
-    claim = making_room(tables, claim, log_ms)
     return replace(claim, copies=claim.copies + leases, item_games=tuple(_smaller_items(tables, claim.node_id.lower())))
-
-
-def making_room(tables: Tables, claim: Claim, log_ms: int) -> Claim:
-    """The claim for no other kind of work, if its worker is to copy an item that hangs.
-
-    Otherwise a copy that needs all of a machine's GPUs would never start, because each is refilled when it is free.
-    """
-    for item in copies.hung_without_copy(tables, log_ms):
-        work_type = item.spec.new.work_type
-        is_asked = claim.work_types is None or work_type in claim.work_types
-        if is_asked and copies.worker_to_clear(tables, item) == claim.node_id.lower():
-            return replace(claim, work_types=(work_type,))
-    return claim
 
 
 def _smaller_items(tables: Tables, worker: str) -> Iterator[tuple[str, int]]:

@@ -19,10 +19,10 @@ from typing import Final, NamedTuple
 from ringraft.scheduling import hangs, setups, speeds
 from ringraft.state.commands import Claim, EndCopy
 from ringraft.state.model import RUNNING
-from ringraft.state.queue.decide.claim import could_claim, unreserved_spare_of
+from ringraft.state.queue.decide.claim import could_claim
+from ringraft.state.queue.decide.claimant import spare_of
 from ringraft.state.queue.decide.copies import COPIES_SINCE, can_start, is_alive, may_copy
-from ringraft.state.queue.scheduling.kept import is_well, narrowed
-from ringraft.state.queue.scheduling.policy import is_drained, is_quarantined, room_for
+from ringraft.state.queue.scheduling.policy import is_drained, room_for
 from ringraft.state.records import ACTIVE, CopyRecord, Item
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import is_awaited
@@ -53,8 +53,7 @@ def choose(tables: Tables, claim: Claim, log_ms: int) -> list[Item]:
         return []
     if is_drained(tables, worker) or room_for(tables, worker) < 1:
         return []
-    spare = unreserved_spare_of(tables, claim)
-    work_types = narrowed(tables, claim, spare).work_types
+    spare, work_types = spare_of(tables, claim), claim.work_types
     behind: list[Item] = []
     trials: list[Item] = []
     for (_, _, is_endless), work_ids in tables.indexes.loop_leases.items():
@@ -104,15 +103,18 @@ def _has_queue(tables: Tables, item: Item) -> bool:
 
 def _allowed(tables: Tables, items: Iterable[Item], worker: str) -> list[Item]:
     """Those of the items that the worker may copy, each once and the most urgent first."""
-    allowed = {}
-    for item in items:
-        assert item.grant is not None
-        tried = [entry.node_id.lower() for entry in item.history if entry.token > item.grant.token]
-        failed = [entry.node_id.lower() for entry in item.history if entry.outcome in ("failed", "timeout")]
-        is_unwanted = worker in (*tried, *failed, *item.spec.new.avoided_nodes)
-        if not is_unwanted and len(tried) < COPIES_MAX and may_copy(tables, item, worker):
-            allowed[item.spec.id] = item
+    allowed = {item.spec.id: item for item in items if may_run_copy(tables, item, worker)}
     return sorted(allowed.values(), key=hangs.urgency)
+
+
+def may_run_copy(tables: Tables, item: Item, worker: str) -> bool:
+    assert item.grant is not None
+    if (worker, item.spec.new.work_type) in tables.worker_faults:
+        return False
+    tried = [entry.node_id.lower() for entry in item.history if entry.token > item.grant.token]
+    failed = [entry.node_id.lower() for entry in item.history if entry.outcome in ("failed", "timeout")]
+    is_unwanted = worker in (*tried, *failed, *item.spec.new.avoided_nodes)
+    return not is_unwanted and len(tried) < COPIES_MAX and may_copy(tables, item, worker)
 
 
 class Patience(NamedTuple):
@@ -181,20 +183,6 @@ def hung_without_copy(tables: Tables, log_ms: int) -> Iterator[Item]:
         if shape.work_type != SELFPLAY:
             items = (tables.items[work_id] for work_id in work_ids if work_id not in tables.copies)
             yield from (item for item in hangs.hung_among(tables, items, log_ms) if _is_active(tables, item))
-
-
-def worker_to_clear(tables: Tables, item: Item) -> str | None:
-    """Of the workers that may copy the item, the one with the least work other than self-play."""
-    shape = item.spec.shape
-    if item.spec.new.work_type in tables.paused or is_quarantined(tables, shape):
-        return None
-
-    def other_work(worker: str) -> int:
-        held = tables.indexes.leases.get(worker, ())
-        return sum(tables.items[work_id].spec.new.work_type != SELFPLAY for work_id in held)
-
-    able = [name for name in sorted(tables.nodes) if is_well(tables, shape, name) and _allowed(tables, [item], name)]
-    return min(able, key=other_work, default=None)
 
 
 # -- runs that have lost -----------------------------------------------------------------------------------------

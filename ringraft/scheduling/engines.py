@@ -1,6 +1,6 @@
 """Whether an engine of continuous self-play goes on (``state.training.continuous``), when its worker asks.
 
-It is stopped if its games are no longer wanted, or if its slot should go to other work (``slots.py``).
+It is stopped if its games are no longer wanted, or if the plan gives its place to other work.
 """
 
 from __future__ import annotations
@@ -9,18 +9,17 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
-from ringraft.scheduling.slots import QUEUE_LOOKED_AT_MAX, Slots, Taker
+from ringraft.scheduling.scheduler import Scheduler
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.scheduling.policy import FreeCapacity, is_drained, is_quarantined, limit_of
-from ringraft.state.records import ACTIVE, Item
+from ringraft.state.records import ACTIVE, Item, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_items import next_item
 from ringraft.state.training.campaigns import units_wanted
 from ringraft.state.training.continuous import SELFPLAY, why_other_engine
 
-SETTLE_S: Final = 1.0
-"""A slot is taken from an engine only for work that still waits after this time. A free slot would have claimed it."""
+QUEUE_LOOKED_AT_MAX: Final = 256
 
 
 class Engine(NamedTuple):
@@ -44,16 +43,14 @@ class Verdict(NamedTuple):
     """The reason for a stop."""
     queued: str = ""
     """The id of a successor from the queue. Empty if the item's campaign creates it."""
-    taker: Taker | None = None
-    """The work that the slot is for, if that is the reason for a stop."""
 
 
 class _Unwanted(Exception):
     """The engine has no successor. The message says why."""
 
 
-def decide(tables: Tables, slots: Slots, item: Item, engine: Engine, log_ms: int) -> Verdict:
-    """Return what the worker should do with the engine of a running item. Tell ``slots`` if a taker gets the slot."""
+def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log_ms: int) -> Verdict:
+    """Return what the worker should do with the engine of a running item."""
     try:
         _check_worker(tables, item)
         queued, following = _from_queue(tables, item) if item.spec.campaign is None else _report(tables, item, engine)
@@ -64,8 +61,8 @@ def decide(tables: Tables, slots: Slots, item: Item, engine: Engine, log_ms: int
         return Verdict("stop", str(why))
     if not engine.has_room:
         return Verdict("keep")  # Its worker could not claim for a free slot either.
-    if (taker := slots.taker_of(tables, item, engine.warm_up_ms, engine.worker_slots, log_ms)) is not None:
-        return Verdict("stop", f"its slot goes to {taker.label}", taker=taker)
+    if (taker := scheduler.taker_of(tables, item, engine.warm_up_ms, engine.worker_slots, log_ms)) is not None:
+        return Verdict("stop", f"its slot goes to {taker}")
     if engine.is_due or is_other_model:
         return Verdict("next", queued=queued)
     return Verdict("keep")
@@ -107,7 +104,7 @@ def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:
 
 def _from_queue(tables: Tables, item: Item) -> tuple[str, NewItem]:
     """Return the id and the content of the first ready item that the engine can play. Raises _Unwanted."""
-    for _, work_id in islice(tables.indexes.shapes[item.spec.shape].ready, QUEUE_LOOKED_AT_MAX):
+    for _, work_id in islice(tables.indexes.ready_of(item.spec.shape, source_of(item.spec)), QUEUE_LOOKED_AT_MAX):
         following = tables.items[work_id]
         is_alike = following.spec.new.group == item.spec.new.group and following.spec.campaign is None
         if is_alike and why_other_engine(tables, item, following.spec.new) is None:

@@ -1,94 +1,252 @@
-"""Measures the *length* of items, so that weights divide machine time and not the number of items.
+"""Which queue goes first, and whose engines it may stop.
 
-Variants take turns within a work type, and campaigns within a variant. ``apply`` charges each grant length / weight,
-and serves whichever is due first. So at equal weights, items of twice the length get half as many grants.
+The same rule holds at each level of the accounts (``usage``). An account that holds its share gives way. Among the
+others, the one that has had least goes first, which shares over time what cannot be divided.
 
-A length is an item's time relative to the mean grant among its competitors, which has ``USUAL_LENGTH`` (1000). Items of
-1 and 3 minutes at equal weights are granted 3 to 1. The mean grant takes 1.5 minutes, so the lengths are 667 and 2000.
-Together these two get as many grants as two of the usual length, so other work types and unmeasured work lose no turns.
+Each stop of an engine loses a warm-up. So what cannot be divided goes to an engine only once it is owed a whole *turn*.
 """
 
 from __future__ import annotations
 
-import math
-from collections import defaultdict
-from collections.abc import Iterator, Mapping
-from statistics import fmean, harmonic_mean
-from typing import Final, NamedTuple
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from enum import IntEnum
+from typing import Final
 
-from ringraft.scheduling.speeds import newest_timings
-from ringraft.state.commands import SetLengths
-from ringraft.state.queue.scheduling.policy import weight_of
-from ringraft.state.records import ACTIVE, LENGTH_MAX, USUAL_LENGTH
+from ringraft.scheduling.queues import Kind, Queue, is_loop
+from ringraft.scheduling.room import Length
+from ringraft.scheduling.usage import CPU, GPU, HOUR_MS, KIND, SOURCE, SUBMITTER, Account, Ledger, levels_of
+from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, share_of, weight_of
+from ringraft.state.records import CAMPAIGN_SOURCE, CampaignOrder
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import key_of
-from ringraft.state.training.timings import STAGES
+from ringraft.state.training.continuous import SELFPLAY
 
-NOISE: Final = 0.15
-"""A length must change by more than this part to justify a log entry."""
-
-
-class Competitor(NamedTuple):
-    """A variant, a campaign or a loop that takes turns with others."""
-
-    item_time: float
-    """The machine time of its mean item: the milliseconds that it ran, times the part of the machine that it held."""
-    weight: int
+TURN_WARM_UPS: Final = 12
+"""A turn lasts this many warm-ups, so taking turns loses under 5% of the GPUs that change hands."""
+UNKNOWN_WARM_UP_MS: Final = 60_000
+PATIENCE_MS: Final = HOUR_MS
+"""An account's first item goes before other accounts once its own later work has passed it for this long."""
+ROUNDING: Final = 1e-6
 
 
-def set_lengths(tables: Tables) -> Iterator[SetLengths]:
-    """Yield the command that replaces all stored lengths, if one is new, is gone or has changed by over ``NOISE``."""
-    lengths = _measure_lengths(tables)
-    if lengths.keys() != tables.lengths.keys() or any(
-        not math.isclose(length, tables.lengths[key].length, rel_tol=NOISE) for key, length in lengths.items()
-    ):
-        yield SetLengths(tuple((*key, length) for key, length in sorted(lengths.items())))
+class Harm(IntEnum):
+    """What a stop does to the shares. The least harm is chosen first, and then the least cost."""
+
+    DECIDED = -1
+    """An earlier pass has chosen this stop."""
+    NONE = 0
+    BELOW_SHARE = 1
+    """The victim will want another place in return."""
 
 
-def _measure_lengths(tables: Tables) -> dict[tuple[str, str], int]:
-    """Return each campaign's length under ``("", its id)``, and each variant's under ``(work type, variant)``."""
-    lengths: dict[tuple[str, str], int] = {}
-    variants_by_type: dict[str, dict[str, Competitor]] = defaultdict(dict)
-    for (work_type, variant), sources in _measure_sources(tables).items():
-        # A loop with an end counts for its variant's time, but gets no length: its items wait in the ordinary queue.
-        campaigns = {name: source for name, source in sources.items() if name in tables.campaigns}
-        lengths |= {("", name): length for name, length in _scale_to_lengths(campaigns)}
-        variant_weight = weight_of(tables, "config", variant)
-        variants_by_type[work_type][variant] = Competitor(_mean_grant_time(sources), variant_weight)
-    for work_type, variants in variants_by_type.items():
-        lengths |= {(work_type, variant): length for variant, length in _scale_to_lengths(variants)}
-    return lengths
+class Shares:
+    """What each account holds during one pass, with the starts, reservations and stops so far."""
+
+    def __init__(self, tables: Tables, ledger: Ledger, sources: Collection[Account], log_ms: int) -> None:
+        self._tables, self._usage, self._log_ms = tables, ledger.accounts, log_ms
+        self.weights = weights_of(tables, sources)
+        self.held: defaultdict[Account, float] = defaultdict(float)
+        self.engines = Counter[Account]()
+        self._running = Counter[Kind]()
+        self._playing = Counter[Account]()
+
+    def add(self, kind: Kind, leases: int) -> None:
+        for level in levels_of(kind.account):
+            self.held[level] += leases * kind.size
+            if kind.length is Length.ENGINE:
+                self.engines[level] += leases
+        self._running[kind] += leases
+        if kind.demand.work_type == SELFPLAY:
+            self._playing[kind.account] += leases
+
+    def is_running(self, queue: Queue) -> bool:
+        """Return whether one of the queue's items runs, or has a reservation."""
+        return not queue.key.copy_of and self._running[queue.kind] > 0
+
+    def warm_up_ms(self, account: Account) -> int:
+        return self._usage[account].warm_up_ms or UNKNOWN_WARM_UP_MS
+
+    def standing(self, account: Account) -> tuple[float, float]:
+        """Return a sort key that roughly agrees with ``first``, without comparing any two accounts."""
+        return self.held[account] / self.weights[account], self._usage[account].lead_ms
+
+    # -- the order ---------------------------------------------------------------------------------------------
+
+    def first(self, queues: Sequence[Queue], fitting: Collection[Queue] = ()) -> Queue:
+        """Return the queue whose turn it is. Those in ``fitting`` could start now. GPUs are given out before CPUs."""
+        if len(queues) == 1:
+            return queues[0]
+        groups = [(queue.is_throttled, queue.kind.account[0] == CPU) for queue in queues]
+        best = min(groups)
+        chosen = [queue for queue, group in zip(queues, groups, strict=True) if group == best]
+        return self._first_at(SUBMITTER, chosen, fitting)
+
+    def _first_at(self, level: int, queues: Sequence[Queue], fitting: Collection[Queue]) -> Queue:
+        if len(queues) == 1:
+            return queues[0]
+        if level > SOURCE:
+            return min(queues, key=lambda queue: queue.rank)
+        by_account: defaultdict[Account, list[Queue]] = defaultdict(list)
+        for queue in queues:
+            by_account[queue.kind.account[:level]].append(queue)
+        heads = {account: self._first_at(level + 1, own, fitting) for account, own in by_account.items()}
+        if level == SOURCE:
+            heads = _with_top_priority(heads)
+        if len(heads) == 1:
+            return next(iter(heads.values()))
+
+        largest = max(head.size for head in heads.values())
+        turn = TURN_WARM_UPS * largest / min(self.weights[account] for account in heads)
+        satisfied = self._satisfied(heads, fitting)
+
+        def order(account: Account) -> tuple[bool, bool, float, float, Account]:
+            head, (held, lead_ms) = heads[account], self.standing(account)
+            if head.kind.length is Length.ENGINE:
+                lead_ms += turn * self.warm_up_ms(head.kind.account)
+            return not self._is_passed_over(head, account), account in satisfied, lead_ms, held, account
+
+        return heads[min(heads, key=order)]
+
+    def _satisfied(self, heads: Mapping[Account, Queue], fitting: Collection[Queue]) -> set[Account]:
+        """Return the accounts that hold their share.
+
+        If no rival's next item fits within its share, an account may exceed its own by less than the largest item.
+        Otherwise small items could never make up for the time in which a large one has had everything.
+        """
+        held, sizes = self._held_with_debts(heads), {account: head.size for account, head in heads.items()}
+        free = max((head.size for head in heads.values() if head in fitting), default=min(sizes.values()))
+        per_weight = (sum(held.values()) + free) / sum(self.weights[account] for account in heads)
+        lacking = {account: per_weight * self.weights[account] - held[account] for account in heads}
+        if any(sizes[account] <= lacking[account] + ROUNDING for account in heads):
+            return {account for account in heads if lacking[account] <= ROUNDING}
+        largest = max(sizes.values())
+        return {account for account in heads if lacking[account] + largest - sizes[account] <= ROUNDING}
+
+    def _held_with_debts(self, siblings: Collection[Account]) -> dict[Account, float]:
+        """An account whose large items have put it ahead counts as holding more, until it has paid that back."""
+        least_ms, period_ms = min(self._usage[account].lead_ms for account in siblings), self._payback_ms(siblings)
+        held = {}
+        for account in siblings:
+            usage = self._usage[account]
+            debt = (usage.lead_ms - least_ms) * self.weights.get(account, 1) // period_ms
+            held[account] = self.held[account] + min(debt, 2 * max(0, usage.largest - 1))
+        return held
+
+    def _payback_ms(self, siblings: Collection[Account]) -> int:
+        return max(PATIENCE_MS, TURN_WARM_UPS * max(self._usage[account].warm_up_ms for account in siblings))
+
+    def _is_passed_over(self, head: Queue, account: Account) -> bool:
+        """Return whether the account spends its share on later work, because this item needs other workers."""
+        if self.is_running(head):
+            return False
+        if head.is_loop_step and self._playing[head.kind.account]:
+            return True
+        started_log_ms = self._log_ms if self.engines[account] else self._usage[account].started_log_ms
+        return started_log_ms - head.since_log_ms > PATIENCE_MS
+
+    # -- stops -------------------------------------------------------------------------------------------------
+
+    def harm_of_stop(self, queue: Queue, victim: Account) -> Harm | None:
+        """Return what it does to stop an engine of ``victim`` for the queue's first item; None if that is unfair."""
+        taker = account_beside(queue.kind.account, victim)
+        waited_ms = self._log_ms - queue.since_log_ms
+        if queue.is_throttled:
+            return None
+        if queue.kind.account[0] == CPU and victim[0] == GPU:
+            return Harm.NONE if taker == victim and queue.is_loop_step and waited_ms > PATIENCE_MS else None
+        if taker == victim:
+            return Harm.NONE if queue.is_loop_step else None
+        own, other = rivals_of(taker, victim)
+        if len(own) == SOURCE and not is_loop(queue.key.source) and (order := _order_of(self._tables, victim)):
+            if queue.priority != order.priority:
+                return Harm.NONE if queue.priority > order.priority else None
+
+        lead_ms, payback_ms = self.lead_over(own, other), self._payback_ms((own, other))
+        if lead_ms > self.lead_allowed_ms(queue, victim):
+            is_affordable = queue.is_loop_step and lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
+            if not self._is_passed_over(queue, own) or not (is_affordable or waited_ms > payback_ms):
+                return None
+        siblings = [account for account in self.weights if account[:-1] == other[:-1]]
+        share = (
+            self.weights[other] * sum(self.held[one] for one in siblings) / sum(self.weights[one] for one in siblings)
+        )
+        keeps_share = self.held[other] - queue.kind.size >= share - ROUNDING
+        return Harm.NONE if keeps_share else Harm.BELOW_SHARE
+
+    def lead_over(self, own: Account, other: Account) -> float:
+        return self._usage[own].lead_ms - self._usage[other].lead_ms
+
+    def lead_allowed_ms(self, queue: Queue, victim: Account) -> float:
+        """Return the greatest lead over the victim with which the queue's account may stop one of its engines."""
+        own, other = rivals_of(account_beside(queue.kind.account, victim), victim)
+        held, own_weight, other_weight = (
+            self._held_with_debts((own, other)),
+            self.weights.get(own, 1),
+            self.weights[other],
+        )
+        warm_up_ms = self.warm_up_ms(victim)
+        if held[own] / own_weight >= held[other] / other_weight - ROUNDING:
+            return float("-inf")
+        if (held[own] + queue.size) / own_weight <= (held[other] - queue.size) / other_weight + ROUNDING:
+            # It stays within its share. The stops for the places that it still holds need not be paid back first.
+            return self.held[own] * warm_up_ms * (1 / own_weight + 1 / other_weight) + ROUNDING
+        is_engine = queue.kind.length is Length.ENGINE
+        if self.held[own] <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
+            return ROUNDING
+        if is_engine:
+            warm_up_ms = TURN_WARM_UPS * max(warm_up_ms, self.warm_up_ms(queue.kind.account))
+        return -queue.size * warm_up_ms / min(own_weight, other_weight)
 
 
-def _measure_sources(tables: Tables) -> dict[tuple[str, str], dict[str, Competitor]]:
-    """Return the active campaigns and loops whose items have been timed, by (work type, variant) and then by id."""
-    sources: dict[tuple[str, str], dict[str, Competitor]] = defaultdict(dict)
-
-    def add_if_timed(name: str, run_key: str, work_type: str, *, weight: int) -> None:
-        if timings := newest_timings(tables, run_key, work_type):
-            item_time = fmean(timing.took_ms * timing.share for timing in timings)
-            sources[work_type, timings[-1].variant][name] = Competitor(item_time, weight)
-
-    for name, campaign in tables.campaigns.items():
-        if campaign.state == ACTIVE:
-            add_if_timed(name, key_of(campaign.order), campaign.order.work_type, weight=campaign.order.share)
-    for name, loop in tables.loops.items():
-        if loop.state == ACTIVE and not loop.is_endless:  # An endless loop is counted above, as its two campaigns.
-            for work_type in STAGES:
-                add_if_timed(name, loop.key, work_type, weight=1)
-    return sources
+def account_beside(taker: Account, victim: Account) -> Account:
+    """Return the taker's account for the victim's resource."""
+    return (victim[0], *taker[1:])
 
 
-def _mean_grant_time(competitors: Mapping[str, Competitor]) -> float:
-    """Return the time of the mean grant: a harmonic mean, as each gets grants in proportion to weight / item time."""
-    item_times = [competitor.item_time for competitor in competitors.values()]
-    return harmonic_mean(item_times, weights=[competitor.weight for competitor in competitors.values()])
+def rivals_of(one: Account, other: Account) -> tuple[Account, Account]:
+    """Return the siblings at which the paths of two different accounts part."""
+    return next(pair for pair in zip(levels_of(one), levels_of(other), strict=True) if pair[0] != pair[1])
 
 
-def _scale_to_lengths(competitors: Mapping[str, Competitor]) -> Iterator[tuple[str, int]]:
-    """Yield each competitor's name and length. A single one has the usual length, which needs no record."""
-    if len(competitors) < 2:
-        return
-    mean_time = _mean_grant_time(competitors)
-    for name, competitor in competitors.items():
-        yield name, min(LENGTH_MAX, max(1, round(USUAL_LENGTH * competitor.item_time / mean_time)))
+def _with_top_priority(heads: Mapping[Account, Queue]) -> dict[Account, Queue]:
+    """Within one work type and variant, priority decides. Loops rank alike, and queued items go before campaigns."""
+    of_loops = max((head.priority for head in heads.values() if is_loop(head.key.source)), default=0)
+    priorities = {account: of_loops if is_loop(account[-1]) else head.priority for account, head in heads.items()}
+    highest = max(priorities.values())
+    top = {account: head for account, head in heads.items() if priorities[account] == highest}
+    if any(not head.key.campaign and not is_loop(head.key.source) for head in top.values()):
+        return {account: head for account, head in top.items() if not head.key.campaign or is_loop(head.key.source)}
+    return top
+
+
+def _order_of(tables: Tables, source: Account) -> CampaignOrder | None:
+    name = source[-1]
+    campaign = tables.campaigns.get(name.removeprefix(CAMPAIGN_SOURCE)) if name.startswith(CAMPAIGN_SOURCE) else None
+    return None if campaign is None else campaign.order
+
+
+def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, float]:
+    """Return the weight in force of these accounts and of those above them. The default is 1.
+
+    The leader's computed factors only divide what the variants get together, so they take nothing from users' jobs.
+    """
+    weights: dict[Account, float] = {}
+    with_factors: defaultdict[Account, dict[Account, float]] = defaultdict(dict)
+    for source in sources:
+        submitter, kind = source[:SUBMITTER], source[:KIND]
+        order = _order_of(tables, source)
+        weights[source] = 1 if order is None else order.share / WEIGHT_DEFAULT
+        if kind in weights:
+            continue
+        weights[submitter] = (share_of(tables, submitter[-1], "weight") or WEIGHT_DEFAULT) / WEIGHT_DEFAULT
+        work_type, _, variant = kind[-1].partition("/")
+        weights[kind] = 1
+        for key in (("type", work_type), ("config", variant)):
+            if key in tables.weights:
+                weights[kind] *= tables.weights[key].weight / WEIGHT_DEFAULT
+        if tables.factors and (variant or source[-1]):
+            with_factors[submitter][kind] = weight_of(tables, "type", work_type) * weight_of(tables, "config", variant)
+    for computed in with_factors.values():
+        scale = sum(weights[kind] for kind in computed) / sum(computed.values())
+        weights |= {kind: scale * weight for kind, weight in computed.items()}
+    return weights

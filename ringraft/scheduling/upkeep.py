@@ -1,11 +1,9 @@
-"""The commands that the leader proposes without being asked by a claim."""
+"""The commands with which the leader ends runs that are lost, beaten or hung."""
 
 from __future__ import annotations
 
 from ringraft.scheduling.copies import end_copies
 from ringraft.scheduling.hangs import time_out
-from ringraft.scheduling.placement import free_trainings
-from ringraft.scheduling.shares import set_lengths
 from ringraft.state.commands import Op
 from ringraft.state.queue.decide.copies import COPIES_SINCE
 from ringraft.state.tables import Tables
@@ -15,9 +13,4 @@ def decide(tables: Tables, log_ms: int) -> list[Op]:
     """The commands that are due. Each can be lost or repeated."""
     if tables.version < COPIES_SINCE:
         return []
-    return [
-        *end_copies(tables, log_ms),
-        *time_out(tables, log_ms),
-        *free_trainings(tables, log_ms),
-        *set_lengths(tables),
-    ]
+    return [*end_copies(tables, log_ms), *time_out(tables, log_ms)]

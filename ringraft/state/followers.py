@@ -12,8 +12,9 @@ from typing import Any, NamedTuple
 from ringraft.state.legacy.loops import FailingFollower
 from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.notices import decide as notice
-from ringraft.state.queue.decide import copies
+from ringraft.state.queue.decide import copies, reservations
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
+from ringraft.state.queue.records import SCHEDULER_SINCE
 from ringraft.state.tables import Tables
 from ringraft.state.training import books, placement
 from ringraft.state.training.datasets import DATASETS_SINCE
@@ -64,6 +65,7 @@ UPGRADES: tuple[tuple[int, Callable[[Tables, EntryContext], Decision]], ...] = (
     (DATASETS_SINCE, dataset.carry_over),
     (notice.TRAINING_SINCE, notice.with_training),
     (GENERATIONS_SINCE, generation.awaiting_recall),
+    (SCHEDULER_SINCE, reservations.without_replaced_records),
 )
 """(command version, the records that change when the voters agree on it)."""
 

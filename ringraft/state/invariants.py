@@ -407,6 +407,7 @@ def check_indexes(tables: Tables) -> None:
     by_items = ("pending", "unique", "dependents", "leases", "held_types", "groups", "counts", "add_keys")
     for name in (
         *by_items,
+        "running",
         "campaign_items",
         "loop_items",
         "steps",

@@ -22,6 +22,7 @@ from ringraft.state.digest import Digest
 from ringraft.state.dispatch import DECIDERS, Decider
 from ringraft.state.encoding.versions import agreed_version
 from ringraft.state.followers import EARLY_FOLLOWERS, FOLLOWERS, UPGRADES, Follower, concerns_followers
+from ringraft.state.legacy import gangs, preemption
 from ringraft.state.model import (
     BASELINE,
     EVENTS_PER_ENTRY,
@@ -38,7 +39,7 @@ from ringraft.state.model import (
     Rejected,
     Stored,
 )
-from ringraft.state.queue.decide import claim, finish, gang, idempotency, lock, preempt, time, workers
+from ringraft.state.queue.decide import claim, finish, idempotency, lock, time, workers
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.queue.scheduling.policy import SHARES_SINCE, account_of
 from ringraft.state.queue.storage.item_codec import join_one, pack_item, pack_spec
@@ -46,6 +47,7 @@ from ringraft.state.records import ClassRecord, ConfiguredRecord, Item, LockReco
 from ringraft.state.tables import MATCHED_KINDS, Tables, reindex
 from ringraft.state.training.decide import deletion
 from ringraft.state.waiting import explain
+from ringraft.state.waiting.standing import Standing
 
 log = logging.getLogger(__name__)
 
@@ -178,7 +180,7 @@ class StateMachine:
         left = self._fire(indexes.log_timers, at.log_ms, time.item_due, at, left)
         for work_id, reservation in list(tables.gang_reservations.items()):
             if reservation.until_log_ms <= at.log_ms:
-                decision = self._guarded(gang.time_out, work_id, at)
+                decision = self._guarded(gangs.time_out, work_id, at)
                 if isinstance(decision, Decision):
                     self._install(decision, at)
         left = self._fire(indexes.wall_timers, at.wall_ms, time.item_due_by_wall, at, left)
@@ -321,9 +323,9 @@ class StateMachine:
             tables.limits, tables.is_configured = decision.limits, True
 
     def _drop_obsolete_reservations(self) -> None:
-        for work_id in gang.obsolete_gang_reservations(self._tables):
+        for work_id in gangs.obsolete_gang_reservations(self._tables):
             self._put("gathering", self._tables.gang_reservations, work_id, None)
-        for node_id in preempt.obsolete_reservations(self._tables):
+        for node_id in preemption.obsolete_reservations(self._tables):
             self._put("place", self._tables.preempt_reservations, node_id, None)
 
     def _put_voters(self, decision: Decision, at: EntryContext) -> None:
@@ -487,7 +489,7 @@ class StateMachine:
         return lock.page(self._tables, cursor, limit)
 
     def could_claim(self, op: ops.Claim) -> bool:
-        """Whether this claim would be granted anything now."""
+        """Whether any waiting work fits this claim."""
         return claim.could_claim(self._tables, op)
 
     def nodes(self) -> dict[str, NodeRecord]:
@@ -536,11 +538,15 @@ class StateMachine:
         return view.work_status(self._tables)
 
     def why(
-        self, work_id: str, per_s: float | None = None, unhealthy: explain.UnhealthyWorkers = explain.ALL_HEALTHY
+        self,
+        work_id: str,
+        per_s: float | None = None,
+        unhealthy: explain.UnhealthyWorkers = explain.ALL_HEALTHY,
+        standing: Standing | None = None,
     ) -> Why | None:
         """Explain why an item is waiting (see ``explain.why``); None if there is no such item."""
         found = self._tables.item(work_id)
-        return None if found is None else explain.why(self._tables, found, per_s, unhealthy)
+        return None if found is None else explain.why(self._tables, found, per_s, unhealthy, standing)
 
 
 class SnapshotRestore:

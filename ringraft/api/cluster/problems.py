@@ -31,9 +31,7 @@ from ringraft.problems.short_lives import of_short_lives
 from ringraft.problems.strength import of_ratings, of_strength, still_open
 from ringraft.problems.training import of_leagues, of_training
 from ringraft.responses.cluster import Problems
-from ringraft.state.queue.scheduling.reservations import reserved_workers
 from ringraft.state.tables import Tables
-from ringraft.state.waiting.explain import first_of
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import is_in_lockstep, run_or_id
 
@@ -50,7 +48,9 @@ def of_loops(service: Service, tables: Tables) -> Iterator[Problem]:
 
 def of_work(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from work.hung_items(tables, service.node.replica.log_now_ms())
-    yield from work.long_reservations(tables, service.node.replica.log_now_ms())
+    snapshot = service.node.replica.scheduling_view()
+    yield from work.long_reservations(snapshot)
+    yield from work.waiting_loops(snapshot)
     yield from work.quarantines(tables)
     yield from work.restarting_items(tables)
     yield from work.paused_campaigns(tables)
@@ -123,7 +123,7 @@ async def of_gpus(service: Service, loads: SelfPlayLoads) -> list[Problem]:
     tables = service.node.replica.machine.tables
     loop_items = set[str]().union(*tables.indexes.loop_leases.values())
     lockstep = min((run_or_id(tables, loop) for loop in tables.loops.values() if is_in_lockstep(loop)), default="")
-    reserved = {name: first_of(tables, shape) for name, shape in reserved_workers(tables).items()}
+    reserved = {name: one.item for one in tables.logged_reservations for name in one.workers}
 
     def read() -> tuple[list[Machine], list[Problem]]:
         found = machines(members, {})

@@ -112,7 +112,7 @@ GANG = Object(
         "size": Field(Integer(1, GANG_SIZE_MAX), "The number of workers needed at the same time.", required=True),
         "timeout_s": Field(
             Nullable(Number(1, 3600)),
-            f"Seconds allowed for reserving all workers; doubled after a timeout. Default: {GANG_TIMEOUT_S}.",
+            f"Seconds in which its reserved workers must claim it once all have room. Default: {GANG_TIMEOUT_S}.",
         ),
     }
 )

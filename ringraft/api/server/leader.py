@@ -22,6 +22,7 @@ from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.problems import PROBLEM_TYPE, Problem
 from ringraft.consensus.base import ProposalError, Role
 from ringraft.replica.replica import WaitersFull
+from ringraft.state.commands import Claim
 from ringraft.state.model import Command, Done, Rejected
 
 ASK_LEADER_S = 1.0
@@ -210,7 +211,7 @@ async def _propose(call: Call, command: Command) -> Done | Rejected | ProposalEr
     """Raises Problem (403)."""
     command = _permitted(call, command)
     try:
-        if call.wait_s > 0:
+        if type(command.op) is Claim:
             wait_left_s = min(call.wait_s, call.left_s())
             deadline_s = max(0.01, call.left_s() - wait_left_s)
             outcome = await call.node.replica.claim(command, deadline_s=deadline_s, wait_s=wait_left_s)

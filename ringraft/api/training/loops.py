@@ -44,6 +44,7 @@ from ringraft.problems import short_lives
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
 from ringraft.run_key import RunKey
+from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
 from ringraft.state.matching import WHOLE_GPU, share_of
 from ringraft.state.model import Command, Origin, Purpose
@@ -359,6 +360,9 @@ class Loops(plans.Plans):
         view = loop_view(machine.tables, record, machine.item, stuck, current_league(machine.tables, record))
         if "why" not in view and (why := why_waits_for_training(machine.tables, record, call.service.wall_ms())):
             view["why"] = why
+        if "why" not in view and record.state == ACTIVE:
+            if why := why_loop_waits(call.node.replica.scheduling_view(), record.loop_id):
+                view["why"] = why
         return view
 
     def _why_stuck(self, call: Call, config: Body) -> str | None:

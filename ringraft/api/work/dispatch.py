@@ -168,12 +168,13 @@ class Dispatcher:
         # No leader check is needed first: on a follower the proposal fails at once.
         left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
         command = call.command
-        if type(command.op) is Claim and (node.replica.machine.tables.loops or node.replica.machine.tables.campaigns):
-            command = node.replica.advised(command)
+        may_repeat = call.wait_s > 0
+        if type(command.op) is Claim and node.replica.scheduler.has_choice(node.replica.machine.tables):
+            command, may_repeat = node.replica.advised(command), True
         future = node.consensus.propose(command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
         if call.span.context:
             trace.tracer.follow(trace.PROPOSE_SPAN, future, within=call.span.context)
-        future.add_done_callback(partial(self._on_first_outcome if call.wait_s > 0 else self._on_outcome, call))
+        future.add_done_callback(partial(self._on_first_outcome if may_repeat else self._on_outcome, call))
 
     def _dispatch_with_archived(self, call: StreamCall) -> None:
         left_s = call.end_s - asyncio.get_running_loop().time()

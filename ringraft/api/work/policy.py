@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, cast
 
 from ringraft.api.games import variants
@@ -18,12 +18,16 @@ from ringraft.responses.scheduling import (
     NodeLimit,
     Quarantine,
     QuarantineLifted,
+    ResourceShares,
     Set,
     Share,
     Shares,
     TypeChanged,
+    WeightInForce,
     Weights,
 )
+from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.state.commands import LiftQuarantine, Op, PauseType, ResumeType, SetNodeLimits, SetShares, SetWeights
 from ringraft.state.queue.decide.control import WEIGHT_MAX, WEIGHTS_MAX
 from ringraft.state.queue.decide.node_limit import NODE_LIMIT_MAX
@@ -96,8 +100,36 @@ async def weights(call: Call) -> Weights:
     for record in tables.weights.values():
         found[record.of][record.name] = record.weight
     types, configs = (dict(sorted(of.items())) for of in found.values())
-    answer = variants.with_warnings(Weights(types=types, configs=configs, default=WEIGHT_DEFAULT), configs)
-    return cast(Weights, _with_warnings(answer, names.type_warnings(tables, types)))
+    answer = Weights(types=types, configs=configs, default=WEIGHT_DEFAULT)
+    if in_force := _weights_in_force(call.node.replica.scheduling_view()):
+        answer["in_force"] = in_force
+    return cast(Weights, _with_warnings(variants.with_warnings(answer, configs), names.type_warnings(tables, types)))
+
+
+def _weights_in_force(snapshot: Snapshot) -> list[WeightInForce]:
+    """Return a row for each submitter's work types and variants that have work. The weight for GPUs is shown."""
+    rows: dict[Account, WeightInForce] = {}
+    parts = snapshot.recent_shares(KIND)
+    for account, weight in sorted(snapshot.shares.weights.items()):
+        if len(account) == KIND:
+            work_type, _, variant = account[-1].partition("/")
+            rows[account[1:]] = {
+                "submitter": account[1] or OPERATOR,
+                "work_type": work_type,
+                "variant": variant,
+                "weight": round(weight * WEIGHT_DEFAULT, 1),
+                **_resource_shares(parts, *account[1:]),
+            }
+    return [rows[key] for key in sorted(rows)]
+
+
+def _resource_shares(parts: Mapping[Account, float], *path: str) -> ResourceShares:
+    shown: ResourceShares = {}
+    if (GPU, *path) in parts:
+        shown["gpu_share"] = round(parts[GPU, *path], 3)
+    if (CPU, *path) in parts:
+        shown["cpu_share"] = round(parts[CPU, *path], 3)
+    return shown
 
 
 async def pause_or_resume(call: Call) -> TypeChanged:
@@ -130,9 +162,8 @@ def _type_routes() -> list[Route]:
               problems=WRITTEN, writes=True, body=WEIGHTS,
               body_example={"types": {"training": 40}},
               doc="Items with the same work type and variant form a class. Its weight is the product of the type's and "
-                  "the variant's weight, and it gets a proportional share of the leases. Weights that are not given "
-                  "stay unchanged. While a class of weight w has claimable items, a class of weight v gets at most "
-                  "v/w + 1 leases before it."),
+                  "the variant's weight, and it gets a proportional share of its submitter's GPU time, or of CPU time "
+                  "for work without GPUs. A loop counts as self-play. Weights that are not given stay unchanged."),
         Route("GET", "/work/weights", weights, (Role.READER,), "Get scheduling weights", "work",
               answers=[Answer(200, "The weights that differ from the default.", Weights)],
               consistency=Consistency.STALE),
@@ -322,6 +353,7 @@ async def shares(call: Call) -> Shares:
     """Return the usage and quotas of every submitter that has unfinished items or its own quota."""
     tables = call.node.replica.machine.tables
     live, leased = tables.indexes.live_of, tables.indexes.leased_of
+    parts = call.node.replica.scheduling_view().recent_shares(SUBMITTER)
     items: list[Share] = [
         {
             "submitter": name or OPERATOR,
@@ -330,8 +362,9 @@ async def shares(call: Call) -> Shares:
             "leases_max": share_of(tables, name, "leases"),
             "items": live.get(name, 0),
             "leases": leased.get(name, 0),
+            **_resource_shares(parts, name),
         }
-        for name in sorted((live.keys() | tables.shares.keys()) - {EVERYBODY})
+        for name in sorted((live.keys() | tables.shares.keys() | {account[1] for account in parts}) - {EVERYBODY})
     ]
     every = tables.shares.get(EVERYBODY) or ShareRecord(EVERYBODY)
     default: DefaultShare = {
@@ -350,9 +383,9 @@ def _share_routes() -> list[Route]:
               answers=[Answer(200, "The number of submitters changed.", Set)],
               problems=WRITTEN, writes=True, body=SHARES,
               body_example={"shares": [{"submitter": "submitter:alice", "weight": 20, "items": 50_000}]},
-              doc="Leases are shared between submitters first, then between their work types and variants. While a "
-                  "submitter of weight w has claimable items, one of weight v gets at most v/w + 1 leases before it, "
-                  "whatever it submits. A submitter is identified by its token's role and name; campaigns, schedules "
+              doc="GPU time is shared between submitters first, in proportion to their weights, then between their "
+                  "work types and variants. So is CPU time among the work without GPUs. "
+                  "A submitter is identified by its token's role and name; campaigns, schedules "
                   f"and the cluster secret count as `{OPERATOR}`. An add beyond `items` is rejected (429). Items "
                   "beyond `leases` wait (`QuotaExceeded`). Values that are not given stay unchanged."),
         Route("GET", "/work/shares", shares, (Role.READER,), "List submitters' usage and quotas", "work",

@@ -45,7 +45,9 @@ from ringraft.responses.work import (
     WorkItem,
     WorkStatus,
 )
+from ringraft.scheduling.reasons import standing_of
 from ringraft.state.model import WorkState
+from ringraft.state.records import SCHEDULER_SINCE
 from ringraft.state.times import rfc3339
 from ringraft.state.waiting.explain import capable_workers
 from ringraft.state.waiting.unmet_demand import unmet_demands
@@ -242,7 +244,10 @@ async def why(call: Call) -> Why:
     work_id = call.params["id"]
     per_s = call.node.rates().get("claimed_per_minute", 0) / 60
     unhealthy = health_faults(call.node.membership.members())
-    found: Why | None = call.node.replica.machine.why(work_id, per_s, unhealthy)
+    replica, standing = call.node.replica, None
+    if (item := replica.tables.item(work_id)) is not None and replica.tables.version >= SCHEDULER_SINCE:
+        standing = standing_of(replica.scheduling_view(), item)
+    found: Why | None = replica.machine.why(work_id, per_s, unhealthy, standing)
     if found is None and (old := await find_item(call, work_id)) is not None:
         detail = f"it is {old['state']}" + (f": {old['error']}" if old["error"] else "")
         return {

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
 from ringraft.api.server.leader import at_leader, commit
@@ -38,12 +37,9 @@ VERB: Final = Verb("successor", Role.WORKER, True, False, Checker(BODY))
 async def successor(call: Call) -> Successor:
     await at_leader(call)
     replica, body = call.node.replica, call.body
-    item, verdict = _decide(call)
-    if verdict.taker is not None:
-        await asyncio.sleep(engines.SETTLE_S)
-        item, verdict = _decide(call)
-    if verdict.taker is not None:
-        replica.slots.note_move(item, verdict.taker)
+    _, verdict = _decide(call)
+    if verdict.action == "stop":
+        await replica.log_reservations()
     if verdict.action != "next":
         return {"action": verdict.action, "why": verdict.why or None, "item": None}
     op = GrantSuccessor(body["work_id"], body["token"], call.principal.node_id, verdict.queued)
@@ -67,7 +63,7 @@ def _decide(call: Call) -> tuple[Item, engines.Verdict]:
         raise Problem("wrong_state", f"{body['work_id']} is no RUNNING item of continuous self-play")
     warm_up_ms, slots = round(1000 * body["warm_up_s"]), body.get("slots") or 1
     engine = engines.Engine(body["games"], body["is_due"], body["has_room"], body["switches_models"], warm_up_ms, slots)
-    return item, engines.decide(tables, replica.slots, item, engine, replica.log_now_ms())
+    return item, engines.decide(tables, replica.scheduler, item, engine, replica.log_now_ms())
 
 
 def routes() -> list[Route]:

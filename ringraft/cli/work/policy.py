@@ -6,7 +6,7 @@ import click
 
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.output import ago, render, wants_ids
+from ringraft.cli.support.output import ago, render, wants_csv, wants_ids
 from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Commands, Rows
@@ -57,6 +57,17 @@ def _print_weights(found: Answer) -> None:
     kinds = {"types": found["types"], "variants": found["configs"]}
     rows = [(kind, name, weight) for kind, by_name in kinds.items() for name, weight in by_name.items()]
     print_table(("^KIND", "=!NAME", "WEIGHT#"), rows, empty="no scheduling weights are set")
+    if found.get("in_force") and not wants_ids() and not wants_csv():
+        in_force = [
+            (one["submitter"], one["work_type"], one["variant"], f"{one['weight']:g}", *_share_texts(one))
+            for one in found["in_force"]
+        ]
+        click.echo()
+        print_table(("SUBMITTER", "TYPE", "VARIANT", "WEIGHT IN FORCE#", "GPU TIME#", "CPU TIME#"), in_force)
+
+
+def _share_texts(row: Answer) -> list[str]:
+    return [f"{row[name]:.0%}" if name in row else "" for name in ("gpu_share", "cpu_share")]
 
 
 def _weight(word: str) -> tuple[str, int]:
@@ -129,10 +140,12 @@ def _print_shares(found: Answer) -> None:
     usual = {**found["default"], "submitter": "(default)", "items": "", "leases": ""}
     rows = [
         (one["submitter"], one["weight"], one["items"], _limit_text(one["items_max"]), one["leases"],
-         _limit_text(one["leases_max"]))
+         _limit_text(one["leases_max"]), *_share_texts(one))
         for one in (*found["items"], *(() if wants_ids() else (usual,)))
     ]  # fmt: skip
-    print_table(("SUBMITTER", "WEIGHT#", "ITEMS#", "MAX ITEMS#", "LEASES#", "MAX LEASES#"), rows)
+    print_table(
+        ("SUBMITTER", "WEIGHT#", "ITEMS#", "MAX ITEMS#", "LEASES#", "MAX LEASES#", "GPU TIME#", "CPU TIME#"), rows
+    )
 
 
 def _number(name: str, word: str) -> int | None:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from ringraft.state.model import LOOP_PREFIX, NewItem, Origin, Purpose
-from ringraft.state.queue.commands import Complete
+
+if TYPE_CHECKING:
+    from ringraft.state.queue.commands import Complete
 
 MILESTONE_PURPOSES_SINCE = 12
 OLDER_PURPOSES = {Purpose.MILESTONE: Purpose.RATING, Purpose.FINAL: Purpose.TEST}

@@ -15,7 +15,7 @@ from ringraft.state.model import ASSIGNED, TOKENS_PER_ENTRY, Done
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide import gang
 from ringraft.state.queue.decide.item import lease_event_data, requeued
-from ringraft.state.queue.decide.preempt import PREEMPTED
+from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.queue.decide.retries import with_retries
 from ringraft.state.queue.decide.workers import postpone_expiry
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId

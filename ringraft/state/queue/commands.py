@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringraft.state.model import GROUP_WEIGHT, OP_WEIGHT, FailureCause, NewItem, Op, Since, command, record
+from ringraft.state.queue.records import AccountUsage, QueueKey, Reservation
 
 
 @command("add", is_keyed=True)
@@ -74,6 +75,10 @@ class Claim(Op):
     """Set by the leader: the campaigns, and the variants' queued self-play, that have their share of the slots."""
     stopped_for: Annotated[tuple[str, ...], Since(12, is_hint=True)] = ()
     """Set by the leader: the class of the work for which the node has stopped an engine, and makes room."""
+    picks: Annotated[tuple[tuple[QueueKey, int], ...] | None, Since(13, is_hint=True)] = None
+    """Set by the leader: the queues to take items from, in order, each with a count. None if there was no choice."""
+    members: Annotated[tuple[tuple[str, int], ...], Since(13, is_hint=True)] = ()
+    """Set by the leader if it picks a gang: (node id, lease in ms) of the other members."""
 
     def weight(self) -> int:
         return OP_WEIGHT + max(1, self.max_items)
@@ -379,6 +384,22 @@ class SetLengths(Op):
     """Replace every ``LengthRecord``. Result: ``{}``."""
 
     lengths: tuple[tuple[str, str, int], ...]
+
+
+@command("set_reservations", since=13)
+class SetReservations(Op):
+    """Replace all reservations, with their stops. Result: ``{}``."""
+
+    reservations: tuple[Reservation, ...]
+    timed_out: tuple[Reservation, ...] = ()
+    """Those that have lost a worker, because it had room and did not claim."""
+
+
+@command("set_usage", since=13)
+class SetUsage(Op):
+    """Replace the recorded usage. Result: ``{}``."""
+
+    accounts: tuple[AccountUsage, ...]
 
 
 @command("tick")

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 from ringraft.state.model import FailureCause, NewItem, Rejected
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId
-from ringraft.state.queue.records import ClassKey, CopyRecord, End, Item, NodeRecord, ShapeKey, StateKey
+from ringraft.state.queue.records import ClassKey, CopyRecord, End, Item, NodeRecord, QueueKey, ShapeKey, StateKey
 
 
 class ItemMaker(Protocol):
@@ -28,6 +28,9 @@ class ItemMaker(Protocol):
 
         It may create items for other nodes at once.
         """
+
+    def create_picked(self, queue: QueueKey) -> str | None:
+        """Create the next item of a queue that the leader has picked, and return its id. None if it is not due."""
 
     def records(self) -> Mapping[RecordId, Any]:
         """The records that the created items change."""

@@ -96,6 +96,25 @@ class ShapeKey(NamedTuple):
         return self.work_type, self.variant
 
 
+SCHEDULER_SINCE = 13
+"""Since this version, the leader decides who gets a worker (``ringraft.scheduling``)."""
+
+CAMPAIGN_SOURCE = "campaign "
+
+
+@positional
+class QueueKey(NamedTuple):
+    """Names a queue: the waiting items of one shape and one source."""
+
+    shape: ShapeKey
+    source: str = ""
+    """A loop's id, ``CAMPAIGN_SOURCE`` and a campaign's id, or empty for the items that users have added."""
+    campaign: str = ""
+    """Set if the items do not exist yet: the campaign that creates them in a claim."""
+    copy_of: str = ""
+    """Set if the queue's only item is a copy of this running one."""
+
+
 @lru_cache(maxsize=4096)
 def with_code(requirements: bytes) -> bytes:
     """Add ``code: true`` to packed requirements, so that only workers that run uploaded code match them."""
@@ -245,6 +264,14 @@ def is_of_loop(spec: ItemSpec) -> bool:
     if spec.added_by or (spec.parent is None and spec.minted is None) or not possible_loop_of(spec):
         return False
     return spec.new.work_type in ("selfplay", "training", "evaluation") and not spec.new.gang_size
+
+
+def source_of(spec: ItemSpec) -> str:
+    """The ``QueueKey.source`` of an item."""
+    is_planned = spec.new.class_key and (spec.new.origin is not None or is_of_loop(spec))
+    if is_planned and (loop_id := possible_loop_of(spec)):
+        return loop_id
+    return "" if spec.minted is None else CAMPAIGN_SOURCE + spec.minted[0]
 
 
 @lru_cache(maxsize=4096)
@@ -688,7 +715,7 @@ class PlaceRecord(Stored):
 
 @stored("reservation", key=lambda one: one.node_id, since=12)
 class ReservationRecord(Stored):
-    """A worker that makes room for the first item of a shape (``scheduling.reservations``)."""
+    """In version 12: a worker that makes room for the first item of a shape (``legacy.reservations``)."""
 
     node_id: str
     """In lower case."""
@@ -698,6 +725,51 @@ class ReservationRecord(Stored):
     since_log_ms: int
     first_log_ms: int
     """When the first worker was reserved for the item. It differs from ``since_log_ms`` after a move."""
+
+
+class Reservation(NamedTuple):
+    """The workers that are held for a queue's next item, and what is stopped there."""
+
+    queue: QueueKey
+    item: str
+    """The item's id, or a description if it does not exist yet."""
+    workers: tuple[str, ...]
+    """Lower-case ids, one for each member."""
+    first_log_ms: int
+    since_log_ms: int
+    """When it was made, and when it last moved to another worker."""
+    awaits: int = 0
+    """The longest kind of work that must end by itself first (``scheduling.queues.Length``); 0 if there is none."""
+    stops: tuple[int, ...] = ()
+    """The tokens of the engines and jobs to stop. There are none while it ``awaits`` anything."""
+    is_stopping: bool = False
+    """Whether a stop has begun. The item then starts on no other worker."""
+    free_log_ms: int | None = None
+    """Since when all its workers have had room."""
+
+
+@stored("reservations", since=13)
+class ReservationsRecord(Stored):
+    """The leader's reservations. There is no record while it has none."""
+
+    reservations: tuple[Reservation, ...]
+
+
+class AccountUsage(NamedTuple):
+    """One account of ``scheduling.usage``, which explains the fields."""
+
+    account: tuple[str, ...]
+    lead_ms: int
+    recent_ms: int
+    largest: int
+    warm_up_ms: int
+
+
+@stored("usage", since=13)
+class UsageRecord(Stored):
+    """The usage that the leader has last recorded, for the next leader and for display."""
+
+    accounts: tuple[AccountUsage, ...]
 
 
 @stored("fault", key=lambda one: (one.work_type, one.class_key))
@@ -799,6 +871,11 @@ class AgendaRecord(Stored):
     order: int
     work_id: str
     after_seq: int
+
+
+def member_with(item: Item, token: int) -> Member | None:
+    """The gang member with this token."""
+    return next((member for member in item.members if member.token == token), None)
 
 
 def member_on(item: Item, node_id: str) -> Member | None:

@@ -29,11 +29,14 @@ from ringraft.state.queue.records import (
     NodeRecord,
     PausedRecord,
     PlaceRecord,
+    Reservation,
     ReservationRecord,
+    ReservationsRecord,
     RestRecord,
     ShapeKey,
     ShareRecord,
     SubmitterRecord,
+    UsageRecord,
     WeightRecord,
     WorkerFaultRecord,
 )
@@ -73,6 +76,9 @@ class QueueTables(Questions):
     reservations: dict[str, ReservationRecord]
     copies: dict[str, CopyRecord]
     lengths: dict[tuple[str, str], LengthRecord]
+    reservation_lists: dict[str, ReservationsRecord]
+    usages: dict[str, UsageRecord]
+    """Each of these two has at most one record."""
     by_kind: dict[str, dict[Any, Any]]
     """Every table by the tag of its records."""
 
@@ -109,6 +115,10 @@ class QueueTables(Questions):
                 else:
                     del holder[-DISMANTLE_STEP:]
                 yield
+
+    @property
+    def logged_reservations(self) -> tuple[Reservation, ...]:
+        return self.reservation_lists[""].reservations if self.reservation_lists else ()
 
     def item(self, work_id: str) -> Item | None:
         return self.items.get(work_id.lower())

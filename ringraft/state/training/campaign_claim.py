@@ -1,8 +1,8 @@
 """Creates the campaigns' items during one claim: whose turn it is, and how large each item is.
 
-The fair queue picks a class as it does without campaigns. Within that class, ``CampaignQueue`` chooses between the
-queued items and the campaigns. For a campaign, ``CampaignItemFactory`` creates an item that is sized for the claiming
-worker. ``legacy.campaigns`` has the factories of earlier command versions.
+``CampaignItemFactory`` creates the items that the leader has picked, sized for the claiming worker. In a claim without
+picks, ``CampaignQueue`` chooses between a class's queued items and its campaigns. ``legacy.campaigns`` has the
+factories of earlier command versions.
 """
 
 from __future__ import annotations
@@ -15,7 +15,16 @@ from ringraft.state.model import NewItem, WorkState
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.commands import Claim
 from ringraft.state.queue.decision import EntryContext, RecordId
-from ringraft.state.queue.records import SEQS_PER_ENTRY, USUAL_LENGTH, CampaignRef, ClassKey, Item, ItemSpec, ShapeKey
+from ringraft.state.queue.records import (
+    SEQS_PER_ENTRY,
+    USUAL_LENGTH,
+    CampaignRef,
+    ClassKey,
+    Item,
+    ItemSpec,
+    QueueKey,
+    ShapeKey,
+)
 from ringraft.state.queue.scheduling.fair_share import ClassQueue
 from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training.books import Books
@@ -126,6 +135,12 @@ class CampaignItemFactory:
         spec = self._create(campaign)
         self._spare.take(spec.shape)
         return spec.id
+
+    def create_picked(self, queue: QueueKey) -> str | None:
+        campaign = self._tables.campaigns.get(queue.campaign)
+        if campaign is None or shape_of(self._tables, campaign.order) != queue.shape or not self._next_units(campaign):
+            return None
+        return self.create_for_worker(campaign)
 
     def create_successor(self, campaign: CampaignRecord, units: int) -> Item:
         """Create the campaign's next item for an engine that runs. It takes over that engine's capacity."""

@@ -5,7 +5,7 @@ A campaign may use any worker that can run its items, with three exceptions:
 - A worker that keeps failing the campaign's items gets none for a while.
 - A loop's training avoids the worker on which the last one failed.
 - An endless loop's self-play would fill every slot, so it leaves a worker to *urgent work*: the trainings, matches and
-  steps of the variants that have an endless loop. The queue reserves a worker for what does not fit yet.
+  steps of the variants that have an endless loop. That holds only in a claim without the leader's picks.
 
 ``spare`` is the claiming worker's free capacity, and ``work_types`` are the types that it asks for (None for all).
 """
@@ -14,8 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringraft.state.legacy.reservations import RESERVATIONS_SINCE
 from ringraft.state.legacy.room import worker_to_make_room
-from ringraft.state.queue.records import ACTIVE, Item, ShapeKey
+from ringraft.state.queue.records import ACTIVE, SCHEDULER_SINCE, Item, ShapeKey
 from ringraft.state.queue.scheduling.policy import (
     FreeCapacity,
     able_workers,
@@ -24,7 +25,6 @@ from ringraft.state.queue.scheduling.policy import (
     leases_left,
     offered_classes,
 )
-from ringraft.state.queue.scheduling.reservations import RESERVATIONS_SINCE
 from ringraft.state.queue.scheduling.suspension import keeps_failing
 from ringraft.state.training import loops
 from ringraft.state.training.campaigns import awaits_selfplay, is_blocked, productive_campaigns, shape_of
@@ -91,7 +91,7 @@ def _may_use_worker(
         return False
     if spare.refuses(shape_of(tables, order)) is not None:
         return False
-    return not _avoids_worker(tables, order, spare.node_id) and not _pauses_for_worker(tables, campaign, spare.node_id)
+    return not shuns_worker(tables, campaign, spare.node_id)
 
 
 def _is_asked_for(work_type: str, work_types: WorkTypes) -> bool:
@@ -99,12 +99,12 @@ def _is_asked_for(work_type: str, work_types: WorkTypes) -> bool:
 
 
 def campaigns_awaiting_trainer(tables: TrainingTables, spare: FreeCapacity) -> Iterator[CampaignRecord]:
-    """Yield the campaigns whose training is due, but is kept for a worker (``placement``) that cannot take it now.
+    """Up to version 12: yield the campaigns whose training is due, but is kept for a worker that cannot take it now.
 
     That worker is another one than the claiming worker, or it is the same and has no room.
     """
     has_training_campaigns = bool(tables.indexes.rules)
-    if not has_training_campaigns:
+    if not has_training_campaigns or tables.version >= SCHEDULER_SINCE:
         return
     for campaign in productive_campaigns(tables):
         if not campaign.order.is_training:
@@ -118,6 +118,11 @@ def campaigns_awaiting_trainer(tables: TrainingTables, spare: FreeCapacity) -> I
 
 
 # -- workers that fail -------------------------------------------------------------------------------------------
+
+
+def shuns_worker(tables: TrainingTables, campaign: CampaignRecord, node_id: str) -> bool:
+    """Return whether the campaign creates nothing for this worker (lower-case id) now, because of its failures."""
+    return _avoids_worker(tables, campaign.order, node_id) or _pauses_for_worker(tables, campaign, node_id)
 
 
 def _avoids_worker(tables: TrainingTables, order: CampaignOrder, node_id: str) -> bool:
@@ -157,7 +162,7 @@ def fails_alone(tables: TrainingTables, campaign: CampaignRecord, node_id: str) 
 
 def _has_urgent_work(tables: TrainingTables, work_types: WorkTypes, spare: FreeCapacity) -> bool:
     """Return whether the worker can start urgent work now, or is about to get some."""
-    if _is_asked_for("evaluation", work_types) and _is_gate_step_due(tables):
+    if _is_asked_for("evaluation", work_types) and is_gate_step_due(tables):
         return True
     return any(is_for_worker(tables, shape, spare) for shape in urgent_shapes(tables, work_types, spare.node_id))
 
@@ -167,7 +172,7 @@ def urgent_shapes(tables: TrainingTables, work_types: WorkTypes, node_id: str | 
     return [*_queued_urgent_shapes(tables, work_types), *_due_training_shapes(tables, work_types, node_id)]
 
 
-def _is_gate_step_due(tables: TrainingTables) -> bool:
+def is_gate_step_due(tables: TrainingTables) -> bool:
     """Return whether the leader is about to take a gate's step. Its matches would wait for a slot that is taken now."""
     for loop in tables.loops.values():
         if loop.gates and loop.state == ACTIVE:

@@ -1,7 +1,7 @@
 """Where a training runs: on the machine of the last one, which has the trainer's state and the window.
 
-Any other machine would first download both. So a training is kept for that machine (``queue.scheduling.kept``).
-The leader decides how long it waits (``ringraft.scheduling.placement``). A worker whose copy wins becomes the trainer.
+Any other machine would first download both. The leader decides how long a training waits for that one
+(``ringraft.scheduling.affinity``). A worker whose copy wins becomes the trainer.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 from ringraft.state.legacy.kept import first_check
 from ringraft.state.model import COMPLETED, Done
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId
-from ringraft.state.queue.records import Item, ShapeKey
+from ringraft.state.queue.records import SCHEDULER_SINCE, Item, ShapeKey
 from ringraft.state.queue.scheduling.kept import freed, is_well, kept
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import TRAINING
@@ -29,6 +29,16 @@ def trainer_for(tables: TrainingTables, key: str, shape: ShapeKey) -> str | None
         return None
     has_failed = any(loop.avoided == dataset.trainer and loop.key == key for loop in tables.loops.values())
     return None if has_failed else dataset.trainer
+
+
+def trainer_of_item(tables: TrainingTables, item: Item) -> str | None:
+    """The worker (lower-case id) that should run a ready item; None if any may."""
+    new = item.spec.new
+    if new.work_type != TRAINING or (new.span is None and not new.has_state) or new.gang_size:
+        return None
+    if item.grant is not None or not _may_wait(tables, item):
+        return None
+    return trainer_for(tables, key_of(new), item.spec.shape)
 
 
 def placed(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> list[Item]:
@@ -49,7 +59,7 @@ def _token(item: Item) -> int | None:
 
 
 def follow(tables: TrainingTables, changed: Item, at: EntryContext) -> Decision | None:
-    """Note the worker of a granted training as the trainer, or keep a ready one for the trainer."""
+    """Note the worker of a granted training as the trainer. Up to version 12, keep a ready one for the trainer."""
     item, key = tables.items[changed.spec.id], key_of(changed.spec.new)
     if item.grant is not None:
         dataset, name = tables.datasets.get(key), item.grant.node_id.lower()
@@ -57,6 +67,8 @@ def follow(tables: TrainingTables, changed: Item, at: EntryContext) -> Decision 
             return None
         records: dict[RecordId, Any] = {("dataset", key): replace(dataset, trainer=name)}
         return Decision(Done({}), records=records)
+    if tables.version >= SCHEDULER_SINCE:
+        return None
     free = freed(item)
     trainer = trainer_for(tables, key, free.spec.shape) if _may_wait(tables, free) else None
     after = free if trainer is None else kept(free, trainer, at.log_ms, first_check(tables, at.log_ms))

@@ -7,26 +7,18 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from ringraft.responses.cluster import OutOfService
 from ringraft.responses.work import CapableWorker, Why
+from ringraft.state.legacy.reservations import reserved_workers
 from ringraft.state.model import FINAL, LEASED, WorkState
-from ringraft.state.queue.scheduling.gang import (
-    is_needed_for_gang,
-    may_offer,
-    valid_offers,
-    valid_planned_preemptions,
-)
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import (
     DRAINING,
     OPERATOR,
     FreeCapacity,
-    cooldown_until,
     cost_of,
     cost_of_submitter,
-    current_gang_reservation,
     due_at,
     has_leases,
     has_room,
-    is_binding,
     is_drained,
     is_quarantined,
     leases_left,
@@ -36,9 +28,7 @@ from ringraft.state.queue.scheduling.policy import (
     share_of,
     unsatisfiable_because,
     worker_refused_because,
-    yields_to_others,
 )
-from ringraft.state.queue.scheduling.reservations import reserved_workers
 from ringraft.state.queue.scheduling.run_items import why_no_worker
 from ringraft.state.queue.scheduling.suspension import explanation, suspension_of
 from ringraft.state.queue.storage.indexes import NOT_BEFORE, READY, RETRY_BACKOFF, sort_key
@@ -58,29 +48,33 @@ from ringraft.state.training.games import release_needed, state_holder
 from ringraft.state.training.loops import HELD_WALL_MS, loop_of, why_delayed
 from ringraft.state.training.releases import FIRST_WITH_STATES
 from ringraft.state.view import rfc3339
+from ringraft.state.waiting import version_12
+from ringraft.state.waiting.standing import (
+    AVOIDED,
+    BUSY,
+    DOWN,
+    FAILED_IT,
+    GANG,
+    KEPT,
+    LEASES,
+    NODE_LIMIT,
+    OUT_OF_SERVICE,
+    PAIR_CHECKS_MAX,
+    RESERVED,
+    STATE_TAKEN,
+    TEMPORARY,
+    UNHEALTHY,
+    Reason,
+    Standing,
+    can_take,
+    listed,
+)
 
 POSITION_SCAN_MAX = 10_000
 """The most ready items that are counted to find an item's position. Beyond it, the position is unknown."""
 
-PAIR_CHECKS_MAX = 10_000
-"""The most (worker, shape) pairs that one answer compares to find competing classes."""
-
-NAMES_SHOWN = 3
-"""The most nodes or classes that a message names. It gives a count of the rest."""
-
-DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
-STATE_TAKEN, KEPT, RESERVED = "trainer_state", "kept", "reserved"
-OUT_OF_SERVICE, FAILED_IT, AVOIDED = "out_of_service", "failed_it", "avoided"
-TEMPORARY = frozenset(
-    {OUT_OF_SERVICE, DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, RESERVED, DRAINING, STATE_TAKEN}
-)
-"""The temporary reasons why a suitable worker gets nothing. ``worker_refused_because`` gives the permanent ones."""
-
 UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
 """The reasons that mean that a worker has no executor for an item."""
-
-Reason = tuple[str, str]
-"""(code, detail)."""
 
 UnhealthyWorkers = Mapping[str, str]
 """Lower-case id -> problem, for each worker that has stopped claiming because its machine is unhealthy."""
@@ -114,6 +108,7 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
             found[substates[substate]] += count
     checks_left, free = NODE_CHECKS_MAX, Counter[ClassKey]()
     reserved = reserved_workers(tables)
+    reserved |= {name: one.queue.shape for one in tables.logged_reservations for name in one.workers}
     for key, shape in tables.indexes.shapes.items():
         if not shape.ready or key.work_type in tables.paused:
             continue
@@ -145,7 +140,7 @@ def _blocked_by(
 ) -> tuple[str | None, int]:
     """Why no worker can take items with these requirements now (None if one can), and how many workers were checked."""
     codes: set[str] = set()
-    held = _held_for_a_gang(tables, None) if tables.gang_reservations and not shape.gang_size else None
+    held = version_12.held_for_a_gang(tables, None) if tables.gang_reservations and not shape.gang_size else None
     examined = 0
     for node in tables.nodes.values():
         if node.is_worker:
@@ -163,31 +158,38 @@ def _blocked_by(
     return "QuotaExceeded" if codes & {LEASES, NODE_LIMIT} else "WorkersUnhealthy", examined
 
 
-def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: UnhealthyWorkers) -> Why:
+def why(
+    tables: Tables, one: Item, grants_per_s: float | None, unhealthy: UnhealthyWorkers, standing: Standing | None = None
+) -> Why:
     """The reasons why an item is waiting, in the order of ``REASON_ORDER``, and why each worker would not get it.
 
     A leased item has a reason only while its worker is down or cannot go on. Ready is never combined with another one.
 
     ``grants_per_s`` is the measured grant rate, from which the waiting time is estimated. The estimate is None if there
-    is no rate, or if the item waits for more than its turn.
+    is no rate, or if the item waits for more than its turn. There is no ``standing`` before version 13.
     """
     is_waiting = one.state in (WorkState.PENDING, WorkState.BLOCKED)
     rejections = _rejections(tables, one, unhealthy) if is_waiting else {}
+    if standing is not None:
+        for name, code in standing.rejections.items():
+            if name in tables.nodes:
+                rejections.setdefault(tables.nodes[name].node_id, code)
     fitting = [
         node for node in tables.nodes.values() if node.is_worker and rejections.get(node.node_id) in (None, *TEMPORARY)
     ]
     position = _position(tables, one, fitting) if one.is_ready else None
-    reasons = list(_reasons(tables, one, rejections, unhealthy))
+    reasons = list(_reasons(tables, one, rejections, unhealthy, standing))
     estimate_s = None
     if one.is_ready:
-        competitors = _competitors(tables, one, fitting)
+        competitors = version_12.competitors_of(tables, one, fitting) if standing is None else standing.ahead
         if not reasons and not one.spec.shape.gang_size and position is not None and grants_per_s:
             estimate_s = round(_grants_ahead(tables, one, fitting, position, len(competitors)) / grants_per_s, 1)
-        reasons += [*_turn_reasons(one, competitors), *_gang_reasons(tables, one), *_order_reasons(position)]
+        of_gang = _gang_reasons(tables, one, standing, is_explained=bool(reasons))
+        reasons += [*_turn_reasons(one, competitors), *of_gang, *_order_reasons(position)]
         reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
     if one.wake_log_ms is not None:
         spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"
-        if one.spec.shape.gang_size and not one.attempt:
+        if one.spec.shape.gang_size and not one.attempt and standing is None:
             spent = f"its {one.spec.shape.gang_size} workers were not all available in time"
         reasons.append(("RetryBackoff", f"{spent}; the next attempt can start at {rfc3339(one.wake_wall_ms)}"))
     if not reasons and is_waiting and is_for_leader(one.spec):
@@ -204,7 +206,9 @@ def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: Unheal
     }
 
 
-def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers) -> Iterator[Reason]:
+def _reasons(
+    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing | None
+) -> Iterator[Reason]:
     """The reasons that do not depend on other waiting items."""
     if one.state in FINAL:
         yield "Deactivated", f"it is {one.state.value}" + (f": {one.error}" if one.error else "")
@@ -216,7 +220,7 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
     fault = tables.faults.get(one.spec.shape.type_and_variant)
     if fault is not None and fault.since_wall_ms is not None:
         message = f"{fault.work_type}/{fault.class_key} is in quarantine since {rfc3339(fault.since_wall_ms)}"
-        message += f": it failed quickly on {_listed(fault.nodes)} ({fault.error})"
+        message += f": it failed quickly on {listed(fault.nodes)} ({fault.error})"
         yield "Held", f"{message}; fix the cause and release the quarantine"
     paused = tables.paused.get(one.spec.new.work_type)
     if paused is not None:
@@ -234,7 +238,9 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: U
         yield from _dependency_reasons(tables, one)
     if is_for_leader(one.spec):
         return
-    of_workers = list(_worker_reasons(tables, one, rejections, unhealthy))
+    of_workers = list(_worker_reasons(tables, one, rejections, unhealthy, standing))
+    if standing is not None and KEPT in standing.rejections.values():
+        of_workers = [("WorkersBusy", standing.why)]
     if one.is_ready and (retries := one.spec.retries) is not None and retries.kept_for:
         message = f"it is kept for {retries.kept_for}, which gets it before other work"
         of_workers = [("WorkersBusy", f"{message}; to move it to another worker now, drain that one")]
@@ -292,7 +298,7 @@ def _dependency_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
 
 
 def _worker_reasons(
-    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers
+    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing | None
 ) -> Iterator[Reason]:
     """The reason why no registered worker can take the item now, if there is one."""
     workers = [node for node in tables.nodes.values() if node.is_worker]
@@ -320,69 +326,39 @@ def _worker_reasons(
         release = max(FIRST_WITH_STATES, release_needed(tables, one.spec.shape))
         yield (
             "NoMatchingWorker",
-            f"{'its game' if new.game else 'it'} needs release 0.{release} or later: upgrade {_listed(older)}",
+            f"{'its game' if new.game else 'it'} needs release 0.{release} or later: upgrade {listed(older)}",
         )
     elif not codes & TEMPORARY:
         message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
         yield "Unsatisfiable", f"{message}: start a suitable worker, or add the item with other requirements"
     elif codes & {BUSY, RESERVED}:
-        yield "WorkersBusy", _why_busy(tables, one, rejections)
+        yield "WorkersBusy", version_12.why_busy(tables, one, rejections) if standing is None else standing.why
     elif GANG in codes:
         held = [node_id for node_id, code in rejections.items() if code == GANG]
-        yield (
-            "GangWait",
-            f"every suitable free worker ({_listed(held)}) is reserved for a gang that waits for more workers",
-        )
+        message = f"every suitable free worker ({listed(held)}) is reserved for a gang that waits for more workers"
+        yield "GangWait", message if standing is None else standing.why
     elif LEASES in codes:
         limit = tables.limits.node_leases_max
         message = f"every suitable worker that is up has reached its lease limit (node_leases_max of {limit})"
         yield "QuotaExceeded", f"{message}: start another worker"
     elif NODE_LIMIT in codes:
         full = [node_id for node_id, code in rejections.items() if code == NODE_LIMIT]
-        message = f"every suitable worker that is up ({_listed(full)}) has reached its limit for {new.work_type}"
+        message = f"every suitable worker that is up ({listed(full)}) has reached its limit for {new.work_type}"
         most = limit_of(tables, full[0].lower(), new.work_type)
         yield "QuotaExceeded", f"{message} ({most} at {full[0]}): raise the limit, or start another worker"
     else:
         states = [
-            f"{word} ({_listed(names)})"
+            f"{word} ({listed(names)})"
             for word, of in (("down", DOWN), ("drained", DRAINING))
             if (names := [node_id for node_id, code in rejections.items() if code == of])
         ]
         problems = [f"{name} ({unhealthy[name.lower()]})" for name, of in rejections.items() if of == UNHEALTHY]
-        states += [f"unhealthy: {_listed(problems)}"] if problems else []
+        states += [f"unhealthy: {listed(problems)}"] if problems else []
         out = [name for name, of in rejections.items() if of == OUT_OF_SERVICE]
         if out and (record := suspension_of(tables, out[0].lower(), new.work_type)) is not None:
-            states.append(f"out of service ({_listed(out)}; {explanation(record)})")
+            states.append(f"out of service ({listed(out)}; {explanation(record)})")
         advice = "undrain one" if DRAINING in codes or out else "repair one" if problems else "restart one"
         yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
-
-
-def _why_busy(tables: Tables, one: Item, rejections: dict[str, str]) -> str:
-    """Explain that no suitable worker has room, and name the one that makes room for this item or for another."""
-    reserved = reserved_workers(tables)
-    for node_id, shape in reserved.items():
-        if shape == one.spec.shape:
-            first = first_of(tables, shape)
-            whom = "it" if first == one.spec.work_id else f"{first}, which has the same requirements and goes first"
-            message = f"{tables.nodes[node_id].node_id} is reserved for {whom}, and takes no smaller work until it fits"
-            running = sorted(tables.items[name].spec.work_id for name in tables.indexes.leases.get(node_id, ()))
-            return f"{message}; it still runs {_listed(running)}" if running else message
-    for node_id, code in rejections.items():
-        if code == RESERVED:
-            message = f"{node_id} has room, but is reserved for {first_of(tables, reserved[node_id.lower()])}"
-            return f"{message}, whose turn it is: wait until that has started, or start another worker"
-    busy = [node_id for node_id, code in rejections.items() if code == BUSY]
-    message = f"every suitable worker that is up ({_listed(busy)}) has too few free resources for it"
-    return f"{message}: when it has its turn, one of them takes no smaller work until it fits"
-
-
-def first_of(tables: Tables, shape: ShapeKey) -> str:
-    """Name the next item of a shape. A campaign creates its item only when that fits."""
-    queued = tables.indexes.shapes.get(shape)
-    first = None if queued is None else queued.ready.top()
-    if first is None:
-        return f"the next {shape.work_type} item of {shape.variant or 'a campaign'}"
-    return tables.items[first[-1]].spec.work_id
 
 
 def _reservation(tables: Tables, shape: ShapeKey, node: NodeRecord, reserved: Mapping[str, ShapeKey]) -> str | None:
@@ -402,45 +378,27 @@ def _silence_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
         leases = one.members or (one.grant,)
         end_ms = min(each.expires_wall_ms for each in leases if each.node_id.lower() in down)
         names, since_ms = [node.node_id for node in down.values()], min(node.changed_wall_ms for node in down.values())
-        who = f"its worker {names[0]} has" if len(names) == 1 else f"its workers {_listed(names)} have"
+        who = f"its worker {names[0]} has" if len(names) == 1 else f"its workers {listed(names)} have"
         message = f"{who} gone silent (down since {rfc3339(since_ms)})"
         yield "WorkerDown", f"{message}; this attempt ends at {rfc3339(end_ms)} unless its lease is renewed"
 
 
 def _turn_reasons(one: Item, competitors: Sequence[ClassKey]) -> Iterator[Reason]:
     """The FairShare reason: the submitters, or work types and variants, that are served before the item."""
-    others = [key.submitter or OPERATOR for key in competitors if key.submitter != one.spec.submitter]
+    submitters = dict.fromkeys(key.submitter for key in competitors)
+    others = [name or OPERATOR for name in submitters if name != one.spec.submitter]
     if others:
-        yield "FairShare", f"fair-share scheduling serves other submitters first: {_listed(others)}"
+        yield "FairShare", f"fair-share scheduling serves other submitters first: {listed(others)}"
     elif competitors:
-        names = _listed(["/".join(part for part in key.type_and_variant if part) for key in competitors])
+        names = listed(["/".join(part for part in key.type_and_variant if part) for key in competitors])
         yield "FairShare", f"fair-share scheduling serves other work types or variants first: {names}"
 
 
-def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
-    """The GangWait reason: how many of its workers a gang item has reserved so far."""
-    size = one.spec.shape.gang_size
-    if not size:
-        return
-    record = tables.gang_reservations.get(one.spec.id)
-    offers = [] if record is None else [offer.node_id for offer in valid_offers(tables, record, tables.log_ms)]
-    message = f"it needs {size} workers at once and has {len(offers)}"
-    if record is not None:
-        left_s = max(0, record.until_log_ms - tables.log_ms) / 1000
-        message += f" ({_listed(offers)})" if offers else ""
-        preempting = sum(not planned.is_done for planned in valid_planned_preemptions(tables, record, tables.log_ms))
-        message += f", {preempting} would preempt lower-priority work for it" if preempting else ""
-        yield "GangWait", f"{message}; the reservation times out in {left_s:g} s"
-        return
-    others = [tables.items[name].spec.work_id for name in tables.gang_reservations]
-    cooldown_ms = cooldown_until(tables) - tables.log_ms
-    if others:
-        message += f": the gang of {others[0]} is reserving workers first"
-    elif cooldown_ms > 0:
-        message += f": a gang timed out, and workers can be reserved again in {cooldown_ms / 1000:g} s"
-    elif yields_to_others(tables, one.spec.shape):
-        message += ": a gang with the same requirements timed out before, so another gang goes first"
-    yield "GangWait", message
+def _gang_reasons(tables: Tables, one: Item, standing: Standing | None, *, is_explained: bool) -> Iterator[Reason]:
+    if standing is None:
+        yield from version_12.gang_reasons(tables, one)
+    elif size := one.spec.shape.gang_size:
+        yield "GangWait", f"it needs {size} workers at once" + ("" if is_explained else f"; {standing.why}")
 
 
 def _order_reasons(position: int | None) -> Iterator[Reason]:
@@ -461,37 +419,9 @@ def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) 
     for campaign in competing(tables):
         order = campaign.order
         if class_of(order) == class_of_shape(one.spec.shape) and order.priority > one.priority:
-            if _can_take(tables, shape_of(tables, order), fitting):
+            if can_take(tables, shape_of(tables, order), fitting):
                 yield "LowerPriority", f"items of the campaign {campaign.campaign_id} have priority {order.priority}"
                 return
-
-
-def _competitors(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[ClassKey]:
-    """The fair-share classes (work type, variant, submitter) served before the item's on a suitable worker, in order.
-
-    Each other submitter is represented by its first class.
-    """
-    own = class_of_shape(one.spec.shape)
-    own_due = due_at(tables, own)
-    campaign_shapes: dict[ClassKey, list[ShapeKey]] = {}
-    for campaign in competing(tables):
-        campaign_shapes.setdefault(class_of(campaign.order), []).append(shape_of(tables, campaign.order))
-    offered = {key: of_class.shapes for key, of_class in offered_classes(tables, None)}
-    earlier = sorted(due for key in offered.keys() | campaign_shapes.keys() if (due := due_at(tables, key)) < own_due)
-    competitors: list[ClassKey] = []
-    others: set[str] = set()
-    checks_left = PAIR_CHECKS_MAX
-    for *_, key in earlier:
-        if key.submitter in others:
-            continue
-        shapes = [*offered.get(key, ()), *campaign_shapes.get(key, ())]
-        checks_left -= len(shapes) * len(fitting)
-        if checks_left < 0:
-            break
-        if any(_can_take(tables, shape, fitting) for shape in shapes):
-            competitors.append(key)
-            others |= {key.submitter} - {own.submitter}
-    return competitors
 
 
 def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], position: int, competitors: int) -> float:
@@ -504,7 +434,7 @@ def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], posi
         checks_left -= len(of_class.shapes) * len(fitting)
         if checks_left < 0:
             break
-        if key != own and any(_can_take(tables, shape, fitting) for shape in of_class.shapes):
+        if key != own and any(can_take(tables, shape, fitting) for shape in of_class.shapes):
             if key.submitter == own.submitter:
                 turns += min(of_class.ready, position * own_cost / cost_of(tables, key))
             else:
@@ -513,16 +443,6 @@ def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], posi
     for submitter, ready in ready_of.items():
         turns += min(ready, of_own * account_cost / cost_of_submitter(tables, submitter))
     return position + max(turns, competitors)
-
-
-def _can_take(tables: Tables, shape: ShapeKey, nodes: Sequence[NodeRecord]) -> bool:
-    return any(worker_refused_because(tables, shape, node) is None for node in nodes)
-
-
-def _listed(names: Sequence[str]) -> str:
-    """Join names for a message: ``a, b, c and 4 more``."""
-    shown = ", ".join(names[:NAMES_SHOWN])
-    return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
 
 
 def out_of_service(tables: Tables, node_id: str | None = None) -> list[OutOfService]:
@@ -555,7 +475,7 @@ def capable_workers(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> l
 
 def _rejections(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> dict[str, str]:
     """node id -> the first reason why that worker would not get the item. Workers without a reason are omitted."""
-    held = _held_for_a_gang(tables, one) if tables.gang_reservations else None
+    held = version_12.held_for_a_gang(tables, one) if tables.gang_reservations else None
     workers = [node for node in tables.nodes.values() if node.is_worker]
     shape, reserved = one.spec.shape, reserved_workers(tables)
     codes = {
@@ -597,19 +517,6 @@ def _rejection(
     return None if FreeCapacity(tables, name, node.capabilities).has(shape) else BUSY
 
 
-def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
-    """The lower-case ids of the nodes that are reserved for a gang other than ``one``."""
-    found = current_gang_reservation(tables)
-    if found is None or found.item is one or not is_binding(tables, found.item.spec.shape):
-        return set()
-    return {
-        name
-        for name, node in tables.nodes.items()
-        if may_offer(tables, found.item, spare := FreeCapacity(tables, name, node.capabilities), node.work_types)
-        and is_needed_for_gang(tables, found.record, spare)
-    }
-
-
 def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
     """The number of ready items of the same work type, variant and submitter that go first.
 
@@ -623,7 +530,7 @@ def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int |
     do_ask = 0 < len(fitting) * len(shapes) <= PAIR_CHECKS_MAX
     ahead = 0
     for key, shape in shapes.items():
-        if do_ask and not _can_take(tables, key, fitting):
+        if do_ask and not can_take(tables, key, fitting):
             continue
         for place, _ in shape.ready:
             if place >= own:

@@ -18,9 +18,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from ringraft.state.legacy.gangs import withdraw
 from ringraft.state.model import COMPLETED, PENDING, TOKENS_PER_ENTRY, Done, HistoryEntry, Outcome, Rejected
 from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide import gang
 from ringraft.state.queue.decide.item import attempt_number, lease_event_data
 from ringraft.state.queue.decide.workers import postpone_expiry
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId, decides
@@ -108,7 +108,7 @@ def grant_copies(
         events=events,
         nodes=postpone_expiry(tables, spare.node_id, at),
         grants=len(copies),
-        records={**_records(tables, at, begun=copies), **gang.withdraw(tables, spare.node_id)},
+        records={**_records(tables, at, begun=copies), **withdraw(tables, spare.node_id)},
         key_lifetime=KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.key_grace_ms, leases=leases),
     )
 

@@ -22,12 +22,11 @@ from ringraft.state.queue.decide.item import (
     lease_event_data,
     wrong_state,
 )
-from ringraft.state.queue.decide.preempt import PREEMPTED
 from ringraft.state.queue.decide.quarantine import after_failure, after_success
+from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.questions import Sequel, SequelChanges
-from ringraft.state.queue.records import End, Grant, Item
-from ringraft.state.queue.scheduling.gang import member_with
+from ringraft.state.queue.records import End, Grant, Item, member_with
 from ringraft.state.queue.tables import QueueTables
 
 ADDED_BY_SINCE = 8

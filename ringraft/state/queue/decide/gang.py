@@ -1,106 +1,73 @@
-"""Gang decisions: offers, the grant to all members, and timeouts. ``scheduling.gang`` describes the protocol."""
+"""Gangs: items that run on several workers at once.
+
+The claim of the last free member names the others, and one entry grants the item to all, each with its own token. The
+others receive their grants in their next claims, and their long polls are woken for that.
+
+The members share one attempt: any member's failure, release or expiry ends it for all. Rank 0 supplies the item's
+progress, result and follow-up items. Another member's completion ends only its own lease.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import replace
-from typing import Any
+from collections.abc import Sequence
 
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.item import item_event_data
-from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId
+from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent
 from ringraft.state.queue.records import (
-    GangTimeout,
-    GatheringRecord,
     Grant,
     Item,
     KeyRecord,
     Member,
-    Offer,
-    RestRecord,
-    class_of_shape,
+    QueueKey,
+    ShapeKey,
     member_on,
 )
-from ringraft.state.queue.scheduling.gang import OFFER_MS, has_offered, is_free, valid_offers
+from ringraft.state.queue.scheduling.picks import may_start
 from ringraft.state.queue.scheduling.policy import (
     FreeCapacity,
-    after_grant,
-    can_form,
-    cooldown_until,
     has_leases,
-    last_timeout_of,
-    yields_to_others,
+    has_room,
+    is_drained,
+    room_for,
 )
 from ringraft.state.queue.tables import QueueTables
 
-COOLDOWN_SINCE = 5
-"""Since this version, a gang reservation that times out counts as its class's turn and starts a cooldown for all gangs.
 
-Before, two gangs that never formed could alternate and starve all other work.
-"""
+def grant_picked(
+    tables: QueueTables, queue: QueueKey, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext
+) -> Decision | None:
+    """Grant a queue's first gang to the claim's members. None if it no longer fits on one of them."""
+    shape, leases = queue.shape, [*op.members, (op.node_id, lease_ms)]
+    first = next(tables.indexes.ready_of(shape, queue.source), None)
+    names = {node_id.lower() for node_id, _ in leases}
+    if first is None or not len(leases) == len(names) == shape.gang_size:
+        return None
+    if at.grants + shape.gang_size > TOKENS_PER_ENTRY or not has_leases(tables, shape):
+        return None
+    if not may_start(tables, shape, spare) or not all(_may_join(tables, shape, name) for name in names):
+        return None
+    return grant_to_all(tables, tables.bound_late(tables.items[first[1]]), leases, op, spare, at)
 
-RESERVATION_TIMEOUT_MS_MAX = 900_000
-"""Upper bound of a gang reservation's timeout as it doubles. Most items are sized to take ten minutes."""
 
-YIELD_FACTOR = 2
-"""After a cooldown, gangs of the shape that timed out yield to other gangs for this multiple of the cooldown."""
+def _may_join(tables: QueueTables, shape: ShapeKey, node_id: str) -> bool:
+    """Only the leader has seen the member's claim, which may have other capabilities than it has registered."""
+    if is_drained(tables, node_id) or room_for(tables, node_id) < 1 or not has_room(tables, node_id, shape.work_type):
+        return False
+    node = tables.nodes.get(node_id)
+    return node is None or FreeCapacity(tables, node_id, node.capabilities).has(shape)
 
-TIMEOUTS_MAX = 64
-"""The most gang shapes whose last timeout is remembered. A forgotten shape is treated as new."""
 
-
-def offer(
-    tables: QueueTables, item: Item, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext
+def grant_to_all(
+    tables: QueueTables,
+    item: Item,
+    leases: Sequence[tuple[str, int]],
+    op: ops.Claim,
+    spare: FreeCapacity,
+    at: EntryContext,
 ) -> Decision:
-    """Record that the claiming node is available for a gang item. If the gang is then complete, grant it to all.
-
-    A non-binding gang reservation for another item is dropped.
-    """
-    record, records = open_gang_reservation(tables, item, at)
-    own = Offer(op.node_id, lease_ms, at.log_ms + OFFER_MS)
-    others = [one for one in valid_offers(tables, record, at.log_ms) if one.node_id.lower() != op.node_id.lower()]
-    size = item.spec.shape.gang_size
-    free = [one for one in others if is_free(tables, one.node_id, item)]
-    may_have = has_leases(tables, item.spec.shape) and at.grants + size <= TOKENS_PER_ENTRY
-    if may_have and spare.has(item.spec.shape) and len(free) + 1 >= size:
-        return _granted_to_all(tables, tables.bound_late(item), (*free, own)[-size:], op, spare, at)
-    busy = [one for one in others if one not in free]
-    if busy and len(others) >= size:
-        # A free node replaces the newest busy one.
-        others.remove(busy[-1])
-    # A free node has nothing left to preempt, but a preemption that it has already carried out stays on record.
-    is_busy = not spare.has(item.spec.shape)
-    preemptions = tuple(one for one in record.promises if is_busy or one.is_done or one.node_id != op.node_id.lower())
-    records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=preemptions)
-    answer = Done({"claimed": [], "tokens": [], "reasons": {"GangWait": 1}})
-    return Decision(answer, events=gang_reservation_events(tables, item, (*others, own)), records=records)
-
-
-def open_gang_reservation(
-    tables: QueueTables, item: Item, at: EntryContext
-) -> tuple[GatheringRecord, dict[RecordId, GatheringRecord | None]]:
-    """Return the item's gang reservation, created if necessary, and the changes that remove any other reservation."""
-    found = tables.gang_reservations.get(item.spec.id)
-    if found is not None:
-        return found, {}
-    until_log_ms = max(at.log_ms, cooldown_until(tables)) + reservation_timeout_ms(tables, item)
-    return GatheringRecord(item.spec.id, until_log_ms, ()), {
-        ("gathering", name): None for name in tables.gang_reservations
-    }
-
-
-def gang_reservation_events(tables: QueueTables, item: Item, offers: Iterable[Offer]) -> tuple[PendingEvent, ...]:
-    """The event for a gang reservation that starts now; none if it exists already."""
-    if item.spec.id in tables.gang_reservations:
-        return ()
-    size, nodes = item.spec.shape.gang_size, [offer.node_id for offer in offers]
-    return (("GANG_GATHERING", {**item_event_data(item.spec), "size": size, "nodes": nodes}),)
-
-
-def _granted_to_all(
-    tables: QueueTables, item: Item, offers: tuple[Offer, ...], op: ops.Claim, spare: FreeCapacity, at: EntryContext
-) -> Decision:
+    """``leases`` has each member's node id and lease time, by rank."""
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
     members = tuple(
         Member(
@@ -111,7 +78,7 @@ def _granted_to_all(
             at.wall_ms + lease_ms,
             is_told=node_id.lower() == op.node_id.lower(),
         )
-        for rank, (node_id, lease_ms, _) in enumerate(offers)
+        for rank, (node_id, lease_ms) in enumerate(leases)
     )
     shared_gpus: tuple[int, ...] = ()
     for member in members:
@@ -129,19 +96,11 @@ def _granted_to_all(
         events.append(
             ("WORK_CLAIMED", {**item_event_data(item.spec), "node_id": member.node_id, "token": member.token})
         )
-    turn, clock, submitter = after_grant(tables, class_of_shape(item.spec.shape))
-    records: dict[RecordId, Any] = {} if submitter is None else {("submitter", submitter.name): submitter}
-    if last_timeout_of(tables, item.spec.shape) is not None:
-        [cooldown] = tables.gang_cooldowns.values()
-        records["rest", ""] = replace(cooldown, vain=_other_timeouts(cooldown.vain, item))
     return Decision(
         Done({"claimed": [item.spec.work_id], "tokens": [token], "reasons": {}}),
         {item.spec.id: granted},
         events,
-        {turn.key: turn},
         grants=len(members),
-        clock=clock,
-        records=records,
         key_lifetime=grant_key_lifetime(tables, item, token, at),
     )
 
@@ -198,63 +157,6 @@ def collect(tables: QueueTables, op: ops.Claim, at: EntryContext) -> Decision | 
             answer, {item.spec.id: claimed}, key_lifetime=grant_key_lifetime(tables, item, member.token, at)
         )
     return None
-
-
-def withdraw(tables: QueueTables, node_id: str) -> dict[RecordId, GatheringRecord | None]:
-    """Remove a node (lower-case id) from the gang reservation, because it was granted other work."""
-    for work_id, record in tables.gang_reservations.items():
-        if has_offered(record, node_id):
-            left = tuple(one for one in record.offers if one.node_id.lower() != node_id)
-            is_over = not left and not record.promises
-            return {("gathering", work_id): None if is_over else replace(record, offers=left)}
-    return {}
-
-
-def time_out(tables: QueueTables, work_id: str, at: EntryContext) -> Decision:
-    """End a gang reservation that timed out, and make its item back off.
-
-    If the reservation was binding, it counts as the class's turn and starts a cooldown of the same length.
-    """
-    item, record = tables.items[work_id], tables.gang_reservations[work_id]
-    timeout_ms, shape = reservation_timeout_ms(tables, item), item.spec.shape
-    nodes = [one.node_id for one in valid_offers(tables, record, at.log_ms)]
-    events = (("GANG_TIMED_OUT", {**item_event_data(item.spec), "size": item.spec.new.gang_size, "nodes": nodes}),)
-    records: dict[RecordId, Any] = {("gathering", work_id): None}
-    if tables.version < COOLDOWN_SINCE or not can_form(tables, shape) or yields_to_others(tables, shape):
-        back = _backed_off(item, min(item.spec.new.gang_timeout_ms, tables.limits.backoff_cap_ms), at)
-        return Decision(Done({}), {work_id: back}, events, records=records)
-    turn, clock, submitter = after_grant(tables, class_of_shape(shape))
-    if submitter is not None:
-        records["submitter", submitter.name] = submitter
-    before = [one for cooldown in tables.gang_cooldowns.values() for one in _other_timeouts(cooldown.vain, item)]
-    of_live_shapes = [timeout for timeout in before if timeout.shape in tables.indexes.shapes]
-    timeouts = (*of_live_shapes, GangTimeout(shape, at.index, timeout_ms))[-TIMEOUTS_MAX:]
-    records["rest", ""] = RestRecord(at.log_ms + timeout_ms, at.log_ms + (1 + YIELD_FACTOR) * timeout_ms, timeouts)
-    return Decision(
-        Done({}), {work_id: _backed_off(item, timeout_ms, at)}, events, {turn.key: turn}, clock=clock, records=records
-    )
-
-
-def reservation_timeout_ms(tables: QueueTables, item: Item) -> int:
-    """How long a gang may reserve workers.
-
-    The time doubles whenever a gang with the same requirements times out, so that it outlasts long-running items.
-    """
-    last, first_ms = last_timeout_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
-    return first_ms if last is None else max(first_ms, min(2 * last.timeout_ms, RESERVATION_TIMEOUT_MS_MAX))
-
-
-def _other_timeouts(timeouts: tuple[GangTimeout, ...], item: Item) -> tuple[GangTimeout, ...]:
-    return tuple(one for one in timeouts if one.shape != item.spec.shape)
-
-
-def _backed_off(item: Item, pause_ms: int, at: EntryContext) -> Item:
-    return item._replace(wake_log_ms=at.log_ms + pause_ms, wake_wall_ms=at.wall_ms + pause_ms)
-
-
-def obsolete_gang_reservations(tables: QueueTables) -> list[str]:
-    """The ids of the items that have a gang reservation but are gone or no longer ready."""
-    return [name for name in tables.gang_reservations if (item := tables.items.get(name)) is None or not item.is_ready]
 
 
 def grant_key_lifetime(tables: QueueTables, item: Item, token: int, at: EntryContext) -> KeyRecord:

@@ -7,8 +7,7 @@ from typing import Any
 
 from ringraft.state.model import COMPLETED, FINAL, PENDING, HistoryEntry, Limits, Rejected, WorkState
 from ringraft.state.queue.decision import EntryContext, PendingEvent
-from ringraft.state.queue.records import FOR_LEADER_WALL_MS, End, Grant, Item, ItemSpec, is_for_leader
-from ringraft.state.queue.scheduling.gang import member_with
+from ringraft.state.queue.records import FOR_LEADER_WALL_MS, End, Grant, Item, ItemSpec, is_for_leader, member_with
 from ringraft.state.queue.scheduling.policy import backoff_ms
 from ringraft.state.queue.tables import QueueTables
 

@@ -12,8 +12,7 @@ from itertools import islice
 
 from ringraft.state.queue.decide.item import after_failed_attempt, requeued
 from ringraft.state.queue.decision import EntryContext
-from ringraft.state.queue.records import Item, Retries
-from ringraft.state.queue.scheduling.gang import member_with
+from ringraft.state.queue.records import Item, Retries, member_with
 from ringraft.state.queue.scheduling.policy import able_workers
 from ringraft.state.queue.tables import QueueTables
 

@@ -22,8 +22,7 @@ from ringraft.state.queue.decide.item import (
 )
 from ringraft.state.queue.decide.workers import RETIRES_SINCE
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
-from ringraft.state.queue.records import AgendaRecord, Grant, Item, KeyId, KeyRecord
-from ringraft.state.queue.scheduling.gang import member_with
+from ringraft.state.queue.records import AgendaRecord, Grant, Item, KeyId, KeyRecord, member_with
 from ringraft.state.queue.tables import QueueTables
 
 KEY_RECHECK_MS = 1_000

@@ -1,1 +1,1 @@
-"""Scheduling: which item goes to which node."""
+"""What ``apply`` checks before it grants an item. ``ringraft.scheduling`` decides which item that is."""

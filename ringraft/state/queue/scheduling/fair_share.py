@@ -1,4 +1,6 @@
-"""Fair-share scheduling: the order in which a claim takes items.
+"""The order of items in a claim without the leader's picks: any up to version 12, and since then one without a choice.
+
+That is the fast path. Turns then matter only for items that were added while the claim was on its way through the log.
 
 Submitters take turns first, so one with a hundred variants does not get a hundred turns. Each submitter's classes then
 take turns, and within a class items go by priority and age. A class earns no credit for turns in which no worker could

@@ -1,4 +1,4 @@
-"""Items that are kept for one worker for a while, such as a training for the machine that has its games.
+"""Up to version 12: a training that is kept for the worker that has its games. Such items outlive an upgrade.
 
 The worker is the target in the item's shape, so other workers' claims pay nothing for the rule. The worker itself is
 reserved for the item (``reservations``). The leader frees the item when the worker is not going to take it soon.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from ringraft.state.legacy.reservations import RESERVATIONS_SINCE
 from ringraft.state.queue.commands import Claim
 from ringraft.state.queue.records import Item, Retries, ShapeKey, class_of_shape
 from ringraft.state.queue.scheduling.policy import (
@@ -18,7 +19,6 @@ from ringraft.state.queue.scheduling.policy import (
     offered_classes,
     worker_refused_because,
 )
-from ringraft.state.queue.scheduling.reservations import RESERVATIONS_SINCE
 from ringraft.state.queue.tables import QueueTables
 
 

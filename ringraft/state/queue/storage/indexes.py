@@ -29,6 +29,7 @@ from ringraft.state.queue.records import (
     class_of_shape,
     is_of_loop,
     possible_loop_of,
+    source_of,
 )
 from ringraft.state.queue.storage.groups import GroupCounts
 from ringraft.state.queue.storage.items import Items
@@ -62,13 +63,21 @@ class ClassIndex:
 class Shape:
     """Unfinished items that can run on the same nodes. ``ready`` holds the ready ones, sorted by ``sort_key``."""
 
-    __slots__ = ("key", "live", "of_class", "ready")
+    __slots__ = ("by_source", "key", "live", "of_class", "ready")
 
     def __init__(self, key: ShapeKey, of_class: ClassIndex) -> None:
         self.key = key
         self.live = 0
         self.of_class = of_class
         self.ready: OrderedIndex[str] = OrderedIndex()
+        self.by_source: dict[str, OrderedIndex[str]] = {}
+        """Those of ``ready`` that a loop or a campaign has made, by ``source_of``."""
+
+    def count_of(self, source: str) -> int:
+        """The number of ready items with this source."""
+        if source:
+            return len(self.by_source.get(source, ()))
+        return len(self.ready) - sum(map(len, self.by_source.values()))
 
 
 def sort_key(item: Item) -> int:
@@ -108,6 +117,7 @@ class Indexes:
         self.changed_classes: dict[ClassKey, None] = {}
         """The classes that may have to be created or removed after the current decision."""
         self._create_timers()
+        self._create_lease_indexes()
         self.pending: dict[str, OrderedIndex[str]] = {}
         """work_type -> ids of its PENDING items by ``seq``."""
         self.unique: dict[str, str] = {}
@@ -116,14 +126,6 @@ class Indexes:
         self.group_counts = GroupCounts()
         self.dependents: dict[str, list[tuple[int, str]]] = {}
         """id -> (seq, id) of the live items that depend on it, oldest first."""
-        self.leases: dict[str, dict[str, None]] = {}
-        """lower-case node id -> ids of the items leased to it."""
-        self.copies: dict[str, dict[str, None]] = {}
-        """lower-case node id -> ids of the items of which it has a ``CopyRecord``."""
-        self.held_types: dict[tuple[str, str], int] = {}
-        """(lower-case node id, work type) -> number of leases."""
-        self.loop_leases: dict[tuple[ShapeKey, str | None, bool], dict[str, None]] = {}
-        """(shape, group, whether a campaign made them) -> ids of the leased items of loops."""
         self.state_holders: dict[tuple[str, str], str] = {}
         """(variant, experiment) -> id of the leased training that has this trainer's state."""
         self.live_of: dict[str, int] = {}
@@ -167,6 +169,18 @@ class Indexes:
         self.add_keys: OrderedIndex[KeyRecord] = OrderedIndex()
         """The idempotency keys of adds, by the ``seq`` of their first item."""
 
+    def _create_lease_indexes(self) -> None:
+        self.leases: dict[str, dict[str, None]] = {}
+        """lower-case node id -> ids of the items leased to it."""
+        self.copies: dict[str, dict[str, None]] = {}
+        """lower-case node id -> ids of the items of which it has a ``CopyRecord``."""
+        self.held_types: dict[tuple[str, str], int] = {}
+        """(lower-case node id, work type) -> number of leases."""
+        self.loop_leases: dict[tuple[ShapeKey, str | None, bool], dict[str, None]] = {}
+        """(shape, group, whether a campaign made them) -> ids of the leased items of loops."""
+        self.running: dict[tuple[ShapeKey, str], int] = {}
+        """(shape, source) -> number of leases whose programs have not exited."""
+
     def _create_timers(self) -> None:
         self.log_timers = LazyHeap()
         """(log_ms, seq, id): lease expiries, timeouts, backoffs and retirements."""
@@ -193,6 +207,17 @@ class Indexes:
         yield from self.campaign_items.values()
         yield from self.follow_ups.values()
         yield from self.run_items.values()
+
+    def ready_of(self, key: ShapeKey, source: str) -> Iterator[tuple[int, str]]:
+        """The (sort key, id) of a queue's ready items, in order."""
+        shape = self.shapes.get(key)
+        if shape is None or not shape.count_of(source):
+            return iter(())
+        if source:
+            return iter(shape.by_source[source])
+        if not shape.by_source:
+            return iter(shape.ready)
+        return (entry for entry in shape.ready if not source_of(self._items[entry[1]].spec))
 
     # -- items -------------------------------------------------------------------------------------------------
 
@@ -283,9 +308,11 @@ class Indexes:
                 self._count_load(old, node_id, -1)
                 self._count_load(new, node_id, 1)
         elif old.set_priority != new.set_priority and new.is_ready:
-            ready = self.shapes[new.spec.shape].ready
-            ready.remove(sort_key(old))
-            ready.put(sort_key(new), new.spec.id)
+            shape = self.shapes[new.spec.shape]
+            for ready in (shape.ready, shape.by_source.get(source_of(new.spec))):
+                if ready is not None:
+                    ready.remove(sort_key(old))
+                    ready.put(sort_key(new), new.spec.id)
 
     def _move_in_group(self, group: str, name: str, old: Item | None, new: Item | None) -> None:
         self.group_counts.replace(group, old, new)
@@ -418,8 +445,7 @@ class Indexes:
             self.held_types[key] = count
         else:
             del self.held_types[key]
-        if spec.new.requirements:
-            self._count_load(item, node_id, change)
+        self._count_load(item, node_id, change)
         if spec.new.class_key and is_of_loop(spec):
             alike = self.loop_leases.setdefault(kind := (spec.shape, spec.new.group, spec.minted is not None), {})
             if change > 0:
@@ -431,8 +457,16 @@ class Indexes:
 
     def _count_load(self, item: Item, node_id: str, change: int) -> None:
         """Add or remove the resources that a node's lease on an item uses."""
-        requirements = item.spec.new.requirements
-        if requirements and any(need_of(requirements)) and not item.has_exited:
+        if item.exited_token is not None and item.has_exited:
+            return
+        spec = item.spec
+        key = spec.shape, source_of(spec) if spec.new.class_key or spec.minted else ""
+        if count := self.running.get(key, 0) + change:
+            self.running[key] = count
+        else:
+            del self.running[key]
+        requirements = spec.new.requirements
+        if requirements and any(need_of(requirements)):
             load = self.loads.get(node_id) or self.loads.setdefault(node_id, Load())
             load.add(requirements, change, item.shared_gpu_on(node_id))
             if not load:
@@ -459,10 +493,17 @@ class Indexes:
                 self.gangs[shape.key] = shape
         shape.ready.put(sort_key(item), item.spec.id)
         shape.of_class.ready += 1
+        spec = item.spec
+        if (spec.new.class_key or spec.minted) and (source := source_of(spec)):
+            shape.by_source.setdefault(source, OrderedIndex()).put(sort_key(item), spec.id)
 
     def _remove_ready(self, shape: Shape, item: Item) -> None:
         shape.ready.remove(sort_key(item))
         shape.of_class.ready -= 1
+        if shape.by_source and (source := source_of(item.spec)):
+            shape.by_source[source].remove(sort_key(item))
+            if not shape.by_source[source].size:
+                del shape.by_source[source]
         if not shape.ready.size:
             del shape.of_class.shapes[shape.key]
             self.gangs.pop(shape.key, None)

@@ -125,7 +125,7 @@ class Cluster:
 
     def _start_duties(self):
         context = DutyContext(self._node.replica, self._node.consensus, self._node.clock, lambda: True)
-        self._controller, self._upkeep = Controller(context), UpkeepOfWork(context)
+        self._controller, self._upkeep = Controller(context), UpkeepOfWork(context, self._node.replica.scheduler)
 
 
 def _body_of(path, answer):

@@ -1,4 +1,4 @@
-"""Preemption: a running item with a checkpoint makes room for a waiting item of higher priority.
+"""Up to version 12: a running item with a checkpoint makes room for a waiting item of higher priority.
 
 Preemption is off unless ``preempt_margin`` is set. It happens when a worker renews its leases. If a waiting item's
 priority is higher by the margin, the lowest-priority item that blocks it and has a checkpoint is requeued. That item
@@ -9,7 +9,7 @@ With fair-share scheduling the worker's next claim could return anything, even t
 preemption reservation (``PlaceRecord``): that claim gets the waiting item, unless another worker took it first.
 
 A gang needs several workers. Each worker with lower-priority work first records a planned preemption. It carries that
-out once every other member is free or has planned one too (see ``scheduling.gang``). A running gang is preempted as a
+out once every other member is free or has planned one too (see ``gang_offers``). A running gang is preempted as a
 whole, and only after single-worker items.
 """
 
@@ -19,23 +19,21 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from ringraft.state.model import TOKENS_PER_ENTRY, Done, WorkState
-from ringraft.state.payloads import unpacked_map
-from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide.checkpoint import with_save_delay
-from ringraft.state.queue.decide.gang import (
+from ringraft.state.legacy.gang_offers import OFFER_MS, is_free, valid_offers, valid_planned_preemptions
+from ringraft.state.legacy.gangs import (
     gang_reservation_events,
-    grant_key_lifetime,
     offer,
     open_gang_reservation,
     withdraw,
 )
+from ringraft.state.model import TOKENS_PER_ENTRY, Done, WorkState
+from ringraft.state.queue import commands as ops
+from ringraft.state.queue.decide.gang import grant_key_lifetime
 from ringraft.state.queue.decide.item import lease_event_data
-from ringraft.state.queue.decide.restarts import may_restart, released
+from ringraft.state.queue.decide.reservations import is_preemptible, preempted
 from ringraft.state.queue.decide.workers import postpone_expiry
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.queue.records import Grant, Item, NodeRecord, PlaceRecord, PlannedPreemption, class_of_shape
-from ringraft.state.queue.scheduling.gang import OFFER_MS, is_free, valid_offers, valid_planned_preemptions
 from ringraft.state.queue.scheduling.policy import (
     FreeCapacity,
     after_grant,
@@ -63,20 +61,10 @@ RESERVATIONS_MAX = 64
 PREEMPT_AFTER_MS = 10_000
 """An item must wait this long before it preempts, because an idle worker may still claim it."""
 
-PREEMPTED = "preempted"
-"""The outcome of a preempted lease, and the code that its holder receives."""
-
-
-def has_checkpoint(item: Item) -> bool:
-    """Whether the item can resume elsewhere: it has a stored checkpoint, or its progress names files."""
-    return item.checkpoint is not None or bool(unpacked_map(item.progress).get("files"))
-
 
 def preemptible(renewed: Iterable[Item | None]) -> list[Item]:
     """The running items that have a checkpoint, lowest priority first; gangs after single-worker items."""
-    running = [one for one in renewed if one is not None and one.state is WorkState.RUNNING and has_checkpoint(one)]
-    # Stopping one that has exited would make no room.
-    running = [one for one in running if not one.has_exited and may_restart(one)]
+    running = [one for one in renewed if one is not None and is_preemptible(one)]
     return sorted(running, key=lambda one: (one.priority, one.spec.shape.gang_size, -one.spec.seq))
 
 
@@ -179,12 +167,12 @@ def make_room(
         if planned is not None:
             lowest, records, events = planned
             decision = Decision(Done({"leases": answers}), renewed, events, records=records)
-            return decision if lowest is None else _preempted(tables, decision, lowest, gang, at)
+            return decision if lowest is None else preempted(tables, decision, lowest, gang.spec.work_id, at)
     if found is None:
         return None
     record = PlaceRecord(op.node_id.lower(), found[1].spec.id, at.log_ms + RESERVATION_MS)
     decision = Decision(Done({"leases": answers}), renewed, records={("place", record.node_id): record})
-    return _preempted(tables, decision, *found, at)
+    return preempted(tables, decision, found[0], found[1].spec.work_id, at)
 
 
 def _plan_preemption(
@@ -210,21 +198,6 @@ def _plan_preemption(
     preemptions = (*others, PlannedPreemption(name, at.log_ms + OFFER_MS, missing == 1))
     records["gathering", gang.spec.id] = replace(record, promises=preemptions)
     return lowest if missing == 1 else None, records, gang_reservation_events(tables, gang, record.offers)
-
-
-def _preempted(tables: QueueTables, renewal: Decision, lowest: Item, waiting: Item, at: EntryContext) -> Decision:
-    """Change a renewal so that it preempts ``lowest`` in favour of ``waiting``."""
-    assert lowest.grant is not None and isinstance(renewal.outcome, Done)
-    back = with_save_delay(released(tables, lowest, at, PREEMPTED, f"made room for {waiting.spec.work_id}"), at)
-    answers = [
-        {"work_id": one["work_id"], "ok": False, "code": PREEMPTED} if one["work_id"].lower() == lowest.spec.id else one
-        for one in renewal.outcome.value["leases"]
-    ]
-    data = lease_event_data(lowest.spec, lowest.grant) | {"reason": PREEMPTED, "made_room_for": waiting.spec.work_id}
-    renewal.outcome = Done({"leases": answers})
-    renewal.items = {**renewal.items, lowest.spec.id: back}
-    renewal.events = (*renewal.events, ("WORK_RELEASED", data))
-    return renewal
 
 
 def claim_reserved(

@@ -1,4 +1,4 @@
-"""Gang scheduling: items that need several workers at once.
+"""Up to version 12: how a gang collected its workers.
 
 A claiming worker that could run a gang item makes an offer for it and waits. The offers are stored in a gang
 reservation (``GatheringRecord``). When there are enough, one entry grants the item to all members, each with its own
@@ -17,18 +17,15 @@ out then yields to gangs that have waited longer, and its next timeout is double
 A busy worker may offer too, and is granted nothing more until it is free. So a gang can form among workers that are
 never all idle at once. No more workers are reserved than the gang needs.
 
-A worker with preemptible work (``decide.preempt``) records a planned preemption when it renews its leases. It stops the
+A worker with preemptible work (``preemption``) records a planned preemption when it renews its leases. It stops the
 work only after every other member has offered or planned one too, so nothing is preempted for a gang that cannot form.
-
-The members share one attempt: any member's failure, release or expiry ends it for all. Rank 0 supplies the item's
-progress, result and follow-up items. Another member's completion ends only its own lease.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringraft.state.queue.records import GatheringRecord, Item, Member, Offer, PlannedPreemption
+from ringraft.state.queue.records import GatheringRecord, Item, Offer, PlannedPreemption
 from ringraft.state.queue.scheduling.policy import FreeCapacity, has_leases, has_room, room_for
 from ringraft.state.queue.tables import QueueTables
 
@@ -102,8 +99,3 @@ def is_complete(tables: QueueTables, record: GatheringRecord, spare: FreeCapacit
 def has_offered(record: GatheringRecord, node_id: str) -> bool:
     """Whether a node (lower-case id) has offered to join the gang."""
     return any(offer.node_id.lower() == node_id for offer in record.offers)
-
-
-def member_with(item: Item, token: int) -> Member | None:
-    """The gang member with this token."""
-    return next((member for member in item.members if member.token == token), None)

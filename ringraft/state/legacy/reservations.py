@@ -1,4 +1,4 @@
-"""Reservations: how an item gets room that is larger than what its worker frees at a time.
+"""Version 12: how an item gets room that is larger than what its worker frees at a time.
 
 Without them, each GPU would be refilled as soon as it is free, and an item for all of them would never start.
 
@@ -12,7 +12,7 @@ for a worker always has its turn there. A reservation binds only while its item 
 Nobody knows when a running item ends. So the reservation moves to another worker that has replaced all its work
 meanwhile. Each stay lasts at least as long as all earlier ones together, so one of them outlasts the running items.
 
-A gang needs several workers at one moment, and collects them in ``gang``.
+A gang needs several workers at one moment, and collects them in ``gang_offers``.
 """
 
 from __future__ import annotations

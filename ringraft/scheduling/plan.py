@@ -1,0 +1,340 @@
+"""One pass of the scheduler, which decides starts, reservations and stops together.
+
+1. Reserved items have had their turn. Each starts if it can, and else keeps or improves its workers.
+2. The other queues go in the order of their shares. The first item of each starts if it fits on the claiming worker.
+3. Otherwise it reserves the workers on which stops make room at the least cost.
+4. If no stops do, it waits. A later item that would delay it on some worker makes it reserve that worker instead.
+
+Only a claim can start anything. A pass for a claim looks at other workers only to place a reservation, and a pass
+without a claim looks for stops on all of them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final
+
+from ringraft.scheduling.capacity import WORKERS_MAX
+from ringraft.scheduling.preemption import Opening, RoomSearch
+from ringraft.scheduling.queues import Queue, is_loop
+from ringraft.scheduling.room import Length
+from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.usage import KIND, SUBMITTER, Account
+from ringraft.scheduling.workers import Hold, Worker
+from ringraft.state.queue.storage.indexes import seq_at
+from ringraft.state.records import SEQS_PER_ENTRY, Reservation
+from ringraft.state.training.campaign_workers import is_gate_step_due
+
+QUEUES_MAX: Final = 24
+"""A pass orders this many queues that can start, and as many that cannot: those of the accounts that hold least."""
+SEARCHED_MAX: Final = 200
+"""After looking for room on this many workers, a pass leaves further searches to the next."""
+RESERVATIONS_MAX: Final = 256
+CLAIM_MS_MAX: Final = 30_000
+"""A reserved worker that has room must claim within this time. For a gang it is the item's ``gang.timeout_s``."""
+STAY_MS_MIN: Final = 10_000
+
+
+@dataclass(slots=True)
+class Plan:
+    starts: list[Queue] = field(default_factory=list)
+    """The queue of each item that the claiming worker gets."""
+    members: list[Worker] = field(default_factory=list)
+    """The other workers, if that is a gang."""
+    reservations: tuple[Reservation, ...] = ()
+    timed_out: list[Reservation] = field(default_factory=list)
+    absent: set[str] = field(default_factory=set)
+    """The workers that did not claim what was reserved on them."""
+
+
+def plan(snapshot: Snapshot, *, claiming: str | None = None, reporting: str | None = None) -> Plan:
+    """Decide for the worker that is ``claiming``, or for all. Of equally cheap stops, those of ``reporting`` win."""
+    planner = _Planner(snapshot, claiming, claiming or reporting)
+    planner.review_reservations()
+    planner.serve_queues()
+    return planner.finish()
+
+
+class _Planner:
+    def __init__(self, snapshot: Snapshot, claiming: str | None, asking: str | None) -> None:
+        self._snapshot, self._asking, self._plan = snapshot, asking, Plan()
+        self._claimer = None if claiming is None else snapshot.fleet[claiming]
+        self._wanted = 0
+        if self._claimer is not None and self._claimer.open_claim is not None:
+            self._wanted = min(self._claimer.open_claim.claim.max_items, snapshot.tables.limits.claim_items_max)
+        self._searched = 0
+
+    # -- step 1 ------------------------------------------------------------------------------------------------
+
+    def review_reservations(self) -> None:
+        snapshot, claimer = self._snapshot, self._claimer
+        settled: set[Queue] = set()
+
+        def order(hold: Hold) -> tuple[bool, bool, int]:
+            reservation = hold.reservation
+            return self._asking not in reservation.workers, not reservation.is_stopping, reservation.first_log_ms
+
+        for hold in sorted(snapshot.holds, key=order):
+            queue, before = hold
+            is_here = claimer is not None and claimer.name in before.workers
+            if claimer is not None and not is_here and (before.is_stopping or not self._fits_claim(queue)):
+                continue
+            snapshot.release(hold)
+            if self._fits_claim(queue, before) and not self._is_outranked(hold) and self._start(queue, before):
+                continue
+            after = self._renewed(queue, before, may_search=claimer is None and queue not in settled)
+            if after is not None:
+                snapshot.hold(queue, after)
+                if after.awaits and after.workers == before.workers:
+                    settled.add(queue)
+
+    def _is_outranked(self, hold: Hold) -> bool:
+        """Return whether the owner has since added a more urgent item that can start instead."""
+        own = hold.queue
+        if hold.reservation.is_stopping or own.key.source:
+            return False
+        rivals = (one for one in self._snapshot.queues.values() if one.kind.account == own.kind.account)
+        for queue in sorted(rivals, key=lambda one: one.place):
+            while queue.priority > own.priority and queue.count > 0 and self._fits_claim(queue) and self._start(queue):
+                pass
+        return not self._fits_claim(own, hold.reservation)
+
+    def _renewed(self, queue: Queue, before: Reservation, *, may_search: bool) -> Reservation | None:
+        """Return the reservation on the best workers that it may have now; None if there are too few."""
+        snapshot = self._snapshot
+        search, absent = RoomSearch(snapshot, queue, before), self._absent_from(queue, before)
+        own = [one for name in before.workers if name not in absent and (one := search.on(snapshot.fleet[name]))]
+        others: Sequence[Worker] = () if self._claimer is None else [self._claimer]
+        if len(own) < queue.members or (may_search and any(one.awaits for one in own)):
+            others = self._workers_to_search(queue)
+        new = [one for worker in others if worker.name not in before.workers and (one := search.on(worker))]
+
+        # Nobody knows when a job ends. So a reservation moves to a worker whose jobs all began long after it was made.
+        # Each stay is longer than all earlier ones together, so one of them outlasts the jobs.
+        stay_ms = snapshot.log_ms - before.since_log_ms
+        may_move = stay_ms > max(STAY_MS_MIN, before.since_log_ms - before.first_log_ms)
+
+        def preference(opening: Opening) -> tuple[object, ...]:
+            is_own = opening.worker.name in before.workers
+            if not opening.awaits:
+                return 0, not (is_own and before.is_stopping), *_by_cost(opening), not is_own
+            if is_own:
+                return (3 if opening.age_ms >= stay_ms else 1), opening.age_ms
+            return (2 if may_move and 4 * opening.age_ms < stay_ms else 4), opening.awaits, opening.age_ms
+
+        return self._reservation(queue, sorted((*own, *new), key=preference), before)
+
+    def _absent_from(self, queue: Queue, reservation: Reservation) -> set[str]:
+        """Return the reserved workers that have had room for too long without claiming the item."""
+        snapshot, limit_ms = self._snapshot, CLAIM_MS_MAX
+        if queue.key.shape.gang_size:
+            limit_ms = snapshot.tables.items[queue.first_id].spec.new.gang_timeout_ms
+        if reservation.free_log_ms is None or snapshot.log_ms - reservation.free_log_ms < limit_ms:
+            return set()
+        absent = {name for name in reservation.workers if not _has_asked_since(snapshot.fleet[name], queue)}
+        if absent:
+            self._plan.absent |= absent
+            self._plan.timed_out.append(reservation)
+        return absent
+
+    # -- steps 2 to 4 ------------------------------------------------------------------------------------------
+
+    def serve_queues(self) -> None:
+        snapshot, claimer = self._snapshot, self._claimer
+        queues = [queue for queue in snapshot.queues.values() if claimer is None or claimer.asks_for(queue)]
+        queues = self._shortlist(queues)
+        passed: list[Queue] = []
+        while hopeful := {queue for queue in queues if self._has_chance(queue)}:
+            queues = [queue for queue in queues if queue.count > 0]
+            while (queue := snapshot.shares.first(queues, hopeful if claimer else ())) not in hopeful:
+                queues.remove(queue)
+                passed.append(queue)
+            if claimer is not None and self._yields_to_gate(queue):
+                return
+            if not (self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed)):
+                queues.remove(queue)
+                passed.append(queue)
+
+    def _has_chance(self, queue: Queue) -> bool:
+        if queue.count <= 0:
+            return False
+        if self._claimer is not None:
+            return self._fits_claim(queue)
+        return self._searched < SEARCHED_MAX and RoomSearch(self._snapshot, queue).may_stop_any
+
+    def _serve_claim(self, queue: Queue, claimer: Worker, passed: list[Queue]) -> bool:
+        """Return whether anything was decided."""
+        if self._protect(passed, queue, claimer):
+            return True
+        if self._plan.starts and not _may_share_claim(self._plan.starts[0], queue):
+            self._wanted = 0
+            return True
+        return self._start(queue) or self._reserve(queue, claimer)
+
+    def _make_room(self, queue: Queue, passed: list[Queue]) -> bool:
+        """Return whether anything was decided."""
+        reservation = self._reservation(queue, self._ready_openings(queue))
+        if reservation is None or reservation.awaits:
+            return False
+        if not any(self._protect(passed, queue, self._snapshot.fleet[name]) for name in reservation.workers):
+            self._snapshot.hold(queue, reservation)
+        return True
+
+    def _protect(self, passed: list[Queue], later: Queue, worker: Worker) -> bool:
+        """Reserve for the first passed queue that a later one would delay on this worker. Return whether one did."""
+        for queue in list(passed):
+            if queue.count > 0 and worker.suits(queue) and worker.would_delay(later, queue):
+                if self._reserve(queue, worker):
+                    passed.remove(queue)
+                    return True
+        return False
+
+    def _reserve(self, queue: Queue, worker: Worker) -> bool:
+        """Reserve this worker and a gang's others, unless the item can have room sooner or cheaper elsewhere."""
+        search = RoomSearch(self._snapshot, queue)
+        if self._snapshot.quota_left(queue) < 1 or (here := search.on(worker)) is None:
+            return False
+        openings = [here]
+        if queue.members > 1:
+            openings += filter(None, (search.on(other) for other in self._members_for(queue) if other is not worker))
+        elif search.may_stop_any:
+            openings += self._ready_openings(queue)
+        openings.sort(key=lambda one: (one.awaits, one.age_ms, _by_cost(one)))
+        reservation = self._reservation(queue, openings)
+        if reservation is not None:
+            self._snapshot.hold(queue, reservation)
+        return reservation is not None
+
+    def _members_for(self, gang: Queue) -> list[Worker]:
+        """A gang has had its turn only against the work for the claiming worker. Other work may go before it."""
+        snapshot, claimer = self._snapshot, self._claimer
+        others = (one for one in snapshot.queues.values() if one.count > 0 and claimer and not claimer.asks_for(one))
+        earlier = [queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue]
+        earlier = [queue for queue in earlier if snapshot.quota_left(queue) > 0 and queue.members == 1]
+        return [
+            worker
+            for worker in snapshot.workers_for(gang)
+            if not any(worker.suits(queue) and worker.would_delay(gang, queue) for queue in earlier)
+        ]
+
+    def _yields_to_gate(self, queue: Queue) -> bool:
+        """The leader is about to add a gate's matches, which would have to wait for self-play that starts now."""
+        if not queue.key.campaign or not is_loop(queue.key.source) or queue.is_loop_step:
+            return False
+        assert self._claimer is not None and self._claimer.open_claim is not None
+        work_types = self._claimer.open_claim.claim.work_types
+        return (work_types is None or "evaluation" in work_types) and is_gate_step_due(self._snapshot.tables)
+
+    def _shortlist(self, queues: list[Queue]) -> list[Queue]:
+        """Bound the work of a pass. Each submitter's first queues are kept."""
+        if len(queues) <= QUEUES_MAX:
+            return queues
+        standing, seen = self._snapshot.shares.standing, Counter[tuple[Account, bool]]()
+        ranks: dict[bool, dict[Queue, tuple[object, ...]]] = {True: {}, False: {}}
+        for queue in sorted(queues, key=lambda one: (standing(one.kind.account[:KIND]), one.rank)):
+            submitter, has_chance = queue.kind.account[:SUBMITTER], self._has_chance(queue)
+            seen[submitter, has_chance] += 1
+            ranks[has_chance][queue] = seen[submitter, has_chance], standing(submitter)
+        return [queue for group in ranks.values() for queue in sorted(group, key=group.__getitem__)[:QUEUES_MAX]]
+
+    # -- starting and reserving --------------------------------------------------------------------------------
+
+    def _fits_claim(self, queue: Queue, reservation: Reservation | None = None) -> bool:
+        claimer = self._claimer
+        if claimer is None or self._wanted <= 0 or not claimer.asks_for(queue):
+            return False
+        if not queue.key.copy_of and self._snapshot.quota_left(queue, is_reserved=reservation is not None) < 1:
+            return False
+        return claimer.can_start(queue, is_reserved=reservation is not None and claimer.name in reservation.workers)
+
+    def _start(self, queue: Queue, reservation: Reservation | None = None) -> bool:
+        """Give the claiming worker an item that fits there. Return False if a gang's other members are not ready."""
+        assert self._claimer is not None
+        snapshot, starts = self._snapshot, self._plan.starts
+        if starts and not _may_share_claim(starts[0], queue):
+            return False
+        if queue.key.shape.gang_size:
+            held = () if reservation is None else reservation.workers
+            names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
+            ready = [
+                worker
+                for worker in (snapshot.fleet[name] for name in names if name != self._claimer.name)
+                if _has_asked_since(worker, queue) and worker.can_start(queue, is_reserved=bool(held))
+            ]
+            if len(ready) + 1 < queue.members or snapshot.quota_left(queue, is_reserved=bool(held)) < queue.members:
+                return False
+            self._plan.members = ready[: queue.members - 1]
+        snapshot.start(queue, [self._claimer, *self._plan.members])
+        starts.append(queue)
+        self._wanted = 0 if queue.key.shape.gang_size else self._wanted - 1
+        return True
+
+    def _workers_to_search(self, queue: Queue) -> list[Worker]:
+        workers = self._snapshot.workers_for(queue, self._asking)
+        self._searched += len(workers)
+        return [worker for worker in workers if worker.name not in self._plan.absent]
+
+    def _ready_openings(self, queue: Queue) -> list[Opening]:
+        """Return the openings that need no waiting, the cheapest first."""
+        openings = map(RoomSearch(self._snapshot, queue).on, self._workers_to_search(queue))
+        return sorted((one for one in openings if one is not None and not one.awaits), key=_by_cost)
+
+    def _reservation(
+        self, queue: Queue, openings: Sequence[Opening], before: Reservation | None = None
+    ) -> Reservation | None:
+        """Return a reservation of the first openings. It has stops only if they make room for the whole item."""
+        snapshot, log_ms, chosen = self._snapshot, self._snapshot.log_ms, openings[: queue.members]
+        if len(chosen) < queue.members or len(snapshot.holds) >= RESERVATIONS_MAX:
+            return None
+        workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
+        if queue.key.shape.gang_size and snapshot.quota_left(queue, is_reserved=True) < queue.members:
+            awaits = int(Length.JOB)
+        before = before or Reservation(queue.key, "", workers, log_ms, log_ms)
+        has_moved = any(one.awaits and one.worker.name not in before.workers for one in chosen)
+        after = Reservation(queue.key, "", workers, before.first_log_ms, log_ms if has_moved else before.since_log_ms)
+        if awaits:
+            return after._replace(awaits=awaits)
+
+        stops = {one.token for opening in chosen for one in opening.stops}
+        for opening in chosen if before.stops else ():
+            told = (one.token for one in opening.worker.running if opening.worker.is_told_to_stop(one))
+            stops.update(token for token in told if token in before.stops)
+        is_stopping = before.is_stopping and not set(workers).isdisjoint(before.workers)
+        after = after._replace(stops=tuple(sorted(stops)), is_stopping=is_stopping)
+        if stops or not all(one.worker.room.fits(queue.kind.demand) for one in chosen):
+            return after
+        is_timed = before.free_log_ms is not None and workers == before.workers
+        return after._replace(free_log_ms=before.free_log_ms if is_timed else log_ms)
+
+    def finish(self) -> Plan:
+        """Name the item of each reservation. A queue's first item gets the one that should have room first."""
+        reservations = []
+        for queue, reservation in sorted(self._snapshot.holds, key=_by_progress):
+            reservations.append(reservation._replace(item=queue.first_name(self._snapshot.tables)))
+            queue.skip()
+        self._plan.reservations = tuple(reservations)
+        return self._plan
+
+
+def _by_cost(opening: Opening) -> tuple[object, ...]:
+    return opening.cost, opening.worker.open_claim is None and not opening.stops
+
+
+def _by_progress(hold: Hold) -> tuple[object, ...]:
+    reservation = hold.reservation
+    return not reservation.is_stopping, reservation.awaits, reservation.first_log_ms, reservation.workers
+
+
+def _has_asked_since(worker: Worker, queue: Queue) -> bool:
+    """Return whether the worker has claimed since a gang was added. An earlier claim's worker may be gone."""
+    if not queue.key.shape.gang_size or worker.open_claim is None or not worker.asks_for(queue):
+        return False
+    return worker.open_claim.entry_index >= seq_at(queue.place) // SEQS_PER_ENTRY
+
+
+def _may_share_claim(first: Queue, later: Queue) -> bool:
+    """A claim grants single items, or copies, or one gang."""
+    return not later.key.shape.gang_size and bool(first.key.copy_of) == bool(later.key.copy_of)

@@ -1,0 +1,195 @@
+"""How an item could get room on one worker: at once, by the cheapest set of stops, or when other items end.
+
+An engine may be stopped if the shares say so, and loses a warm-up. A job may be stopped only for an item whose priority
+is higher by ``preempt_margin``, and loses the time since its checkpoint.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from itertools import islice
+from typing import Final, NamedTuple
+
+from ringraft.scheduling.capacity import has_room_beside
+from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.room import Demand, Length, Occupant, Room
+from ringraft.scheduling.shares import Harm
+from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.usage import CPU, GPU, SOURCE, Account
+from ringraft.scheduling.workers import Worker
+from ringraft.state.model import OPTIONAL_MATCHES
+from ringraft.state.queue.decide.reservations import is_preemptible
+from ringraft.state.records import SCHEDULER_SINCE, Reservation, source_of
+
+PREEMPT_AFTER_MS: Final = 10_000
+"""An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
+MATCHES_READ_MAX: Final = 256
+
+
+class Cost(NamedTuple):
+    harm: int = Harm.DECIDED
+    priority: int = -1
+    """That of a stopped job. Engines are stopped before any."""
+    lost_ms: float = 0.0
+
+
+class Opening(NamedTuple):
+    worker: Worker
+    stops: Sequence[Occupant] = ()
+    cost: Cost = Cost()
+    awaits: int = 0
+    """The longest kind of work (``Length``) that must end by itself; 0 if stops are enough."""
+    age_ms: int = 0
+    """How long the oldest of that work has run."""
+
+
+class RoomSearch:
+    """Finds the openings for a queue's first item. It is valid until the snapshot changes."""
+
+    def __init__(self, snapshot: Snapshot, queue: Queue, reservation: Reservation | None = None) -> None:
+        self._snapshot, self._queue, self._reservation = snapshot, queue, reservation
+        self._harms: dict[Account, Harm | None] = {}
+
+    @property
+    def may_stop_any(self) -> bool:
+        engines = self._snapshot.shares.engines
+        victims = [account for account, count in engines.items() if count > 0 and len(account) == SOURCE]
+        return self._preempts_up_to >= 0 or any(self._harm(account) is not None for account in victims)
+
+    def on(self, worker: Worker) -> Opening | None:
+        """Return None if the item cannot get room there."""
+        queue, demand = self._queue, self._queue.kind.demand
+        is_held = self._reservation is not None and worker.name in self._reservation.workers
+        if not worker.suits(queue) or not (is_held or worker.admits(queue)):
+            return None
+        room, occupants = worker.future()
+        lacks_quota = not queue.key.shape.gang_size and self._snapshot.quota_left(queue, is_reserved=is_held) < 1
+        lacks_quota = lacks_quota and not (self._reservation and self._reservation.is_stopping)
+        if room.fits(demand) and not lacks_quota:
+            return Opening(worker)
+        costs = {one: cost for one in occupants if (cost := self._cost(worker, one, is_held)) is not None}
+        needed = []
+        if lacks_quota:
+            own = [one for one in costs if one.account[1] == queue.key.shape.submitter]
+            if not own:
+                return None
+            needed = [min(own, key=costs.__getitem__)]
+        cleared = room.without(costs)
+        if cleared.fits(demand):
+            others = {one: cost for one, cost in costs.items() if one not in needed}
+            stops = [*needed, *_cheapest(room.without(needed), demand, others)]
+            return Opening(worker, stops, _total(stops, costs))
+        ending = [one for one in occupants if one not in costs and one.length > Length.ENGINE and self._competes(one)]
+        for occupant in sorted(ending, key=lambda one: (one.length, one.age_ms)):
+            cleared.remove(occupant)
+            if cleared.fits(demand):
+                return Opening(worker, awaits=int(occupant.length), age_ms=occupant.age_ms)
+        return None
+
+    def _competes(self, occupant: Occupant) -> bool:
+        """Work that has room beside the GPUs' work does not take that work's place."""
+        return not (self._queue.kind.account[0] == CPU and occupant.account[0] == GPU)
+
+    def _cost(self, worker: Worker, occupant: Occupant, is_held: bool) -> Cost | None:
+        """Return what it costs to stop the occupant; None if it may not be stopped."""
+        item, snapshot = occupant.item, self._snapshot
+        if item is None:
+            return None
+        is_decided = self._reservation is not None and occupant.token in self._reservation.stops
+        if occupant.length is not Length.ENGINE:
+            if item.priority > self._preempts_up_to or not is_preemptible(item):
+                return None
+            saved_ms = occupant.age_ms if item.checkpoint is None else snapshot.wall_ms - item.checkpoint.wall_ms
+            harm = Harm.DECIDED if is_decided else Harm.BELOW_SHARE
+            return Cost(harm, item.priority, self._size(occupant) * max(1, min(occupant.age_ms, saved_ms)))
+        engine_harm = Harm.DECIDED if is_decided else self._harm(occupant.account)
+        if not is_held and engine_harm is not None and self._spares_own_engine(worker, occupant):
+            return None
+        if engine_harm is None:
+            if not is_held or not self._competes(occupant):
+                return None
+            engine_harm = Harm.BELOW_SHARE  # The item has had its turn, and engines only fill the time until it fits.
+        report = snapshot.memory.contacts.engines.get(occupant.token)
+        lost_ms = max(1, occupant.age_ms) if report is None else report.warm_up_ms
+        return Cost(engine_harm, -1, self._size(occupant) * lost_ms)
+
+    def _size(self, occupant: Occupant) -> float:
+        assert occupant.item is not None
+        spec = occupant.item.spec
+        return self._snapshot.kinds.of(spec.shape, source_of(spec)).size * max(1, spec.shape.gang_size)
+
+    def _harm(self, victim: Account) -> Harm | None:
+        if victim not in self._harms:
+            shares = self._snapshot.shares
+            is_worth_it = self._match_wait_ms is None or self._match_wait_ms >= shares.warm_up_ms(victim)
+            self._harms[victim] = shares.harm_of_stop(self._queue, victim) if is_worth_it else None
+        return self._harms[victim]
+
+    @cached_property
+    def _match_wait_ms(self) -> int | None:
+        """How long a gate has waited behind its loop's running matches; None if this is no such queue.
+
+        They take a further place only when that wait is longer than what a stop loses. Rating games hold nothing up.
+        """
+        queue, tables = self._queue, self._snapshot.tables
+        if not queue.is_loop_step or not self._snapshot.shares.is_running(queue):
+            return None
+        for _, work_id in islice(tables.indexes.ready_of(queue.key.shape, queue.key.source), MATCHES_READ_MAX):
+            spec = tables.items[work_id].spec
+            if spec.new.origin is None or spec.new.origin.purpose not in OPTIONAL_MATCHES:
+                return self._snapshot.wall_ms - spec.created_wall_ms
+        return 0
+
+    def _spares_own_engine(self, worker: Worker, engine: Occupant) -> bool:
+        """A loop stops no engine of a round that ends by itself, and none for matches that run beside it."""
+        assert engine.item is not None
+        queue, tables, spec = self._queue, self._snapshot.tables, engine.item.spec
+        if engine.account[1:] != queue.kind.account[1:]:
+            return False
+        if spec.minted is None:
+            return True
+        has_matches = any(one.demand == queue.kind.demand for one in worker.running) and worker.name in tables.nodes
+        return has_matches and has_room_beside(tables, worker.name, queue.key.shape, [spec.shape])
+
+    @cached_property
+    def _preempts_up_to(self) -> int:
+        """The highest priority of a job that may be stopped; negative if none may."""
+        queue, tables = self._queue, self._snapshot.tables
+        if not tables.limits.preempt_margin or not queue.first_id or tables.version < SCHEDULER_SINCE:
+            return -1
+        if self._snapshot.wall_ms - tables.items[queue.first_id].spec.created_wall_ms < PREEMPT_AFTER_MS:
+            return -1
+        return queue.priority - tables.limits.preempt_margin
+
+
+def _total(stops: Sequence[Occupant], costs: Mapping[Occupant, Cost]) -> Cost:
+    if not stops:
+        return Cost()
+    harms, priorities, losses_ms = zip(*(costs[one] for one in stops), strict=True)
+    return Cost(max(harms), max(priorities), sum(losses_ms))
+
+
+def _cheapest(room: Room, demand: Demand, costs: Mapping[Occupant, Cost]) -> list[Occupant]:
+    """Return the cheapest stops that make room. A large victim may beat two small ones, so each sort leads once."""
+    by_cost = sorted(costs, key=lambda one: (costs[one], -one.token))
+    orders = [by_cost]
+    if len(sorts := dict.fromkeys((one.demand, one.shared_gpu) for one in by_cost)) > 1:
+        for sort in sorts:
+            alike = [one for one in by_cost if (one.demand, one.shared_gpu) == sort]
+            orders.append([*alike, *(one for one in by_cost if one not in alike)])
+    return min((_enough(room, demand, order) for order in orders), key=lambda stops: _total(stops, costs))
+
+
+def _enough(room: Room, demand: Demand, order: Sequence[Occupant]) -> list[Occupant]:
+    """Stop occupants in this order until the item fits, and then spare those that turn out not to matter."""
+    stops, cleared = [], room.without()
+    for occupant in order:
+        if cleared.fits(demand):
+            break
+        cleared.remove(occupant)
+        stops.append(occupant)
+    for spared in reversed(stops[:-1]):
+        if room.without(one for one in stops if one is not spared).fits(demand):
+            stops.remove(spared)
+    return stops

@@ -1,0 +1,182 @@
+"""What waits for a worker, and on whose account. The scheduler reads only the first item of each queue."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from functools import lru_cache
+from itertools import islice
+from typing import Final, NamedTuple
+
+from ringraft.scheduling.capacity import Capacity, demand_of
+from ringraft.scheduling.room import Demand, Length
+from ringraft.scheduling.usage import CPU, GPU, Account
+from ringraft.state.matching import WHOLE_GPU, need_of
+from ringraft.state.queue.scheduling.policy import is_allowed, is_quarantined
+from ringraft.state.queue.storage.indexes import SEQ_BITS, priority_at, sort_key
+from ringraft.state.records import CAMPAIGN_SOURCE, CampaignRecord, Item, QueueKey, ShapeKey, source_of
+from ringraft.state.tables import Tables
+from ringraft.state.training import campaigns
+from ringraft.state.training.continuous import SELFPLAY, plays_continuously
+from ringraft.state.training.datasets import key_of
+from ringraft.state.training.games import TRAINING, game_of
+
+STAGE_RANKS: Final = {TRAINING: 0, SELFPLAY: 2}
+"""The order of one loop's work. Its matches come between these."""
+GPU_SHAPES_MAX: Final = 16
+
+
+class Kind(NamedTuple):
+    """What the items of one shape and source have in common, whether they wait or run."""
+
+    demand: Demand
+    account: Account
+    size: float
+    """What one of them holds on one worker, in the GPUs or CPUs of its account."""
+    length: Length
+
+
+def is_loop(source: str) -> bool:
+    return bool(source) and not source.startswith(CAMPAIGN_SOURCE)
+
+
+class Kinds:
+    """Sorts work into accounts, for one pass.
+
+    GPUs and CPUs are shared apart. Work without a GPU that can run only by leaving one idle counts as holding that GPU.
+    """
+
+    def __init__(self, tables: Tables, capacity: Capacity, shapes: Iterable[ShapeKey]) -> None:
+        self._tables, self._capacity = tables, capacity
+        with_gpu = (shape for shape in dict.fromkeys(shapes) if need_of(tables.requirements_of(shape)).gpus)
+        self._gpu_shapes = frozenset(islice(with_gpu, GPU_SHAPES_MAX))
+        self._known: dict[tuple[ShapeKey, str], Kind] = {}
+
+    def of(self, shape: ShapeKey, source: str) -> Kind:
+        kind = self._known.get((shape, source))
+        if kind is None:
+            tables, demand = self._tables, demand_of(self._tables, shape)
+            takes_gpu = demand.has_gpu
+            if self._gpu_shapes and not takes_gpu:
+                takes_gpu = self._capacity.displaces_gpu_work(tables, shape, self._gpu_shapes)
+            is_engine = plays_continuously(tables, shape.work_type, shape.variant)
+            kind = self._known[shape, source] = _kind(shape, source, demand, takes_gpu, is_engine)
+        return kind
+
+
+@lru_cache(maxsize=8192)
+def _kind(shape: ShapeKey, source: str, demand: Demand, takes_gpu: bool, is_engine: bool) -> Kind:
+    need = need_of(demand.requirements)
+    size = (need.fraction / WHOLE_GPU or need.gpus) if takes_gpu else need.cpus / 1000
+    # All stages of a loop count as its self-play.
+    work_type = SELFPLAY if is_loop(source) else shape.work_type
+    account = (GPU if takes_gpu else CPU, shape.submitter, f"{work_type}/{shape.variant}", source)
+    if is_engine:
+        length = Length.ENGINE
+    elif not source:
+        length = Length.JOB
+    else:
+        length = Length.TRAINING if shape.work_type == TRAINING else Length.SHORT
+    return Kind(demand, account, size or 1, length)
+
+
+@dataclass(slots=True, eq=False)
+class Queue:
+    key: QueueKey
+    count: float
+    """The items that have neither started nor a reservation. Infinite for a campaign without an end."""
+    place: int
+    """The first item's sort key: by priority, and then by age."""
+    first_id: str = ""
+    """Empty if a campaign has yet to create it."""
+    following: Iterator[tuple[int, str]] | None = None
+    is_throttled: bool = False
+    """Whether it is a campaign that gets only what no other work wants."""
+    kind: Kind = field(init=False)
+    since_log_ms: int = 0
+    """Since when it has waited with nothing running."""
+    only_worker: str | None = None
+    """The worker that it waits for (``affinity``)."""
+
+    @property
+    def members(self) -> int:
+        return self.key.shape.gang_size or 1
+
+    @property
+    def size(self) -> float:
+        return self.kind.size * (self.key.shape.gang_size or 1)
+
+    @property
+    def priority(self) -> int:
+        return priority_at(self.place)
+
+    @property
+    def is_loop_step(self) -> bool:
+        """Whether it has a loop's trainings or matches, which go before that loop's self-play."""
+        return is_loop(self.key.source) and self.key.shape.work_type != SELFPLAY
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """A sort key among the queues of one source."""
+        if self.key.copy_of:
+            return -1, STAGE_RANKS.get(self.key.shape.work_type, 1)
+        return STAGE_RANKS.get(self.key.shape.work_type, 1), self.place
+
+    def skip(self, count: int = 1) -> None:
+        """Go on to a later item."""
+        self.count -= count
+        if self.following is not None and (entry := next(islice(self.following, count - 1, None), None)):
+            self.place, self.first_id = entry
+
+    def first_name(self, tables: Tables) -> str:
+        if self.key.campaign:
+            campaign = tables.campaigns[self.key.campaign]
+            return f"the next {campaign.order.work_type} item of {key_of(campaign.order) or campaign.campaign_id}"
+        work_id = tables.items[self.first_id].spec.work_id
+        return f"a copy of {work_id}" if self.key.copy_of else work_id
+
+
+def waiting_queues(tables: Tables, to_copy: Iterable[Item]) -> Iterator[Queue]:
+    """Yield the queues whose first item lacks only a worker, or a lease within its submitter's quota."""
+    for item in to_copy:
+        key = QueueKey(item.spec.shape, source_of(item.spec), copy_of=item.spec.id)
+        if not _is_halted(tables, key.shape):
+            yield Queue(key, 1, sort_key(item), item.spec.id)
+    for queue in (*_queued(tables), *_of_campaigns(tables)):
+        shape = queue.key.shape
+        if shape.work_type == TRAINING and tables.states_needed(shape) is not None:
+            queue.count = int(tables.state_holder(shape) is None)
+        if queue.count and not _is_halted(tables, shape):
+            yield queue
+
+
+def _is_halted(tables: Tables, shape: ShapeKey) -> bool:
+    return shape.work_type in tables.paused or is_quarantined(tables, shape) or not is_allowed(tables, shape)
+
+
+def _queued(tables: Tables) -> Iterator[Queue]:
+    for key, shape in tables.indexes.shapes.items():
+        for source in ("", *shape.by_source) if shape.ready.size else ():
+            ready = tables.indexes.ready_of(key, source)
+            if (first := next(ready, None)) is not None:
+                yield Queue(QueueKey(key, source), shape.count_of(source), *first, ready)
+
+
+def _of_campaigns(tables: Tables) -> Iterator[Queue]:
+    for campaign in campaigns.productive_campaigns(tables) if tables.campaigns else ():
+        order = campaign.order
+        key = QueueKey(campaigns.shape_of(tables, order), order.loop or CAMPAIGN_SOURCE + campaign.name, campaign.name)
+        place = (1 << SEQ_BITS) - 1 - (order.priority << SEQ_BITS)  # Younger than all queued items.
+        yield Queue(key, _items_wanted(tables, campaign), place, is_throttled=bool(tables.held) and not order.loop)
+
+
+def _items_wanted(tables: Tables, campaign: CampaignRecord) -> float:
+    """Return an upper bound, because an item's size may depend on its worker."""
+    order = campaign.order
+    units = campaigns.units_wanted(tables, campaign, tables.tallies[campaign.name])
+    if units is None:
+        return math.inf
+    game = game_of(tables, order.work_type, order.class_key)
+    engine_games = game.declaration.item_games.get(order.work_type) if game and game.is_continuous else None
+    return math.ceil(units / (order.item_units or engine_games or 1))

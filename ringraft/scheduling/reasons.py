@@ -1,0 +1,188 @@
+"""Why a queue waits, and what would change that. It asks the same questions of a snapshot as a pass does."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from ringraft.scheduling.plan import QUEUES_MAX
+from ringraft.scheduling.preemption import RoomSearch
+from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.room import Length
+from ringraft.scheduling.shares import account_beside, rivals_of
+from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
+from ringraft.scheduling.workers import Hold, Worker
+from ringraft.state.queue.scheduling.policy import OPERATOR
+from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
+from ringraft.state.training.games import TRAINING
+from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
+
+WEIGHT_COMMANDS = {SUBMITTER: "ringraft work shares", KIND: "ringraft work weights"}
+
+
+def standing_of(snapshot: Snapshot, item: Item) -> Standing:
+    """Return the scheduler's part of the answer to why an item waits."""
+    queue = snapshot.queues.get(QueueKey(item.spec.shape, source_of(item.spec))) if item.is_ready else None
+    if queue is None:
+        return Standing({}, "every suitable worker that is up has too few free resources for it", ())
+    only_worker, queue.only_worker = queue.only_worker, None
+    suitable = snapshot.workers_for(queue)
+    queue.only_worker = only_worker
+    rejections = {worker.name: code for worker in suitable if (code := _rejection(queue, worker))}
+    own = class_of_shape(queue.key.shape)
+    earlier = (class_of_shape(other.key.shape) for other in _earlier_queues(snapshot, queue))
+    ahead = tuple(key for key in dict.fromkeys(earlier) if key != own)
+    return Standing(rejections, why_waits(snapshot, queue, item.spec.work_id), ahead)
+
+
+def _rejection(queue: Queue, worker: Worker) -> str | None:
+    if not worker.suits(queue):
+        return KEPT
+    if worker.can_start(queue) or (worker.room.fits(queue.kind.demand) and _holds_of(queue, worker.holds)):
+        return None
+    if worker.room.fits(queue.kind.demand):
+        return GANG if worker.holds[0].queue.members > 1 else RESERVED
+    # A slot that other work frees by itself is only a matter of turns.
+    return BUSY if queue.only_worker or any(one.length is Length.ENGINE for one in worker.running) else None
+
+
+def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
+    """Explain why an item of the queue has no worker yet. Without ``work_id`` it is the first."""
+    if holds := _holds_of(queue, snapshot.holds):
+        hold = next((one for one in holds if one.reservation.item == work_id), holds[0])
+        is_own = work_id in ("", hold.reservation.item)
+        return about_reservation(snapshot, hold, "it" if is_own else f"{hold.reservation.item}, which goes first")
+    workers = snapshot.workers_for(queue)
+    if queue.only_worker is not None:
+        trainer = _names(snapshot, [queue.only_worker])
+        return f"it is kept for {trainer}, which has its games and its state; to move it now, drain that worker"
+    if len(workers) < queue.members:
+        return f"only {len(workers)} of the workers that could run it are in service and claim work: start another"
+    search = RoomSearch(snapshot, queue)
+    openings = [opening for opening in map(search.on, workers) if opening is not None]
+    if len(ready := [one for one in openings if not one.awaits]) >= queue.members:
+        names = _names(snapshot, (one.worker.name for one in ready))
+        return f"it gets room when one of these workers next claims or reports: {names}"
+    for worker in workers:
+        if not worker.admits(queue) and (worker.room.fits(queue.kind.demand) or len(openings) < queue.members):
+            hold = next(one for one in worker.holds if one.reservation.awaits)
+            return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
+    if why := next(_engine_reasons(snapshot, queue, workers), None):
+        return why
+    names = _names(snapshot, (worker.name for worker in workers))
+    message = f"every suitable worker that is up ({names}) has too few free resources for it"
+    for other in _earlier_queues(snapshot, queue):
+        if other.kind.account != queue.kind.account:
+            own, rival = rivals_of(queue.kind.account, other.kind.account)
+            return f"{message}, and {_name(rival)} goes first: {_compare(snapshot, own, rival)}"
+    return f"{message}: it gets or reserves the next room that running work frees, or start another worker"
+
+
+def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
+    queue, reservation = hold
+    message = f"{_names(snapshot, reservation.workers)} {'are' if queue.members > 1 else 'is'} reserved for {whom}"
+    if victims := snapshot.victims_of(reservation):
+        names = listed(sorted({victim.spec.work_id for victim in victims}))
+        return f"{message}: it takes the place of {names} at the next report or renewal"
+    if not reservation.awaits:
+        return f"{message}, and it starts at the next claim"
+    awaited = listed(awaited_ids(snapshot, hold)) or "other items of its submitter"
+    return f"{message}, which waits for the end of {awaited}: cancel that, or start another worker"
+
+
+def awaited_ids(snapshot: Snapshot, hold: Hold) -> list[str]:
+    """Return the running items that may be in a reservation's way."""
+    demand, ids = hold.queue.kind.demand, set()
+    for worker in (snapshot.fleet[name] for name in hold.reservation.workers):
+        room = worker.room.without(one for one in worker.running if one.length < hold.reservation.awaits)
+        longest = [one for one in worker.running if one.length == hold.reservation.awaits]
+        with_gpu = [one for one in longest if one.demand.has_gpu]
+        if not room.fits(demand):
+            in_the_way = with_gpu if room.without(with_gpu).fits(demand) else longest
+            ids |= {one.item.spec.work_id for one in in_the_way if one.item is not None}
+    return sorted(ids)
+
+
+def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker]) -> Iterator[str]:
+    """Yield why no engine is stopped for the queue, for each engine whose stop could make room."""
+    shares = snapshot.shares
+    for worker in workers:
+        engines = [one for one in worker.running if one.length is Length.ENGINE]
+        for engine in engines if worker.room.without(engines).fits(queue.kind.demand) else ():
+            taker = account_beside(queue.kind.account, engine.account)
+            if queue.kind.account[0] == CPU and engine.account[0] == GPU:
+                yield "it needs no GPU, so it waits for room that no engine needs: raise worker.slots or add a worker"
+            elif taker == engine.account:
+                yield "it waits for its loop's running items, because stopping an engine would lose more"
+            elif shares.harm_of_stop(queue, engine.account) is None:
+                own, rival = rivals_of(taker, engine.account)
+                excess_ms = shares.lead_over(own, rival) - shares.lead_allowed_ms(queue, engine.account)
+                rate = shares.standing(rival)[0] - shares.held[own] / shares.weights.get(own, 1)
+                if excess_ms <= 0 or math.isinf(excess_ms) or rate <= 0:
+                    yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
+                else:
+                    minutes = math.ceil(excess_ms / rate / 60_000)
+                    yield (
+                        f"it is the turn of {_name(rival)} for about {minutes:,} min, and then an engine is stopped: "
+                        f"{_name(own)} has had its share, counting the games that its stops lost{_advice(own)}"
+                    )
+
+
+def _earlier_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
+    """Yield the queues that would get a worker before this one."""
+    if _holds_of(queue, snapshot.holds):
+        return
+    workers = snapshot.workers_for(queue)
+    others = (one for one in snapshot.queues.values() if one is not queue and one.count > 0)
+    for other in islice((one for one in others if one.kind.account[0] == queue.kind.account[0]), QUEUES_MAX):
+        if snapshot.quota_left(other) > 0 and snapshot.shares.first([queue, other]) is other:
+            if any(worker.suits(other) for worker in workers):
+                yield other
+
+
+def why_loop_waits(snapshot: Snapshot, loop_id: str) -> str | None:
+    """Return why other work keeps a loop from going on; None if nothing does."""
+    queues = sorted((one for one in snapshot.queues.values() if one.key.source == loop_id), key=lambda one: one.rank)
+    running_types = {shape.work_type for shape, source in snapshot.tables.indexes.running if source == loop_id}
+    for queue in queues:
+        work_type = queue.key.shape.work_type
+        if work_type in running_types or (running_types and not queue.is_loop_step):
+            continue
+        workers, holds = snapshot.workers_for(queue), _holds_of(queue, snapshot.holds)
+        waits = [hold.reservation.awaits for hold in holds]
+        waits += [one.awaits for one in map(RoomSearch(snapshot, queue).on, workers) if one is not None]
+        own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
+        if workers and min(waits, default=Length.JOB) > own_length:
+            return f"its {work_type} waits for a worker: {why_waits(snapshot, queue)}"
+    return None
+
+
+def _holds_of(queue: Queue, holds: Iterable[Hold]) -> list[Hold]:
+    return [hold for hold in holds if hold.queue is queue]
+
+
+def _names(snapshot: Snapshot, names: Iterable[str]) -> str:
+    nodes = snapshot.tables.nodes
+    return listed(sorted(nodes[name].node_id if name in nodes else name for name in names))
+
+
+def _name(account: Account) -> str:
+    if len(account) == SUBMITTER:
+        return account[-1] or OPERATOR
+    return account[-1].removesuffix("/") or "the queue"
+
+
+def _compare(snapshot: Snapshot, own: Account, rival: Account) -> str:
+    held = snapshot.shares.held
+    message = f"{_name(own)} holds {round(held[own], 2):g} of the {own[0].upper()}s"
+    message += f" and {_name(rival)} {round(held[rival], 2):g}"
+    if snapshot.shares.lead_over(own, rival) > 0:
+        message += f", and {_name(own)} has had more for its weight"
+    return message + _advice(own)
+
+
+def _advice(account: Account) -> str:
+    command = WEIGHT_COMMANDS.get(len(account))
+    return "" if command is None else f"; {command} sets the weights"

@@ -1,0 +1,104 @@
+"""The free resources of one worker, for trying out starts and stops."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import NamedTuple
+
+from ringraft.scheduling.usage import Account
+from ringraft.state.matching import Load, need_of
+from ringraft.state.model import COMMAND_VERSION
+from ringraft.state.queue.scheduling.policy import NO_SHARED_GPU
+from ringraft.state.records import Item
+
+
+class Length(IntEnum):
+    """How long work keeps its place from others."""
+
+    ENGINE = 0
+    """It can be stopped at any time."""
+    SHORT = 1
+    """A loop's games and matches, and a campaign's items."""
+    TRAINING = 2
+    JOB = 3
+    """Nobody knows."""
+
+
+class Demand(NamedTuple):
+    """What one item takes of its worker, besides a slot."""
+
+    work_type: str
+    requirements: bytes
+
+    @property
+    def has_gpu(self) -> bool:
+        return need_of(self.requirements).gpus > 0
+
+
+@dataclass(slots=True, eq=False)
+class Occupant:
+    """What runs on a worker, or is about to."""
+
+    demand: Demand
+    shared_gpu: int | None
+    account: Account
+    length: Length
+    age_ms: int = 0
+    item: Item | None = None
+    """None for a copy, and for what has no lease yet. Neither can be stopped."""
+    token: int = 0
+
+
+@dataclass(slots=True)
+class Room:
+    capabilities: bytes
+    load: Load
+    slots: int
+    """The free ones."""
+    limits: dict[str, int]
+    """How many more items it may start of each work type that has a limit."""
+
+    def fits(self, demand: Demand) -> bool:
+        return self.slots > 0 and self.limits.get(demand.work_type, 1) > 0 and self.has_resources(demand)
+
+    def has_resources(self, demand: Demand) -> bool:
+        return not demand.requirements or self.load.leaves_room(demand.requirements, self.capabilities, COMMAND_VERSION)
+
+    def add(self, demand: Demand) -> int | None:
+        """Count one more item. Return the id of its shared GPU, if it needs a fraction of one."""
+        shared_gpu = None
+        if need_of(demand.requirements).fraction:
+            shared_gpu = self.load.shared_gpu_for(demand.requirements, self.capabilities, COMMAND_VERSION)
+            if shared_gpu is None:
+                shared_gpu = max(self.load.shared, default=0) + 1
+        self._count(demand, 1, shared_gpu)
+        return shared_gpu
+
+    def remove(self, occupant: Occupant) -> None:
+        self._count(occupant.demand, -1, occupant.shared_gpu)
+
+    def without(self, occupants: Iterable[Occupant] = ()) -> Room:
+        room = Room(self.capabilities, self.load.copy(), self.slots, self.limits.copy())
+        for occupant in occupants:
+            room.remove(occupant)
+        return room
+
+    def would_delay(self, small: Demand, large: Demand) -> bool:
+        """Return whether one item would take something that another needs, which may not fit yet."""
+        room = self.without()
+        if self.fits(large):
+            room.add(small)
+            return not room.fits(large)
+        if self.has_resources(large):
+            return self.slots <= 0 or small.work_type == large.work_type
+        room.load.add(large.requirements)
+        # A shared GPU that is refilled never becomes free, so a fraction counts as a whole GPU.
+        return not room.load.leaves_room(small.requirements, self.capabilities, COMMAND_VERSION, NO_SHARED_GPU)
+
+    def _count(self, demand: Demand, change: int, shared_gpu: int | None) -> None:
+        self.slots -= change
+        self.load.add(demand.requirements, change, shared_gpu)
+        if demand.work_type in self.limits:
+            self.limits[demand.work_type] -= change

@@ -1,0 +1,257 @@
+"""Runs the passes of ``plan`` on the leader, remembers their results, and turns them into commands."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from itertools import groupby
+from typing import Final
+
+from ringraft.scheduling import affinity, claims, copies, upgrade
+from ringraft.scheduling.capacity import WORKERS_MAX
+from ringraft.scheduling.plan import Plan, plan
+from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.shares import account_beside
+from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
+from ringraft.scheduling.usage import SOURCE, levels_of
+from ringraft.scheduling.workers import OPEN_CLAIM_MS, EngineReport, OpenClaim
+from ringraft.state.commands import Claim, GrantSuccessor, Op, SetReservations, SetUsage
+from ringraft.state.model import Applied, Done, Entry, Epoch
+from ringraft.state.queue.decide.claim import could_claim, is_valid
+from ringraft.state.queue.decide.claimant import has_gang_to_collect
+from ringraft.state.queue.decide.reservations import PREEMPTED
+from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, source_of
+from ringraft.state.tables import Tables
+
+PROPOSAL_MS_MAX: Final = 3000
+"""A claim that has not been applied after this time is taken as lost."""
+RECORD_USAGE_MS: Final = 10_000
+REFUSALS_MAX: Final = 64
+"""After this many waiting claims were refused since the last entry or round, only reserved workers are looked at."""
+
+
+class Scheduler:
+    def __init__(self) -> None:
+        self.memory = Memory()
+        self._epoch: Epoch | None = None
+        self._hung: list[str] = []
+        self._timed_out: list[Reservation] = []
+        self._usage_log_ms = 0
+        self._refusals = Counter[int]()
+
+    # -- claims ------------------------------------------------------------------------------------------------
+
+    def has_choice(self, tables: Tables) -> bool:
+        """Return whether claims need a pass. They do not while all waiting items are alike, and nothing is reserved."""
+        indexes = tables.indexes
+        if indexes.kept_classes or indexes.loop_items or indexes.deciding_items or indexes.gangs:
+            return True
+        if self.memory.reservations or tables.reservation_lists:
+            return True
+        return len(indexes.shapes) > 1 and sum(len(of_class.shapes) for of_class in indexes.classes.values()) > 1
+
+    def choose(self, tables: Tables, claim: Claim, log_ms: int) -> Claim:
+        """Return the claim with what its worker should get. Call ``applied`` with the entry that has it."""
+        if not self.has_choice(tables) or not is_valid(tables, claim):
+            return claim
+        claim, name = claims.advise(tables, claim, log_ms), claim.node_id.lower()
+        if tables.version < SCHEDULER_SINCE and not upgrade.has_engines(tables):
+            return claim
+        if has_gang_to_collect(tables, claim):
+            return replace(claim, copies=(), picks=())
+        snapshot = self._snapshot(tables, log_ms, claim)
+        chosen = plan(snapshot, claiming=name)
+        self._adopt(snapshot, chosen)
+        if chosen.starts:
+            self._note_starts((name, *(member.name for member in chosen.members)), chosen.starts, log_ms)
+        if tables.version < SCHEDULER_SINCE:
+            return upgrade.with_hints(claim, snapshot, chosen)
+        to_copy = (tables.items[queue.key.copy_of] for queue in chosen.starts if queue.key.copy_of)
+        keys = (queue.key for queue in chosen.starts if not queue.key.copy_of)
+        others = (member.open_claim.claim for member in chosen.members if member.open_claim is not None)
+        return replace(
+            claim,
+            copies=tuple((item.spec.id, item.grant.token) for item in to_copy if item.grant is not None),
+            picks=tuple((key, len(list(run))) for key, run in groupby(keys)),
+            members=tuple((other.node_id, other.lease_ms or tables.limits.lease_default_ms) for other in others),
+        )
+
+    def has_work(self, tables: Tables, claim: Claim, log_ms: int, *, with_copies: bool = False) -> bool:
+        """Return whether a claim that waits would get something if it were proposed now."""
+        if not self.has_choice(tables):
+            return could_claim(tables, claim)
+        if with_copies:
+            claim = claims.advise(tables, claim, log_ms)
+        if tables.version < SCHEDULER_SINCE:
+            return bool(claim.copies) or could_claim(tables, claim)
+        if has_gang_to_collect(tables, claim):
+            return True
+        self._note_claim(tables, claim, log_ms)
+        name = claim.node_id.lower()
+        if name not in self.reserved_workers and not claim.copies:
+            if self._refusals[tables.index] >= REFUSALS_MAX and not _is_trainer(tables, name):
+                return False
+            if not (tables.indexes.gangs or self._hung or could_claim(tables, claim)):
+                return False
+        snapshot = self._snapshot(tables, log_ms, claim)
+        chosen = plan(snapshot, claiming=name)
+        if not chosen.starts:
+            self._adopt(snapshot, chosen)
+            self._refusals = Counter({tables.index: self._refusals[tables.index] + 1})
+        return bool(chosen.starts)
+
+    @property
+    def reserved_workers(self) -> set[str]:
+        return {name for reservation in self.memory.reservations for name in reservation.workers}
+
+    def _note_claim(self, tables: Tables, claim: Claim, log_ms: int) -> None:
+        self._follow_epoch(tables, log_ms)
+        contacts, name = self.memory.contacts, claim.node_id.lower()
+        contacts.claims[name] = OpenClaim(claim, log_ms, tables.index)
+        contacts.absent.discard(name)
+        node = tables.nodes.get(name)
+        if node is not None and node.is_worker and node.is_up:
+            contacts.unlisted.discard(name)
+        else:
+            contacts.unlisted.add(name)
+
+    def _note_starts(self, workers: tuple[str, ...], starts: list[Queue], log_ms: int) -> None:
+        memory = self.memory
+        memory.proposals.append(Proposal(workers, Counter(queue.key for queue in starts), log_ms))
+        for queue, count in Counter(starts).items():
+            memory.ledger.note_start(queue.kind.account, queue.size, count)
+            memory.waiting_since_ms.pop(queue.key, None)
+            memory.trainer_unready_since_ms.pop(queue.key, None)
+        for name in workers:
+            memory.contacts.claims.pop(name, None)
+
+    def applied(self, entry: Entry, applied: Applied) -> None:
+        """Follow what an entry has made of the choices."""
+        memory = self.memory
+        for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
+            op = command.op
+            if type(op) is Claim:
+                name = op.node_id.lower()
+                if (own := next((one for one in memory.proposals if one.workers[0] == name), None)) is not None:
+                    memory.proposals.remove(own)
+                memory.contacts.absent.discard(name)
+                if isinstance(outcome, Done) and outcome.value["claimed"]:
+                    memory.contacts.claims.pop(name, None)
+            elif type(op) is GrantSuccessor and isinstance(outcome, Done) and op.token in memory.contacts.engines:
+                memory.contacts.engines[outcome.value["tokens"][0]] = memory.contacts.engines.pop(op.token)
+        for event in applied.events if memory.reservations else ():
+            if event.type == "WORK_RELEASED" and event.data.get("reason") == PREEMPTED:
+                self._begin_stop(event.data["token"])
+
+    # -- engines -----------------------------------------------------------------------------------------------
+
+    def taker_of(self, tables: Tables, item: Item, warm_up_ms: int, worker_slots: int, log_ms: int) -> str | None:
+        """Take an engine's report. Return the item for which it must stop now, or None if it goes on."""
+        assert item.grant is not None
+        self._follow_epoch(tables, log_ms)
+        memory, token, name = self.memory, item.grant.token, item.grant.node_id.lower()
+        before = memory.contacts.engines.get(token)
+        if before is not None and before.stops_for:
+            return before.stops_for
+        memory.contacts.engines[token] = report = EngineReport(name, warm_up_ms, log_ms)
+        memory.contacts.slots[name] = worker_slots
+        snapshot = self._snapshot(tables, log_ms)
+        victim = snapshot.kinds.of(item.spec.shape, source_of(item.spec))
+        for level in levels_of(victim.account):
+            # Until its first games end, an engine reports its age.
+            usage, is_warm = memory.ledger.accounts[level], before is not None and before.warm_up_ms == warm_up_ms
+            usage.warm_up_ms = max(warm_up_ms, int(0.99 * usage.warm_up_ms) if is_warm else usage.warm_up_ms)
+        self._adopt(snapshot, plan(snapshot, reporting=name))
+        if (reservation := self._begin_stop(token)) is None:
+            return None
+        memory.contacts.engines[token] = report._replace(stops_for=reservation.item)
+        taker = account_beside(snapshot.queues[reservation.queue].kind.account, victim.account)
+        memory.ledger.note_stop(taker, victim.account, victim.size * warm_up_ms)
+        return reservation.item
+
+    def _begin_stop(self, token: int) -> Reservation | None:
+        reservations = self.memory.reservations
+        found = next((one for one in reservations if token in one.stops), None)
+        self.memory.reservations = tuple(
+            one._replace(is_stopping=True) if one is found else one for one in reservations
+        )
+        return found
+
+    # -- once a second -----------------------------------------------------------------------------------------
+
+    def run(self, tables: Tables, log_ms: int) -> list[Op]:
+        """Make a pass over the whole fleet, and return the commands that are due. Each can be lost or repeated."""
+        self._follow_epoch(tables, log_ms)
+        self._forget_old_contacts(tables, log_ms)
+        self._refusals.clear()
+        self._hung = [item.spec.id for item in copies.hung_without_copy(tables, log_ms)]
+        snapshot, ledger = self._snapshot(tables, log_ms), self.memory.ledger
+        self._adopt(snapshot, plan(snapshot))
+        ledger.forget_idle()
+        commands = [*upgrade.free_kept_items(tables, log_ms), *self.unlogged_reservations(tables)]
+        is_shared = sum(len(account) == SOURCE for account in ledger.accounts) > 1 and bool(tables.indexes.running)
+        if is_shared and tables.version >= SCHEDULER_SINCE and log_ms - self._usage_log_ms >= RECORD_USAGE_MS:
+            self._usage_log_ms = log_ms
+            commands.append(SetUsage(ledger.to_record()))
+        return commands
+
+    def unlogged_reservations(self, tables: Tables) -> list[Op]:
+        """Return the command that brings the log up to date, if it is behind."""
+        timed_out, self._timed_out = tuple(self._timed_out), []
+        if tables.version < SCHEDULER_SINCE or (
+            self.memory.reservations == tables.logged_reservations and not timed_out
+        ):
+            return []
+        return [SetReservations(self.memory.reservations, timed_out)]
+
+    def _forget_old_contacts(self, tables: Tables, log_ms: int) -> None:
+        contacts = self.memory.contacts
+        contacts.claims = {name: one for name, one in contacts.claims.items() if log_ms - one.log_ms < OPEN_CLAIM_MS}
+        contacts.unlisted = {
+            name
+            for name in contacts.unlisted
+            if name in contacts.claims or (name not in tables.nodes and tables.is_busy(name))
+        }
+        contacts.absent = {name for name in contacts.absent if name in tables.nodes and tables.nodes[name].is_up}
+        contacts.slots = {name: slots for name, slots in contacts.slots.items() if tables.is_busy(name)}
+        # Checking an engine's lease takes longer than keeping its report, so only the oldest few are checked.
+        for token, report in sorted(contacts.engines.items(), key=lambda entry: entry[1].log_ms)[:WORKERS_MAX]:
+            grants = (tables.items[work_id].grant for work_id in tables.indexes.leases.get(report.node_id, ()))
+            if not any(grant is not None and grant.token == token for grant in grants):
+                del contacts.engines[token]
+
+    # -- a pass's input and output -----------------------------------------------------------------------------
+
+    def view(self, tables: Tables, log_ms: int) -> Snapshot:
+        """Return what a pass would see, for explanations."""
+        self._follow_epoch(tables, log_ms)
+        return self._snapshot(tables, log_ms)
+
+    def _follow_epoch(self, tables: Tables, log_ms: int) -> None:
+        if tables.epoch != self._epoch:
+            self._epoch, self.memory = tables.epoch, Memory.from_log(tables, log_ms)
+            self._hung = [one.queue.copy_of for one in tables.logged_reservations if one.queue.copy_of]
+
+    def _snapshot(self, tables: Tables, log_ms: int, claim: Claim | None = None) -> Snapshot:
+        if claim is not None:
+            self._note_claim(tables, claim, log_ms)
+        memory = self.memory
+        memory.proposals = [one for one in memory.proposals if log_ms - one.log_ms < PROPOSAL_MS_MAX]
+        memory.ledger.advance(log_ms)
+        copied_ids = (*self._hung, *(work_id for work_id, _ in (claim.copies if claim else ())))
+        uncopied = (tables.items.get(work_id) for work_id in copied_ids if work_id not in tables.copies)
+        snapshot = Snapshot(tables, memory, log_ms, [item for item in uncopied if item is not None and item.is_leased])
+        memory.waiting_since_ms = {key: queue.since_log_ms for key, queue in snapshot.queues.items()}
+        memory.trainer_unready_since_ms = affinity.bind_trainings(snapshot)
+        return snapshot
+
+    def _adopt(self, snapshot: Snapshot, chosen: Plan) -> None:
+        memory = self.memory
+        memory.reservations = chosen.reservations
+        memory.ledger.holdings = snapshot.holdings(chosen.starts)
+        memory.contacts.absent |= chosen.absent
+        self._timed_out += chosen.timed_out
+
+
+def _is_trainer(tables: Tables, name: str) -> bool:
+    return any(dataset.trainer == name for dataset in tables.datasets.values())

@@ -1,0 +1,174 @@
+"""The input of one pass: the queues, the workers and the shares, from the state and from the leader's memory."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from ringraft.scheduling.capacity import Capacity
+from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
+from ringraft.scheduling.shares import Shares
+from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
+from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
+from ringraft.state.queue.scheduling.policy import leases_left
+from ringraft.state.records import Item, QueueKey, Reservation, source_of
+from ringraft.state.tables import Tables
+
+
+class Proposal(NamedTuple):
+    """The choice in a claim that is on its way through the log."""
+
+    workers: tuple[str, ...]
+    """The claiming one first, and then a gang's other members."""
+    counts: Counter[QueueKey]
+    log_ms: int
+
+
+@dataclass(slots=True)
+class Memory:
+    """What the leader keeps between passes. The first two also go into the log."""
+
+    reservations: tuple[Reservation, ...] = ()
+    ledger: Ledger = field(default_factory=Ledger)
+    contacts: Contacts = field(default_factory=Contacts)
+    proposals: list[Proposal] = field(default_factory=list)
+    waiting_since_ms: dict[QueueKey, int] = field(default_factory=dict)
+    trainer_unready_since_ms: dict[QueueKey, int] = field(default_factory=dict)
+    capacity: Capacity = field(default_factory=Capacity)
+
+    @classmethod
+    def from_log(cls, tables: Tables, log_ms: int) -> Memory:
+        recorded = tables.usages[""].accounts if tables.usages else ()
+        return cls(tables.logged_reservations, Ledger(recorded, log_ms))
+
+
+class Snapshot:
+    """A pass tries out its decisions on this view. Nothing that it does here changes the state."""
+
+    def __init__(self, tables: Tables, memory: Memory, log_ms: int, to_copy: Iterable[Item] = ()) -> None:
+        self.tables, self.memory, self.log_ms = tables, memory, log_ms
+        self.wall_ms = tables.wall_ms + log_ms - tables.log_ms
+        self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy)}
+        self.holds: list[Hold] = []
+        self._leases_taken, self._leases_reserved = Counter[str](), Counter[str]()
+
+        memory.capacity.begin_pass(tables)
+        shapes = [key[0] for key in (*tables.indexes.running, *self.queues)]
+        self.kinds = Kinds(tables, memory.capacity, shapes)
+        self.fleet = Fleet(tables, memory.contacts, self.kinds, log_ms)
+        for key, queue in self.queues.items():
+            queue.kind = self.kinds.of(key.shape, key.source)
+        self._leases = self._count_leases()
+        kinds = (*self._leases, *(queue.kind for queue in self.queues.values()))
+        self.shares = Shares(tables, memory.ledger, dict.fromkeys(kind.account for kind in kinds), log_ms)
+        for kind, count in self._leases.items():
+            self.shares.add(kind, count)
+        for key, queue in self.queues.items():
+            is_served = self.shares.is_running(queue)
+            queue.since_log_ms = log_ms if is_served else memory.waiting_since_ms.get(key, log_ms)
+        self._ready = {queue: queue.count for queue in self.queues.values()}
+        # A reservation ends with its item. If a queue has more reservations than items, the furthest along stay.
+        for reservation in sorted(memory.reservations, key=lambda one: (not one.is_stopping, one.awaits > 0)):
+            if (waiting := self.queues.get(reservation.queue)) is not None and waiting.count > 0:
+                self.hold(waiting, reservation)
+
+    def _count_leases(self) -> Counter[Kind]:
+        """Count what runs, and what the proposed claims will start. Their items leave the queues."""
+        tables, leases = self.tables, Counter[Kind]()
+        for (shape, source), count in tables.indexes.running.items():
+            leases[self.kinds.of(shape, source)] += count
+        for work_id in tables.copies:
+            if (item := tables.items.get(work_id)) is not None:
+                leases[self.kinds.of(item.spec.shape, source_of(item.spec))] += 1
+        for proposal in self.memory.proposals:
+            for key, count in proposal.counts.items():
+                kind = self.kinds.of(key.shape, key.source)
+                leases[kind] += count * len(proposal.workers)
+                self._leases_taken[key.shape.submitter] += count * len(proposal.workers)
+                for name in proposal.workers:
+                    self.fleet.starting[name] += [kind] * count
+                if key in self.queues:
+                    self.queues[key].skip(count)
+        return leases
+
+    def workers_for(self, queue: Queue, asking: str | None = None) -> list[Worker]:
+        """Return the workers on which to look for room. The one that asks comes first."""
+        if queue.only_worker is not None:
+            names = [queue.only_worker]
+        else:
+            listed = self.memory.capacity.places(self.tables, queue.key.shape).workers
+            names = [*filter(None, [asking]), *listed, *sorted(self.memory.contacts.unlisted)]
+        return [worker for name in dict.fromkeys(names) if (worker := self.fleet[name]).suits(queue)]
+
+    def quota_left(self, queue: Queue, *, is_reserved: bool = False) -> int:
+        """Return how many more leases the queue's submitter may get. Its reservations go first."""
+        submitter = queue.key.shape.submitter
+        if not self.tables.shares:
+            return leases_left(self.tables, submitter)
+        left = leases_left(self.tables, submitter) - self._leases_taken[submitter]
+        return left if is_reserved else left - self._leases_reserved[submitter]
+
+    def start(self, queue: Queue, workers: Iterable[Worker]) -> None:
+        for worker in workers:
+            worker.start(queue)
+        queue.skip()
+        self.shares.add(queue.kind, queue.members)
+        self._leases_taken[queue.key.shape.submitter] += queue.members
+
+    def hold(self, queue: Queue, reservation: Reservation) -> None:
+        """Count a reservation as held by its account, and its stops as over."""
+        hold = Hold(queue, reservation)
+        self.holds.append(hold)
+        for name in reservation.workers:
+            self.fleet.holds[name].append(hold)
+        self._count_hold(hold, 1)
+
+    def release(self, hold: Hold) -> None:
+        self.holds.remove(hold)
+        for name in hold.reservation.workers:
+            self.fleet.holds[name].remove(hold)
+        self._count_hold(hold, -1)
+
+    def _count_hold(self, hold: Hold, change: int) -> None:
+        queue, reservation = hold
+        queue.count -= change
+        self.shares.add(queue.kind, change * queue.members)
+        self._leases_reserved[queue.key.shape.submitter] += change * queue.members
+        for victim in self.victims_of(reservation):
+            self.shares.add(self.kinds.of(victim.spec.shape, source_of(victim.spec)), -change)
+
+    def victims_of(self, reservation: Reservation) -> list[Item]:
+        """Return those of its stops that still run."""
+        running = (one for name in reservation.workers if reservation.stops for one in self.fleet[name].running)
+        return [one.item for one in running if one.item is not None and one.token in reservation.stops]
+
+    def recent_shares(self, level: int) -> dict[Account, float]:
+        """Return each account's part of its resource's recent usage. What it holds now counts for a moment."""
+        usage, held = self.memory.ledger.accounts, self.holdings(()).held
+        used = {one: usage[one].recent_ms + held.get(one, 0) for one in {*usage, *held} if len(one) == level}
+        totals = {resource: sum(used[one] for one in used if one[0] == resource) for resource in (GPU, CPU)}
+        return {account: used_ms / totals[account[0]] for account, used_ms in used.items() if totals[account[0]]}
+
+    def holdings(self, starts: Iterable[Queue]) -> Holdings:
+        """Return what the accounts really hold after these starts, and which of them could use more."""
+        leases, ready = self._leases.copy(), self._ready.copy()
+        for queue in starts:
+            leases[queue.kind] += queue.members
+            ready[queue] -= 1
+        held = dict.fromkeys(self.shares.weights, 0.0)
+        for kind, count in leases.items():
+            for level in levels_of(kind.account):
+                held[level] += count * kind.size
+        wanting = [queue for queue, count in ready.items() if count > 0 and self._could_grow(queue, leases[queue.kind])]
+        waiting = {level for queue in wanting for level in levels_of(queue.kind.account)}
+        return Holdings(held, self.shares.weights, waiting)
+
+    def _could_grow(self, queue: Queue, leases: int) -> bool:
+        if queue.is_throttled or self.quota_left(queue, is_reserved=True) < queue.members:
+            return False
+        if self.memory.contacts.unlisted:
+            return True
+        places = self.memory.capacity.places(self.tables, queue.key.shape)
+        return len(places.workers) >= queue.members and leases + queue.members <= places.items

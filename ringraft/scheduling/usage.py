@@ -1,0 +1,145 @@
+"""What each account has used.
+
+Accounts form a tree: the resource, a submitter, one of its work types and variants, and a loop or campaign of that.
+Only siblings are compared. An account's *lead* is how much more it has had, for its weight, than the sibling that has
+had least. An account falls behind only while it waits, so using what nobody else wanted is no debt.
+
+Amounts are in GPUs or CPUs, and usage is an amount times milliseconds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Set
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from ringraft.state.records import AccountUsage
+
+Account = tuple[str, ...]
+"""A path in the tree, such as ``("gpu", "alice", "run/", "")``."""
+GPU: Final = "gpu"
+CPU: Final = "cpu"
+SUBMITTER, KIND, SOURCE = 2, 3, 4
+"""The lengths of the paths at each level."""
+
+HOUR_MS: Final = 3_600_000
+LEAD_HALF_LIFE_MS: Final = 96 * HOUR_MS
+"""Longer than the jobs that should be evened out."""
+RECENT_HALF_LIFE_MS: Final = HOUR_MS
+GAP_MS: Final = 60_000
+"""An account stays behind through a gap in its work of this length, as between two stages of a loop."""
+FORGOTTEN_MS: Final = 6 * HOUR_MS
+IDLE_ACCOUNTS_MAX: Final = 64
+START_MS: Final = 50
+"""What a start counts for, so that items which end between two passes are not free."""
+RECORDED_MAX: Final = 256
+
+
+@lru_cache(maxsize=8192)
+def levels_of(account: Account) -> tuple[Account, ...]:
+    """Return a source's account with those above it."""
+    return account[:SUBMITTER], account[:KIND], account
+
+
+@dataclass(slots=True)
+class Usage:
+    lead_ms: float = 0.0
+    recent_ms: float = 0.0
+    """All that it has held, with a half-life of ``RECENT_HALF_LIFE_MS``."""
+    largest: int = 0
+    """The size of its largest item since it last had no lead."""
+    warm_up_ms: int = 0
+    """What a stop of one of its engines loses; 0 until one has reported."""
+    started_log_ms: int = 0
+    active_log_ms: int = 0
+    """When it last started an item, and when it last had any work."""
+
+
+class Holdings(NamedTuple):
+    """What a pass has found, which counts until the next one."""
+
+    held: Mapping[Account, float] = {}
+    weights: Mapping[Account, float] = {}
+    """Of all accounts with work. The default weight is 1."""
+    waiting: Set[Account] = frozenset()
+
+
+class Ledger:
+    def __init__(self, recorded: Iterable[AccountUsage] = (), log_ms: int = 0) -> None:
+        self.accounts: defaultdict[Account, Usage] = defaultdict(Usage)
+        for one in recorded:
+            self.accounts[one.account] = Usage(one.lead_ms, one.recent_ms, one.largest, one.warm_up_ms, 0, log_ms)
+        self.holdings = Holdings()
+        self._log_ms = log_ms
+
+    def to_record(self) -> tuple[AccountUsage, ...]:
+        """Return the accounts that matter most: submitters first, and then by their usage."""
+        ranked = sorted(self.accounts.items(), key=lambda entry: (len(entry[0]), -entry[1].recent_ms))
+        return tuple(
+            AccountUsage(account, round(usage.lead_ms), round(usage.recent_ms), usage.largest, usage.warm_up_ms)
+            for account, usage in ranked[:RECORDED_MAX]
+        )
+
+    def note_start(self, account: Account, size: float, count: int) -> None:
+        self._charge(account, count * size * START_MS)
+        for level in levels_of(account):
+            usage = self.accounts[level]
+            usage.started_log_ms, usage.largest = self._log_ms, max(usage.largest, math.ceil(size))
+
+    def note_stop(self, taker: Account, victim: Account, lost_ms: float) -> None:
+        """Count what a stop loses as the usage of the work that takes the place, and not as that of its victim."""
+        self._charge(taker, lost_ms)
+        self._charge(victim, -lost_ms)
+
+    def _charge(self, account: Account, used_ms: float) -> None:
+        for level in levels_of(account):
+            self.accounts[level].lead_ms += used_ms / self.holdings.weights.get(level, 1)
+
+    def advance(self, log_ms: int) -> None:
+        """Add the time since the last pass."""
+        elapsed_ms = max(0, log_ms - self._log_ms)
+        self._log_ms += elapsed_ms
+        for account in self.holdings.weights:
+            self.accounts[account].active_log_ms = self._log_ms
+        recent_part, lead_part = 0.5 ** (elapsed_ms / RECENT_HALF_LIFE_MS), 0.5 ** (elapsed_ms / LEAD_HALF_LIFE_MS)
+        families: defaultdict[Account, dict[Account, Usage]] = defaultdict(dict)
+        for account, usage in self.accounts.items():
+            usage.recent_ms = usage.recent_ms * recent_part + self.holdings.held.get(account, 0) * elapsed_ms
+            usage.lead_ms *= lead_part
+            families[account[:-1]][account] = usage
+        for siblings in families.values():
+            self._advance_leads(siblings, elapsed_ms)
+
+    def _advance_leads(self, siblings: Mapping[Account, Usage], elapsed_ms: int) -> None:
+        if len(siblings) == 1:
+            next(iter(siblings.values())).lead_ms = 0.0
+            return
+        held, weights, waiting = self.holdings
+        before = {account: usage.lead_ms for account, usage in siblings.items()}
+        used = {account: held.get(account, 0) * elapsed_ms / weights.get(account, 1) for account in siblings}
+        after, repaid_ms = before, max(used.values())
+        if waiters := siblings.keys() & waiting:
+            least_before = min(before[account] for account in waiters)
+            progress = min(before[account] + used[account] for account in waiters) - least_before
+            # Nobody falls further behind the waiting account that has had least.
+            after = {
+                account: max(lead_ms + used[account], min(lead_ms, least_before) + progress)
+                for account, lead_ms in before.items()
+            }
+            repaid_ms = 0.0
+        active = {account for account, usage in siblings.items() if self._log_ms - usage.active_log_ms < GAP_MS}
+        least = min((after[account] for account in active), default=0.0) + repaid_ms
+        for account, usage in siblings.items():
+            usage.lead_ms = max(0.0, after[account] - (least if account in active else max(0.0, least)))
+            if not usage.lead_ms and not used[account] and elapsed_ms:
+                usage.largest = 0
+
+    def forget_idle(self) -> None:
+        idle = [account for account in self.accounts if account not in self.holdings.weights]
+        idle.sort(key=lambda account: -self.accounts[account].active_log_ms)
+        for position, account in enumerate(idle):
+            if position >= IDLE_ACCOUNTS_MAX or self._log_ms - self.accounts[account].active_log_ms > FORGOTTEN_MS:
+                del self.accounts[account]

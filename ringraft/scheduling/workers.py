@@ -1,0 +1,245 @@
+"""The workers as one pass sees them: what runs on each, and what is reserved there. Node ids are in lower case."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from ringraft.scheduling import copies, setups, speeds
+from ringraft.scheduling.queues import Kind, Kinds, Queue
+from ringraft.scheduling.room import Demand, Length, Occupant, Room
+from ringraft.scheduling.usage import CPU, GPU
+from ringraft.state.commands import Claim
+from ringraft.state.matching import Load
+from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
+from ringraft.state.records import Item, Reservation, source_of
+from ringraft.state.tables import Tables
+from ringraft.state.training.campaign_workers import shuns_worker
+from ringraft.state.training.continuous import is_continuous
+
+OPEN_CLAIM_MS: Final = 65_000
+"""A claim that got nothing shows for this long that its worker wants work. That is longer than any long poll."""
+SILENT_ENGINE_MS: Final = 600_000
+"""An engine that has not reported for this long, and for two of its warm-ups, would not hear of a stop."""
+
+
+class OpenClaim(NamedTuple):
+    claim: Claim
+    log_ms: int
+    entry_index: int
+
+
+class EngineReport(NamedTuple):
+    node_id: str
+    warm_up_ms: int
+    log_ms: int
+    stops_for: str = ""
+    """The item for which it was told to stop."""
+
+
+@dataclass(slots=True)
+class Contacts:
+    """What only the leader has heard from workers. A new leader hears it again within a long poll or a report."""
+
+    claims: dict[str, OpenClaim] = field(default_factory=dict)
+    unlisted: set[str] = field(default_factory=set)
+    """The workers that claim although they are not registered, or seem to be down."""
+    slots: dict[str, int] = field(default_factory=dict)
+    """Of the workers that have registered none."""
+    absent: set[str] = field(default_factory=set)
+    """The workers that left a reservation unclaimed, until their next claim."""
+    engines: dict[int, EngineReport] = field(default_factory=dict)
+    """By the token of the item that each one fills."""
+
+
+class Hold(NamedTuple):
+    """A reservation with its queue."""
+
+    queue: Queue
+    reservation: Reservation
+
+
+class Fleet:
+    """Builds a worker's view when a pass first asks for it, so a pass costs nothing for the others."""
+
+    def __init__(self, tables: Tables, contacts: Contacts, kinds: Kinds, log_ms: int) -> None:
+        self.tables, self.contacts, self.kinds, self.log_ms = tables, contacts, kinds, log_ms
+        self.holds: defaultdict[str, list[Hold]] = defaultdict(list)
+        self.starting: defaultdict[str, list[Kind]] = defaultdict(list)
+        """What the claims that are on their way through the log will start."""
+        self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
+        self._workers: dict[str, Worker] = {}
+
+    def __getitem__(self, name: str) -> Worker:
+        if name not in self._workers:
+            self._workers[name] = Worker(self, name)
+        return self._workers[name]
+
+
+class Worker:
+    def __init__(self, fleet: Fleet, name: str) -> None:
+        self._fleet, self._tables, self.name = fleet, fleet.tables, name
+        self._node = node = fleet.tables.nodes.get(name)
+        self.holds = fleet.holds[name]
+        self._started: list[Occupant] = []
+        self._suits: dict[Queue, bool] = {}
+        self._capabilities = b"" if node is None else node.capabilities
+        self._offer = b"" if node is None else fleet.tables.registered_offer(node)
+        self._work_types = None if node is None else node.work_types
+        self.open_claim = heard = fleet.contacts.claims.get(name)
+        if heard is not None:
+            claim = heard.claim
+            self._capabilities = self._capabilities if claim.capabilities is None else claim.capabilities
+            self._offer = self._offer if claim.games is None else claim.games
+            if node is None or claim.work_types is None:
+                self._work_types = claim.work_types
+            elif self._work_types is not None:
+                self._work_types += claim.work_types
+
+    def suits(self, queue: Queue) -> bool:
+        """Return whether it would take the queue's first item if it were empty."""
+        if queue not in self._suits:
+            self._suits[queue] = self._is_in_service() and self._accepts(queue)
+        return self._suits[queue] and queue.only_worker in (None, self.name)
+
+    def asks_for(self, queue: Queue) -> bool:
+        """Return whether it has an open claim for such work."""
+        if self.open_claim is None:
+            return False
+        work_types = self.open_claim.claim.work_types
+        return (work_types is None or queue.key.shape.work_type in work_types) and self.suits(queue)
+
+    def _is_in_service(self) -> bool:
+        contacts, node = self._fleet.contacts, self._node
+        is_there = self.name in contacts.unlisted or (node is not None and node.is_worker and node.is_up)
+        return is_there and self.name not in contacts.absent and not is_drained(self._tables, self.name)
+
+    def _accepts(self, queue: Queue) -> bool:
+        tables, key, work_type = self._tables, queue.key, queue.key.shape.work_type
+        if self._work_types is not None and work_type not in self._work_types:
+            return False
+        if work_type in self._fleet.limited_types and limit_of(tables, self.name, work_type) == 0:
+            return False
+        if key.campaign and shuns_worker(tables, tables.campaigns[key.campaign], self.name):
+            return False
+        if key.copy_of and not copies.may_run_copy(tables, tables.items[key.copy_of], self.name):
+            return False
+        return refused_because(tables, key.shape, self.name, self._capabilities, self._offer) is None
+
+    # -- its room ----------------------------------------------------------------------------------------------
+
+    @cached_property
+    def _items(self) -> list[Item]:
+        leased = (self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(self.name, ()))
+        return [item for item in leased if not item.has_exited]
+
+    @property
+    def used_slots(self) -> int:
+        return len(self._items) + len(self._tables.indexes.copies.get(self.name, ()))
+
+    @cached_property
+    def room(self) -> Room:
+        """What is free now."""
+        tables, name, starting = self._tables, self.name, self._fleet.starting.get(self.name, ())
+        limits = {
+            work_type: limit - tables.indexes.held_types.get((name, work_type), 0)
+            for work_type in self._fleet.limited_types
+            if (limit := limit_of(tables, name, work_type)) is not None
+        }
+        slots = (self._node and self._node.slots) or self._fleet.contacts.slots.get(name) or max(1, self.used_slots)
+        free_slots = slots - self.used_slots
+        if self.open_claim is not None:
+            free_slots = max(free_slots, self.open_claim.claim.max_items + len(starting))
+        load = tables.indexes.loads.get(name)
+        room = Room(
+            self._capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits
+        )
+        self._started = [_add(room, kind) for kind in starting]
+        return room
+
+    def start(self, queue: Queue) -> None:
+        occupant = _add(self.room, queue.kind)
+        self._started.append(occupant)
+
+    @cached_property
+    def running(self) -> list[Occupant]:
+        return [*map(self._occupant, self._items), *self._copies()]
+
+    def _occupant(self, item: Item) -> Occupant:
+        assert item.grant is not None
+        spec, token, fleet = item.spec, item.grant.token, self._fleet
+        kind, age_ms = fleet.kinds.of(spec.shape, source_of(spec)), speeds.ran_ms(item.grant, fleet.log_ms)
+        length = max(kind.length, Length.SHORT)
+        if is_continuous(self._tables, item) and not setups.is_in_long_setup(item):
+            report = fleet.contacts.engines.get(token) or EngineReport(self.name, 0, fleet.log_ms - age_ms)
+            is_silent = fleet.log_ms - report.log_ms > max(SILENT_ENGINE_MS, 2 * report.warm_up_ms)
+            length = Length.JOB if is_silent else Length.ENGINE
+        demand = Demand(spec.new.work_type, spec.new.requirements)
+        return Occupant(demand, item.shared_gpu_on(self.name), kind.account, length, age_ms, item, token)
+
+    def _copies(self) -> Iterator[Occupant]:
+        for work_id in self._tables.indexes.copies.get(self.name, ()):
+            copy = self._tables.copies[work_id]
+            demand, age_ms = Demand(copy.work_type, copy.requirements), speeds.ran_ms(copy.grant, self._fleet.log_ms)
+            account = (GPU if demand.has_gpu else CPU,)
+            yield Occupant(demand, next(iter(copy.shared_gpus), None), account, Length.SHORT, age_ms)
+
+    def is_told_to_stop(self, occupant: Occupant) -> bool:
+        report = self._fleet.contacts.engines.get(occupant.token)
+        return report is not None and bool(report.stops_for) and occupant.length is Length.ENGINE
+
+    def future(self, apart_from: Hold | None = None) -> tuple[Room, list[Occupant]]:
+        """Return its room and its occupants once the decided stops are over, and their takers have started."""
+        stops = {token for hold in self.holds for token in hold.reservation.stops}
+        leaving = [one for one in self.running if one.token in stops or self.is_told_to_stop(one)]
+        room = self.room.without(leaving)
+        takers = [hold.queue for hold in self.holds if not hold.reservation.awaits and hold is not apart_from]
+        staying = [one for one in self.running if one not in leaving]
+        return room, [*staying, *self._started, *(_add(room, queue.kind) for queue in takers)]
+
+    # -- its reservations --------------------------------------------------------------------------------------
+
+    def can_start(self, queue: Queue, *, is_reserved: bool = False) -> bool:
+        """Return whether the queue's first item fits now, and takes nothing that is reserved for another."""
+        if not self.room.fits(queue.kind.demand):
+            return False
+        for hold in self.holds:
+            if not hold.reservation.awaits and self.future(hold)[0].would_delay(
+                queue.kind.demand, hold.queue.kind.demand
+            ):
+                return False
+        return is_reserved or self.admits(queue)
+
+    def admits(self, queue: Queue) -> bool:
+        """Return whether the reservations that still wait here let the queue's first item pass.
+
+        It may if it should end before what they wait for (*backfill*), or has the same owner and a higher priority.
+        """
+        for large, reservation in self.holds:
+            if not reservation.awaits:
+                continue
+            if large is queue:
+                return False
+            is_more_urgent = queue.kind.account[1:] == large.kind.account[1:] and queue.priority > large.priority
+            is_more_urgent = is_more_urgent and not queue.key.source
+            if queue.kind.length >= reservation.awaits and not is_more_urgent and self.would_delay(queue, large):
+                return False
+        return True
+
+    def would_delay(self, small: Queue, large: Queue) -> bool:
+        """Return whether one queue's first item would make that of another start later here."""
+        if large.kind.account[0] == CPU and small.kind.account[0] == GPU:
+            return False
+        room, occupants = self.future()
+        if large.kind.account[0] == GPU and small.kind.account[0] == CPU:
+            # While it waits for a GPU, it can count on the slot and the CPUs that will be freed with that.
+            if not room.without(one for one in occupants if one.account[0] == CPU).fits(large.kind.demand):
+                room = room.without(one for one in occupants if one.account[0] == GPU)
+        return room.would_delay(small.kind.demand, large.kind.demand)
+
+
+def _add(room: Room, kind: Kind) -> Occupant:
+    return Occupant(kind.demand, room.add(kind.demand), kind.account, max(kind.length, Length.SHORT))

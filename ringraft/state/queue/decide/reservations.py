@@ -1,0 +1,102 @@
+"""Stores the leader's reservations and usage (``ringraft.scheduling``), and preempts the jobs that it has named.
+
+A job is preempted when its worker renews its lease. It uses no attempt and keeps its checkpoint. The response tells the
+worker to stop it, so there is never a second lease. A gang is preempted as a whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from ringraft.state.model import Done, WorkState
+from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue import commands as ops
+from ringraft.state.queue.decide.checkpoint import with_save_delay
+from ringraft.state.queue.decide.item import item_event_data, lease_event_data
+from ringraft.state.queue.decide.restarts import may_restart, released
+from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
+from ringraft.state.queue.records import (
+    Item,
+    Reservation,
+    ReservationsRecord,
+    UsageRecord,
+)
+from ringraft.state.queue.tables import QueueTables
+
+PREEMPTED = "preempted"
+"""The outcome of a preempted lease, and the code that its holder receives."""
+REPLACED_KINDS = ("gathering", "rest", "place", "reservation", "length")
+"""The records of the scheduling rules before version 13."""
+
+
+@decides(ops.SetReservations)
+def set_reservations(tables: QueueTables, op: ops.SetReservations, at: EntryContext) -> Decision:
+    known = {reservation.item for reservation in tables.logged_reservations}
+    new = [reservation for reservation in op.reservations if reservation.item not in known]
+    events = [*_gang_events(tables, "GANG_TIMED_OUT", op.timed_out), *_gang_events(tables, "GANG_GATHERING", new)]
+    if not op.reservations and not tables.reservation_lists:
+        return Decision(Done({}), events=events)
+    record = ReservationsRecord(op.reservations) if op.reservations else None
+    return Decision(Done({}), events=events, records={("reservations", ""): record})
+
+
+def _gang_events(tables: QueueTables, kind: str, reservations: Iterable[Reservation]) -> Iterator[PendingEvent]:
+    for reservation in reservations:
+        item = tables.item(reservation.item)
+        if item is not None and item.is_ready and item.spec.new.gang_size:
+            nodes = [tables.nodes[name].node_id if name in tables.nodes else name for name in reservation.workers]
+            yield kind, {**item_event_data(item.spec), "size": item.spec.new.gang_size, "nodes": nodes}
+
+
+@decides(ops.SetUsage)
+def set_usage(tables: QueueTables, op: ops.SetUsage, at: EntryContext) -> Decision:
+    return Decision(Done({}), records={("usage", ""): UsageRecord(op.accounts)})
+
+
+def without_replaced_records(tables: QueueTables, at: EntryContext) -> Decision:
+    """The upgrade to version 13. The items keep waiting, and the leader reserves workers for them."""
+    return Decision(Done({}), records={(kind, key): None for kind in REPLACED_KINDS for key in tables.by_kind[kind]})
+
+
+def has_checkpoint(item: Item) -> bool:
+    """Whether the item can resume elsewhere: it has a stored checkpoint, or its progress names files."""
+    return item.checkpoint is not None or bool(unpacked_map(item.progress).get("files"))
+
+
+def is_preemptible(item: Item) -> bool:
+    """Whether a stop would make room, and the item could go on elsewhere."""
+    return item.state is WorkState.RUNNING and not item.has_exited and has_checkpoint(item) and may_restart(item)
+
+
+def with_preemptions(tables: QueueTables, renewal: Decision, at: EntryContext) -> Decision:
+    """Change a renewal so that it preempts the jobs that are named as stops, if their places are still wanted."""
+    wanted_by = {
+        token: reservation.item
+        for reservation in tables.logged_reservations
+        if reservation.stops and _still_waits(tables, reservation)
+        for token in reservation.stops
+    }
+    for item in list(renewal.items.values()):
+        if item is not None and item.grant is not None and item.grant.token in wanted_by and is_preemptible(item):
+            renewal = preempted(tables, renewal, item, wanted_by[item.grant.token], at)
+    return renewal
+
+
+def _still_waits(tables: QueueTables, reservation: Reservation) -> bool:
+    item = tables.item(reservation.item)
+    return item is None or item.is_ready
+
+
+def preempted(tables: QueueTables, renewal: Decision, victim: Item, waiting: str, at: EntryContext) -> Decision:
+    """Change a renewal so that it preempts ``victim`` in favour of ``waiting``."""
+    assert victim.grant is not None and isinstance(renewal.outcome, Done)
+    back = with_save_delay(released(tables, victim, at, PREEMPTED, f"made room for {waiting}"), at)
+    answers = [
+        {"work_id": one["work_id"], "ok": False, "code": PREEMPTED} if one["work_id"].lower() == victim.spec.id else one
+        for one in renewal.outcome.value["leases"]
+    ]
+    data = lease_event_data(victim.spec, victim.grant) | {"reason": PREEMPTED, "made_room_for": waiting}
+    renewal.outcome = Done({"leases": answers})
+    renewal.items = {**renewal.items, victim.spec.id: back}
+    renewal.events = (*renewal.events, ("WORK_RELEASED", data))
+    return renewal
