@@ -40,7 +40,7 @@ class Memory:
 
     @classmethod
     def from_log(cls, tables: Tables, log_ms: int) -> Memory:
-        recorded = tables.usages[""].accounts if tables.usages else ()
+        recorded = tables.ledgers[""].accounts if tables.ledgers else ()
         return cls(tables.logged_reservations, Ledger(recorded, log_ms))
 
 
@@ -55,7 +55,7 @@ class Snapshot:
         self._leases_taken, self._leases_reserved = Counter[str](), Counter[str]()
 
         memory.capacity.begin_pass(tables)
-        shapes = [key[0] for key in (*tables.indexes.running, *self.queues)]
+        shapes = [*(shape for shape, _ in tables.indexes.running), *(key.shape for key in self.queues)]
         self.kinds = Kinds(tables, memory.capacity, shapes)
         self.fleet = Fleet(tables, memory.contacts, self.kinds, log_ms)
         for key, queue in self.queues.items():

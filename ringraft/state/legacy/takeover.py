@@ -11,9 +11,9 @@ from collections import Counter
 from dataclasses import replace
 
 from ringraft.state.legacy import races
+from ringraft.state.legacy.gangs import withdraw
 from ringraft.state.model import ASSIGNED, TOKENS_PER_ENTRY, Done
 from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide import gang
 from ringraft.state.queue.decide.item import lease_event_data, requeued
 from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.queue.decide.retries import with_retries
@@ -99,7 +99,7 @@ def take_over(
         events,
         nodes=postpone_expiry(tables, name, at),
         grants=len(items),
-        records={**records, **gang.withdraw(tables, name)},
+        records={**records, **withdraw(tables, name)},
         key_lifetime=KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.key_grace_ms, leases=leases),
     )
 

@@ -765,8 +765,8 @@ class AccountUsage(NamedTuple):
     warm_up_ms: int
 
 
-@stored("usage", since=13)
-class UsageRecord(Stored):
+@stored("ledger", since=13)
+class LedgerRecord(Stored):
     """The usage that the leader has last recorded, for the next leader and for display."""
 
     accounts: tuple[AccountUsage, ...]

@@ -23,6 +23,7 @@ from ringraft.state.queue.records import (
     ItemSpec,
     KeyId,
     KeyRecord,
+    LedgerRecord,
     LengthRecord,
     LockRecord,
     NodeLimitRecord,
@@ -36,7 +37,6 @@ from ringraft.state.queue.records import (
     ShapeKey,
     ShareRecord,
     SubmitterRecord,
-    UsageRecord,
     WeightRecord,
     WorkerFaultRecord,
 )
@@ -77,7 +77,7 @@ class QueueTables(Questions):
     copies: dict[str, CopyRecord]
     lengths: dict[tuple[str, str], LengthRecord]
     reservation_lists: dict[str, ReservationsRecord]
-    usages: dict[str, UsageRecord]
+    ledgers: dict[str, LedgerRecord]
     """Each of these two has at most one record."""
     by_kind: dict[str, dict[Any, Any]]
     """Every table by the tag of its records."""

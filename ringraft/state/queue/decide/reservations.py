@@ -17,9 +17,9 @@ from ringraft.state.queue.decide.restarts import may_restart, released
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
 from ringraft.state.queue.records import (
     Item,
+    LedgerRecord,
     Reservation,
     ReservationsRecord,
-    UsageRecord,
 )
 from ringraft.state.queue.tables import QueueTables
 
@@ -50,7 +50,7 @@ def _gang_events(tables: QueueTables, kind: str, reservations: Iterable[Reservat
 
 @decides(ops.SetUsage)
 def set_usage(tables: QueueTables, op: ops.SetUsage, at: EntryContext) -> Decision:
-    return Decision(Done({}), records={("usage", ""): UsageRecord(op.accounts)})
+    return Decision(Done({}), records={("ledger", ""): LedgerRecord(op.accounts)})
 
 
 def without_replaced_records(tables: QueueTables, at: EntryContext) -> Decision:
