@@ -19,9 +19,10 @@ from rich.progress import Progress, track
 from rich.table import Table
 
 from chaos.sim.batch import SeedSpec, SeedSummary, Totals, quiet, run_many, simulate
-from chaos.sim.mixed_fleet import MixedFleet, load_of
 from chaos.sim.plan import KINDS, MODES, OPS_PER_S, Plan
 from chaos.sim.results import FULL_S, RESULTS, SEEDS_GOAL, Recorder, clean_seeds, recorded, seeds_left
+from chaos.sim.scheduling.promises import Checker
+from chaos.sim.scheduling.worlds import draw
 from chaos.sim.shrink import ShrunkPlan
 from chaos.sim.shrink import shrink as find_shortest
 from chaos.sim.svg import html
@@ -126,14 +127,15 @@ def run(
 @main.command()
 @click.option("--seeds", type=click.IntRange(1), default=100, show_default=True, help="Number of seeds to run.")
 @click.option("--from", "first", type=int, default=0, show_default=True, help="The first seed.")
+@click.option("--machines", type=click.IntRange(1), default=50, show_default=True, help="The largest fleet.")
 @JSON
-def fleet(seeds: int, first: int, as_json: bool) -> None:
-    """Check that no large job waits for ever on a mixed fleet; exit with 1 on a violation."""
+def fleet(seeds: int, first: int, machines: int, as_json: bool) -> None:
+    """Check the scheduler's six promises on drawn fleets; exit with 1 on a violation."""
     violations = {}
     for seed in track(range(first, first + seeds), "simulating", console=console):
-        if (violation := MixedFleet(load_of(seed), seed).run().violation) is not None:
-            violations[seed] = violation
-            console.print(f"seed {seed}: {violation}")
+        if broken := Checker(draw(seed, machines_max=machines), seed).check():
+            violations[seed] = "; ".join(f"{promise}: {how}" for promise, how in broken.items())
+            console.print(f"seed {seed}: {violations[seed]}")
     totals = {"seeds": seeds, "violations": violations}
     click.echo(json.dumps(totals) if as_json else f"{seeds} seeds, {len(violations)} with a violation")
     sys.exit(1 if violations else 0)

@@ -96,6 +96,8 @@ class Queue:
     kind: Kind = field(init=False)
     since_log_ms: int = 0
     """Since when it has waited with nothing running."""
+    is_restricted: bool = False
+    """Whether it has waited long, and cannot use just any room that its submitter's other work gets."""
     only_worker: str | None = None
     """The worker that it waits for (``affinity``)."""
 

@@ -103,7 +103,8 @@ class Shares:
             head, (held, lead_ms) = heads[account], self.standing(account)
             if head.kind.length is Length.ENGINE:
                 lead_ms += turn * self.warm_up_ms(head.kind.account)
-            return not self._is_passed_over(head, account), account in satisfied, lead_ms, held, account
+            is_owed = self._waits_behind_own_play(head) or (head.is_restricted and self._is_passed_over(head, account))
+            return not is_owed, account in satisfied, lead_ms, held, account
 
         return heads[min(heads, key=order)]
 
@@ -135,14 +136,13 @@ class Shares:
     def _payback_ms(self, siblings: Collection[Account]) -> int:
         return max(PATIENCE_MS, TURN_WARM_UPS * max(self._usage[account].warm_up_ms for account in siblings))
 
+    def _waits_behind_own_play(self, head: Queue) -> bool:
+        return head.is_loop_step and self._playing[head.kind.account] > 0 and not self.is_running(head)
+
     def _is_passed_over(self, head: Queue, account: Account) -> bool:
-        """Return whether the account spends its share on later work, because this item needs other workers."""
-        if self.is_running(head):
-            return False
-        if head.is_loop_step and self._playing[head.kind.account]:
-            return True
+        """Return whether the account has long spent its share on other work than this item."""
         started_log_ms = self._log_ms if self.engines[account] else self._usage[account].started_log_ms
-        return started_log_ms - head.since_log_ms > PATIENCE_MS
+        return started_log_ms - head.since_log_ms > PATIENCE_MS and not self.is_running(head)
 
     # -- stops -------------------------------------------------------------------------------------------------
 
@@ -163,8 +163,11 @@ class Shares:
 
         lead_ms, payback_ms = self.lead_over(own, other), self._payback_ms((own, other))
         if lead_ms > self.lead_allowed_ms(queue, victim):
-            is_affordable = queue.is_loop_step and lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
-            if not self._is_passed_over(queue, own) or not (is_affordable or waited_ms > payback_ms):
+            # The account may still exchange room that it holds for room that suits this item.
+            is_affordable = lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
+            is_overdue = waited_ms > payback_ms and self._is_passed_over(queue, own)
+            is_overdue = is_overdue and (queue.is_restricted or queue.size > 1)
+            if not (is_affordable and self._waits_behind_own_play(queue)) and not is_overdue:
                 return None
         siblings = [account for account in self.weights if account[:-1] == other[:-1]]
         share = (

@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from ringraft.scheduling.capacity import Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
-from ringraft.scheduling.shares import Shares
+from ringraft.scheduling.shares import PATIENCE_MS, Shares
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
 from ringraft.state.queue.scheduling.policy import leases_left
-from ringraft.state.records import Item, QueueKey, Reservation, source_of
+from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
 
 
@@ -68,11 +68,20 @@ class Snapshot:
         for key, queue in self.queues.items():
             is_served = self.shares.is_running(queue)
             queue.since_log_ms = log_ms if is_served else memory.waiting_since_ms.get(key, log_ms)
+        self._mark_restricted(shapes)
         self._ready = {queue: queue.count for queue in self.queues.values()}
         # A reservation ends with its item. If a queue has more reservations than items, the furthest along stay.
         for reservation in sorted(memory.reservations, key=lambda one: (not one.is_stopping, one.awaits > 0)):
             if (waiting := self.queues.get(reservation.queue)) is not None and waiting.count > 0:
                 self.hold(waiting, reservation)
+
+    def _mark_restricted(self, shapes: list[ShapeKey]) -> None:
+        late = [queue for queue in self.queues.values() if self.log_ms - queue.since_log_ms > PATIENCE_MS]
+        counts = {shape: len(self.memory.capacity.places(self.tables, shape).workers) for shape in shapes if late}
+        widest = {shape.submitter: counts[shape] for shape in sorted(counts, key=counts.__getitem__)}
+        for queue in late:
+            shape = queue.key.shape
+            queue.is_restricted = queue.members > 1 or counts[shape] < widest[shape.submitter]
 
     def _count_leases(self) -> Counter[Kind]:
         """Count what runs, and what the proposed claims will start. Their items leave the queues."""

@@ -198,7 +198,9 @@ class Worker:
         room = self.room.without(leaving)
         takers = [hold.queue for hold in self.holds if not hold.reservation.awaits and hold is not apart_from]
         staying = [one for one in self.running if one not in leaving]
-        return room, [*staying, *self._started, *(_add(room, queue.kind) for queue in takers)]
+        # One that does not fit has counted on another's stops, and its own review will find it new room.
+        arriving = [_add(room, queue.kind) for queue in takers if room.fits(queue.kind.demand)]
+        return room, [*staying, *self._started, *arriving]
 
     # -- its reservations --------------------------------------------------------------------------------------
 

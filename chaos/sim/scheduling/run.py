@@ -1,0 +1,306 @@
+"""Plays a world. Workers claim whenever a long poll would be woken, and engines report at fixed times.
+
+The run keeps its own account of what ran where, so the promises are checked without the scheduler's numbers.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+import random
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from typing import Final, NamedTuple
+
+import msgpack
+
+from chaos.sim.scheduling.leader import Leader
+from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, LOOPS_OWNER, MINUTE_MS, Jobs, Loop, Machine, World
+from ringraft import __version__
+from ringraft.scheduling.engines import Engine
+from ringraft.state import commands as ops
+from ringraft.state.model import Limits, NewItem, Origin, Purpose
+from ringraft.state.records import CampaignOrder, EndlessOrder
+from ringraft.state.training import declaration, loops
+
+LEASE_MS: Final = 1000 * DAY_MS
+"""Leases outlast the run, so that no renewal has to be simulated."""
+TIME_SPREAD: Final = 0.2
+"""Run times vary by up to this part."""
+GAME_MS: Final = MINUTE_MS
+ENGINE_ITEM_MS: Final = HOUR_MS
+"""An engine's item lasts for many reports, which saves the simulation entries."""
+REPORT_PHASES: Final = 3
+"""Engines report at this many different moments, so the stops for a large item do not all begin at once."""
+MATCHES: Final = 2
+OFFER: Final = msgpack.packb({"code": True, "types": {"selfplay": [], "evaluation": [], "training": []}})
+
+
+@dataclass(slots=True, eq=False)
+class Lease:
+    work_id: str
+    token: int
+    worker: str
+    work: Jobs | Loop
+    work_type: str
+    gpus: float
+    start_ms: int
+    item_start_ms: int
+    """Later than ``start_ms`` for an engine's further items."""
+
+    @property
+    def owner(self) -> str:
+        return self.work.owner if isinstance(self.work, Jobs) else LOOPS_OWNER
+
+    @property
+    def is_engine(self) -> bool:
+        return isinstance(self.work, Loop) and self.work.warm_up_ms > 0 and self.work_type == "selfplay"
+
+
+class Stop(NamedTuple):
+    at_ms: int
+    engine: Lease
+    why: str
+    lost_ms: int
+
+
+@dataclass(slots=True)
+class History:
+    starts: list[Lease] = field(default_factory=list)
+    stops: list[Stop] = field(default_factory=list)
+    gpu_ms: defaultdict[Jobs | Loop, float] = field(default_factory=lambda: defaultdict(float))
+    added: dict[str, Jobs] = field(default_factory=dict)
+    empty_claims: int = 0
+    """The claims that were woken, and got nothing."""
+    disturbances_ms: list[int] = field(default_factory=list)
+    """When a worker was lost, drained or limited."""
+
+
+def requirements(gpus: float, model: str = "") -> bytes:
+    gpu = {"count": gpus} | ({"names": [model]} if model else {})
+    packed: bytes = msgpack.packb({"gpu": gpu} if gpus else {"cpus": 1})
+    return packed
+
+
+class Run:
+    def __init__(self, world: World, seed: int = 0) -> None:
+        self.world, self.leader, self.history = world, Leader(), History()
+        self.machines: dict[str, Machine] = {}
+        self.running: dict[str, list[Lease]] = {}
+        self.waiting: dict[str, Jobs] = {}
+        self.restricted: set[str] = set()
+        """The workers that are drained, or have a limit."""
+        self.loops: dict[str, Loop] = {}
+        """Those that have started, by variant."""
+        self._rng, self._numbers = random.Random(seed), count(1)
+        self._events: list[tuple[int, int, Callable[[], object]]] = []
+        self._backlogs: list[Jobs] = []
+
+    @property
+    def now_ms(self) -> int:
+        return self.leader.now_ms
+
+    def play(self, watch: Callable[[], None] = lambda: None) -> History:
+        """``watch`` is called whenever all claims are answered."""
+        world = self.world
+        self.leader.do(ops.Configure(Limits(lease_default_ms=LEASE_MS, lease_max_ms=LEASE_MS, retention_ms=MINUTE_MS)))
+        for machine in world.machines:
+            self._add_machine(machine)
+        for jobs in world.jobs:
+            self._after(jobs.from_ms, partial(self._submit, jobs))
+        for loop in world.loops:
+            self._after(loop.from_ms, partial(self._start_loop, loop))
+        for at_ms, fault in world.faults:
+            self._after(at_ms, partial(self._inject, fault))
+        self._tick()
+        while self._events[0][0] < world.span_ms:
+            self.leader.now_ms = self._events[0][0]
+            index = self.leader.machine.index
+            while self._events[0][0] == self.now_ms:
+                heapq.heappop(self._events)[2]()
+            if self.leader.machine.index > index:
+                self._claim_everywhere()
+                watch()
+        self.leader.now_ms = world.span_ms
+        for lease in [lease for leases in self.running.values() for lease in leases]:
+            self._vacate(lease)
+        return self.history
+
+    def _after(self, delay_ms: float, action: Callable[[], object]) -> None:
+        heapq.heappush(self._events, (self.now_ms + int(delay_ms), next(self._numbers), action))
+
+    def _tick(self) -> None:
+        self.leader.do(ops.Tick())
+        self._after(self.world.report_ms, self._tick)
+
+    # -- machines ----------------------------------------------------------------------------------------------
+
+    def slots_of(self, worker: str) -> int:
+        return self.machines[worker].slots or 2 * self.machines[worker].gpus + 2
+
+    def _add_machine(self, machine: Machine) -> None:
+        name = f"w{next(self._numbers)}"
+        self.machines[name], self.running[name] = machine, []
+        capabilities = msgpack.packb({"gpus": [{"name": machine.model, "vram_gb": 80}] * machine.gpus, "cpus": 2})
+        slots = self.slots_of(name)
+        self.leader.do(ops.RegisterNode(name, 1, ("worker",), None, capabilities, (), __version__, OFFER, slots=slots))
+
+    def _inject(self, fault: str) -> None:
+        if fault == "leader":
+            self.leader.elect()
+            return
+        self.history.disturbances_ms.append(self.now_ms)
+        worker = self._rng.choice(sorted(self.leader.reserved_workers().keys() & self.machines or self.machines))
+        if fault == "loss":
+            self._lose(worker)
+        elif worker not in self.restricted:
+            is_drain = fault == "drain"
+            self.restricted.add(worker)
+            self.leader.do(ops.DrainNode(worker) if is_drain else ops.SetNodeLimits(((worker, "job", 1),)))
+            undo = ops.UndrainNode(worker) if is_drain else ops.SetNodeLimits(((worker, "job", None),))
+            self._after(6 * self.world.report_ms, partial(self.leader.do, undo))
+            self._after(6 * self.world.report_ms, partial(self.restricted.remove, worker))
+
+    def _lose(self, worker: str) -> None:
+        """Its items wait again, and another machine takes its place. Nobody tells the cluster that it is down."""
+        for lease in list(self.running[worker]):
+            self.leader.do(ops.Release(lease.work_id, lease.token))
+            self._vacate_all(lease.work_id)
+            if isinstance(lease.work, Jobs):
+                self.waiting[lease.work_id] = lease.work
+        del self.running[worker]
+        self._add_machine(self.machines.pop(worker))
+
+    # -- work --------------------------------------------------------------------------------------------------
+
+    def _submit(self, jobs: Jobs) -> None:
+        if jobs.weight != Jobs("", 0).weight:
+            self.leader.do(ops.SetShares(((jobs.owner, "weight", jobs.weight),)))
+        if jobs.is_backlog:
+            self._backlogs.append(jobs)
+        for _ in range(jobs.count or 1):
+            self._add_job(jobs)
+        if jobs.every_ms:
+            self._after(jobs.every_ms, partial(self._submit, jobs))
+
+    def _add_job(self, jobs: Jobs) -> None:
+        work_id, gang_size = f"job-{next(self._numbers)}", jobs.members if jobs.members > 1 else 0
+        new = NewItem(
+            "job",
+            b"\x80",
+            work_id,
+            priority=jobs.priority,
+            requirements=requirements(jobs.gpus, jobs.model),
+            gang_size=gang_size,
+            gang_timeout_ms=MINUTE_MS if gang_size else 0,
+        )
+        self.leader.do(ops.Add(new, by="" if jobs.owner == LOOPS_OWNER else jobs.owner))
+        self.waiting[work_id] = self.history.added[work_id] = jobs
+
+    def _refill(self) -> None:
+        counts = Counter(self.waiting.values())
+        for jobs in self._backlogs:
+            for _ in range(2 + math.ceil(self.world.gpus / (jobs.gpus or 1) / jobs.members) - counts[jobs]):
+                self._add_job(jobs)
+
+    def _start_loop(self, loop: Loop) -> None:
+        is_continuous, variant, loop_id = loop.warm_up_ms > 0, f"{loop.name}_2p", f"loop-{loop.name}"
+        declared = declaration.encode(declaration.Declaration(is_continuous=is_continuous))
+        self.leader.do(ops.AddGame(loop.name, bytes(32), ("random",), (), declared, is_continuous=is_continuous))
+        config, item_games = msgpack.packb({"board_type": loop.name}), max(1, loop.item_ms // GAME_MS)
+        order = partial(CampaignOrder, config=config, class_key=variant, loop=loop_id, item_units=item_games)
+        games = loop.generation_ms // GAME_MS or 10**9
+        train = order("training", games=games, window=1, priority=60, requirements=requirements(loop.training_gpus))
+        endless = EndlessOrder(order("selfplay", requirements=requirements(1)), train, b"\x80", b"\x80")
+        self.leader.do(ops.StartLoop(loop_id, b"\x80", endless))
+        self.loops[variant] = loop
+
+    def _judge(self, loop: Loop) -> None:
+        """End the gate's step in place of the controller, with a fixed number of matches."""
+        tables, variant = self.leader.tables, f"{loop.name}_2p"
+        origin = Origin(f"loop-{loop.name}", 1, Purpose.GATE)
+        match = NewItem("evaluation", b"\x80", None, 60, class_key=variant, requirements=requirements(1), origin=origin)
+        for step in loops.due_steps(tables, variant, tables.wall_ms):
+            revision = loops.revision_of(tables, variant, loops.loop_of(tables, step))
+            self.leader.do(ops.TakeStep(step.spec.id, revision, b"\x80", spawn=(match,) * MATCHES))
+
+    # -- workers -----------------------------------------------------------------------------------------------
+
+    def _claim_everywhere(self) -> None:
+        has_changed = True
+        while has_changed:
+            self._refill()
+            before = len(self.history.starts), self.leader.reserved_workers()
+            for worker in self._rng.sample(list(self.machines), len(self.machines)):
+                self._claim(worker)
+            self.leader.keep_up()
+            has_changed = before != (len(self.history.starts), self.leader.reserved_workers())
+
+    def _claim(self, worker: str) -> None:
+        if (free := self.slots_of(worker) - len(self.running[worker])) <= 0:
+            return
+        granted = self.leader.claim(ops.Claim(worker, None, free, None, None))
+        self.history.empty_claims += granted == []
+        for work_id, token in granted or ():
+            self._start(work_id, token, worker)
+
+    def _start(self, work_id: str, token: int, worker: str) -> None:
+        self.leader.do(ops.Start(work_id, token))
+        new = self.leader.tables.items[work_id].spec.new
+        work = self.history.added.get(work_id) or self.loops[new.class_key]
+        if isinstance(work, Jobs):
+            gpus, run_ms = work.gpus, work.run_ms
+        else:
+            gpus, run_ms = (work.training_gpus, work.training_ms) if new.work_type == "training" else (1, work.item_ms)
+        lease = Lease(work_id, token, worker, work, new.work_type, gpus, self.now_ms, self.now_ms)
+        self.running[worker].append(lease)
+        self.history.starts.append(lease)
+        if lease.is_engine:
+            step_ms = self.world.report_ms // REPORT_PHASES
+            self._after(
+                step_ms * self._rng.randint(1, REPORT_PHASES) - self.now_ms % step_ms, partial(self._report, lease)
+            )
+        elif isinstance(work, Loop) or self.waiting.pop(work_id, None):
+            self._after(run_ms * self._rng.uniform(1 - TIME_SPREAD, 1 + TIME_SPREAD), partial(self._finish, lease))
+
+    def _finish(self, lease: Lease) -> None:
+        if lease in self.running.get(lease.worker, ()):
+            self._complete(lease)
+            self._vacate_all(lease.work_id)
+            if isinstance(lease.work, Loop):
+                self._judge(lease.work)
+
+    def _complete(self, lease: Lease) -> None:
+        grant, sha256 = self.leader.tables.items[lease.work_id].grant, f"{next(self._numbers):064x}"
+        assert grant is not None
+        result = {"games": (self.now_ms - lease.item_start_ms) // GAME_MS, "sha256": sha256, "model": sha256}
+        self.leader.do(ops.Complete(lease.work_id, grant.token, msgpack.packb(result)))
+
+    def _report(self, lease: Lease) -> None:
+        if lease not in self.running.get(lease.worker, ()):
+            return
+        assert isinstance(lease.work, Loop)
+        lost_ms, item_ms = min(lease.work.warm_up_ms, self.now_ms - lease.start_ms), self.now_ms - lease.item_start_ms
+        engine = Engine(item_ms // GAME_MS, item_ms >= ENGINE_ITEM_MS, True, True, lost_ms, self.slots_of(lease.worker))
+        action, why = self.leader.report(lease.work_id, engine)
+        if action == "stop":
+            self.history.stops.append(Stop(self.now_ms, lease, why, lost_ms))
+            self._finish(lease)
+            return
+        if action == "next":
+            granted = self.leader.do(ops.GrantSuccessor(lease.work_id, lease.token))
+            self._complete(lease)
+            lease.work_id, lease.token, lease.item_start_ms = granted["claimed"][0], granted["tokens"][0], self.now_ms
+            self.leader.do(ops.Start(lease.work_id, lease.token))
+        self._after(self.world.report_ms, partial(self._report, lease))
+
+    def _vacate_all(self, work_id: str) -> None:
+        for lease in [lease for leases in self.running.values() for lease in leases if lease.work_id == work_id]:
+            self._vacate(lease)
+
+    def _vacate(self, lease: Lease) -> None:
+        self.running[lease.worker].remove(lease)
+        self.history.gpu_ms[lease.work] += lease.gpus * (self.now_ms - lease.start_ms)

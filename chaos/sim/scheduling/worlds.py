@@ -1,0 +1,115 @@
+"""What a simulated fleet has, what runs on it, and what goes wrong."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, replace
+from typing import Final
+
+MINUTE_MS: Final = 60_000
+HOUR_MS: Final = 60 * MINUTE_MS
+DAY_MS: Final = 24 * HOUR_MS
+LOOPS_OWNER: Final = "admin"
+FAULTS: Final = ("loss", "drain", "limit", "leader")
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    gpus: int
+    model: str = "A100"
+    slots: int = 0
+    """By default enough for halves of all GPUs, and two more."""
+
+
+@dataclass(frozen=True, slots=True)
+class Jobs:
+    """One submitter's jobs of one kind. Without ``count`` or ``every_ms`` they never run out."""
+
+    owner: str
+    run_ms: int
+    gpus: float = 1
+    members: int = 1
+    model: str = ""
+    priority: int = 50
+    weight: int = 10
+    from_ms: int = 0
+    count: int = 0
+    every_ms: int = 0
+
+    @property
+    def is_backlog(self) -> bool:
+        return not self.count and not self.every_ms
+
+
+@dataclass(frozen=True, slots=True)
+class Loop:
+    name: str
+    item_ms: int = 10 * MINUTE_MS
+    """The time of a match, and of a self-play item."""
+    warm_up_ms: int = 0
+    """Set for continuous self-play."""
+    training_gpus: int = 1
+    training_ms: int = 20 * MINUTE_MS
+    generation_ms: int = 0
+    """The GPU time of the games for one training; 0 if it never trains."""
+    from_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class World:
+    machines: tuple[Machine, ...]
+    jobs: tuple[Jobs, ...] = ()
+    loops: tuple[Loop, ...] = ()
+    span_ms: int = DAY_MS
+    report_ms: int = 5 * MINUTE_MS
+    faults: tuple[tuple[int, str], ...] = ()
+    """Each one's time, and its kind of ``FAULTS``."""
+
+    @property
+    def gpus(self) -> int:
+        return sum(machine.gpus for machine in self.machines)
+
+
+def draw(seed: int, *, machines_max: int = 50) -> World:
+    """Even seeds have equal machines, so that everybody could use all of them. Small fleets are the hard ones."""
+    rng = random.Random(f"{seed} scheduling")
+    count = min(machines_max, rng.choices((1, 2, 3, 5, 12, 50), (8, 8, 6, 4, 2, 1))[0])
+    sizes = (1, 2, 4, 8) if count < 5 else (1, 2, 4) if count < 50 else (1, 1, 2)
+    machines = [Machine(rng.choice(sizes))] * count
+    if seed % 2:
+        machines = [Machine(rng.choice(sizes), rng.choice(("A100", "H100"))) for _ in range(count)]
+    has_loops = rng.random() < 0.65
+    unit_ms = HOUR_MS if has_loops else rng.choice((20_000, HOUR_MS, DAY_MS))
+    span_ms = 36 * unit_ms
+
+    def draw_jobs(owner: str) -> Jobs:
+        machine = rng.choice(machines)
+        gpus = rng.choice([size for size in (0.5, 1, 1, 2, 4, 8) if size <= machine.gpus])
+        model = machine.model if rng.random() < 0.3 else ""
+        able = sum(one.gpus >= gpus and model in ("", one.model) for one in machines)
+        members = min(able, rng.choice((1, 1, 1, 2, 3)))
+        return Jobs(owner, int(unit_ms * rng.choice((0.5, 1, 2))), gpus, members, model)
+
+    jobs = [
+        replace(draw_jobs(f"user{n}"), weight=rng.choice((10, 10, 20))) for n in range(rng.randint(1, 3) - has_loops)
+    ]
+    for number in range(2):
+        owner = rng.choice([f"guest{number}", *(one.owner for one in jobs if one.is_backlog)])
+        jobs.append(replace(draw_jobs(owner), count=1, priority=100, from_ms=rng.randrange(span_ms // 4)))
+    if rng.random() < 0.3:
+        jobs.append(Jobs("sweep", unit_ms, gpus=0))
+    if has_loops and rng.random() < 0.3:
+        jobs.append(Jobs("trickle", 1000, every_ms=20 * MINUTE_MS))
+    gpus, largest = sum(one.gpus for one in machines), max(one.gpus for one in machines)
+    loops = [
+        Loop(
+            f"game{number}",
+            item_ms=20 * MINUTE_MS,
+            warm_up_ms=rng.choice((0, 10, 10, 40)) * MINUTE_MS,
+            training_gpus=rng.choice((1, 1, largest)),
+            generation_ms=2 * gpus * HOUR_MS,
+        )
+        for number in range(rng.randint(1, 2) * has_loops)
+    ]
+    faults = [(rng.randrange(span_ms // 2), rng.choice(FAULTS)) for _ in range(rng.randrange(5))]
+    return World(tuple(machines), tuple(jobs), tuple(loops), span_ms, unit_ms // 6, tuple(faults))
