@@ -35,6 +35,8 @@ SEARCHED_MAX: Final = 200
 RESERVATIONS_MAX: Final = 256
 CLAIM_MS_MAX: Final = 30_000
 """A reserved worker that has room must claim within this time. For a gang it is the item's ``gang.timeout_s``."""
+SAVE_MS_MAX: Final = 600_000
+"""The same after a stop. A preempted job has lost its lease, but keeps its slot until its checkpoint is stored."""
 STAY_MS_MIN: Final = 10_000
 
 
@@ -132,6 +134,8 @@ class _Planner:
         snapshot, limit_ms = self._snapshot, CLAIM_MS_MAX
         if queue.key.shape.gang_size:
             limit_ms = snapshot.tables.items[queue.first_id].spec.new.gang_timeout_ms
+        if reservation.is_stopping:
+            limit_ms = max(limit_ms, SAVE_MS_MAX)
         if reservation.free_log_ms is None or snapshot.log_ms - reservation.free_log_ms < limit_ms:
             return set()
         absent = {name for name in reservation.workers if not _has_asked_since(snapshot.fleet[name], queue)}

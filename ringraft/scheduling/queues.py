@@ -74,7 +74,7 @@ def _kind(shape: ShapeKey, source: str, demand: Demand, takes_gpu: bool, is_engi
     account = (GPU if takes_gpu else CPU, shape.submitter, f"{work_type}/{shape.variant}", source)
     if is_engine:
         length = Length.ENGINE
-    elif not source:
+    elif not source and not (shape.variant and shape.work_type in (SELFPLAY, "evaluation")):
         length = Length.JOB
     else:
         length = Length.TRAINING if shape.work_type == TRAINING else Length.SHORT

@@ -20,7 +20,7 @@ class Length(IntEnum):
     ENGINE = 0
     """It can be stopped at any time."""
     SHORT = 1
-    """A loop's games and matches, and a campaign's items."""
+    """Games, matches, and a campaign's items."""
     TRAINING = 2
     JOB = 3
     """Nobody knows."""

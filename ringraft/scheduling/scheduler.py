@@ -132,13 +132,15 @@ class Scheduler:
             op = command.op
             if type(op) is Claim:
                 name = op.node_id.lower()
-                if (own := next((one for one in memory.proposals if one.workers[0] == name), None)) is not None:
+                own = next((one for one in memory.proposals if one.workers[0] == name), None)
+                if own is not None and (op.picks != () or op.copies):
                     memory.proposals.remove(own)
                 memory.contacts.absent.discard(name)
                 if isinstance(outcome, Done) and outcome.value["claimed"]:
                     memory.contacts.claims.pop(name, None)
             elif type(op) is GrantSuccessor and isinstance(outcome, Done) and op.token in memory.contacts.engines:
-                memory.contacts.engines[outcome.value["tokens"][0]] = memory.contacts.engines.pop(op.token)
+                for token in outcome.value["tokens"][:1]:
+                    memory.contacts.engines[token] = memory.contacts.engines.pop(op.token)
         for event in applied.events if memory.reservations else ():
             if event.type == "WORK_RELEASED" and event.data.get("reason") == PREEMPTED:
                 self._begin_stop(event.data["token"])

@@ -206,12 +206,12 @@ class Worker:
 
     def can_start(self, queue: Queue, *, is_reserved: bool = False) -> bool:
         """Return whether the queue's first item fits now, and takes nothing that is reserved for another."""
-        if not self.room.fits(queue.kind.demand):
+        demand = queue.kind.demand
+        if not self.room.fits(demand):
             return False
-        for hold in self.holds:
-            if not hold.reservation.awaits and self.future(hold)[0].would_delay(
-                queue.kind.demand, hold.queue.kind.demand
-            ):
+        for hold in (hold for hold in self.holds if not hold.reservation.awaits):
+            room, _ = self.future(hold)
+            if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand):
                 return False
         return is_reserved or self.admits(queue)
 
