@@ -1,7 +1,6 @@
 """The loop commands with ``--all-variants`` against a fake node, and what they say when they act on one loop."""
 
 import json
-import os
 import signal
 
 import pytest
@@ -9,6 +8,8 @@ import pytest
 from ringraft.cli.training import several_loops
 from ringraft.client import plans
 from tests.cli.fake_node import FakeNode
+from tests.cli.kit import start_process, stop_process
+from tests.waiting import HANG_S, eventually
 from tests.wording import Naming
 
 VARIANTS = ["toy.a_2p", "toy.a_3p", "toy.b_2p", "toy.b_3p"]
@@ -74,6 +75,24 @@ def loop(node, run_at):
     return lambda *words: run_at(node.address, "loop", *words)
 
 
+@pytest.fixture
+def interrupt(node, tmp_path):
+    """Run a loop command in its own process, and press Ctrl-C once a condition holds for its stderr."""
+
+    def run(is_due, *words):
+        log = tmp_path / "started.log"
+        process = start_process(tmp_path, "loop", *words, "--addr", node.address)
+        try:
+            eventually(lambda: is_due(log.read_text()))
+            process.send_signal(signal.SIGINT)
+            process.wait(HANG_S)
+        finally:
+            stop_process(process)
+        return process.returncode, log.read_text()
+
+    return run
+
+
 @pytest.mark.parametrize(
     ("argument", "runs"), [("toy:e", RUNS), ("toy.b:e", RUNS[2:]), ("toy_3p:e", RUNS[1::2]), ("toy", ["toy.a_2p"])]
 )
@@ -129,34 +148,29 @@ def test_a_loop_without_siblings_gets_no_note(loop):
     assert loop("cancel", "toy.a_2p:else")[2] == "loop-toy.a_2p:else (toy.a_2p:else) is cancelled\n"
 
 
-def test_a_wait_reports_each_loop_while_the_first_runs_and_ctrl_c_names_those_that_go_on(node, loop):
-    polls = dict.fromkeys(RUNS, 0)
-
+def test_a_wait_reports_each_loop_while_the_first_runs_and_ctrl_c_names_those_that_go_on(node, interrupt):
     def status(query, _):
         report = node.loop(query["id"])
-        run = report["config"]
-        polls[run] += 1
-        if run == RUNS[1]:
+        if report["config"] == RUNS[1]:
             return 200, report | {"state": "failed", "error": "no torch"}
-        if run == RUNS[0] and polls[run] == 5:
-            os.kill(os.getpid(), signal.SIGINT)
         return 200, report | {"items": {}, "activity": "training"}
 
     node.answers["GET", "/loop/status"] = status
     node.refusals[RUNS[3]] = (409, "conflict")
-    code, _, stderr = loop("start", "toy:e", "--all-variants", "--wait")
-    progress, _, farewell = stderr.partition("nothing was cancelled")
-    assert code == 130
-    assert {f"{RUNS[2]}: generation 1: training", f"{RUNS[1]}: loop-{RUNS[1]} is failed: no torch"} <= set(
-        progress.splitlines()
+    progress = {f"{RUNS[2]}: generation 1: training", f"{RUNS[1]}: loop-{RUNS[1]} is failed: no torch"}
+    code, stderr = interrupt(
+        lambda text: progress <= set(text.splitlines()), "start", "toy:e", "--all-variants", "--wait"
     )
+    farewell = stderr.partition("nothing was cancelled")[2]
+    assert code == 130
     assert [run for run in RUNS if run in farewell] == [RUNS[0], RUNS[2]]
     assert "ringraft loop cancel toy:e --all-variants" in farewell
 
 
-def test_ctrl_c_during_the_wait_for_one_loop_says_how_to_end_it(node, loop):
-    node.answers["GET", "/loop/status"] = lambda *_: os.kill(os.getpid(), signal.SIGINT) or (200, {"state": "paused"})
-    code, _, stderr = loop("start", "toy.a:f", "--wait")
+def test_ctrl_c_during_the_wait_for_one_loop_says_how_to_end_it(node, interrupt):
+    polls = []
+    node.answers["GET", "/loop/status"] = lambda *_: polls.append(1) or (200, {"state": "paused"})
+    code, stderr = interrupt(lambda _: polls, "start", "toy.a:f", "--wait")
     assert (code, stderr) == (130, Naming("goes on", "ringraft loop cancel loop-toy.a_2p:f"))
 
 
