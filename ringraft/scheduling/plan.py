@@ -12,7 +12,7 @@ without a claim looks for stops on all of them.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -30,8 +30,10 @@ from ringraft.state.training.campaign_workers import is_gate_step_due
 
 QUEUES_MAX: Final = 24
 """A pass orders this many queues that can start, and as many that cannot: those of the accounts that hold least."""
-SEARCHED_MAX: Final = 200
-"""After looking for room on this many workers, a pass leaves further searches to the next."""
+SEARCHED_MAX: Final = 48
+"""A pass that has made a reservation, and has looked at this many workers, leaves the rest to the next."""
+GANG_CHOICE: Final = 4
+"""A gang first compares this many of the emptiest workers for each member. Later passes find better ones."""
 RESERVATIONS_MAX: Final = 256
 CLAIM_MS_MAX: Final = 30_000
 """A reserved worker that has room must claim within this time. For a gang it is the item's ``gang.timeout_s``."""
@@ -68,6 +70,7 @@ class _Planner:
         if self._claimer is not None and self._claimer.open_claim is not None:
             self._wanted = min(self._claimer.open_claim.claim.max_items, snapshot.tables.limits.claim_items_max)
         self._searched = 0
+        self._is_over = False
 
     # -- step 1 ------------------------------------------------------------------------------------------------
 
@@ -90,7 +93,7 @@ class _Planner:
             after = self._renewed(queue, before, may_search=claimer is None and queue not in settled)
             if after is not None:
                 snapshot.hold(queue, after)
-                if after.awaits and after.workers == before.workers:
+                if before.awaits and (after.workers == before.workers or self._searched >= SEARCHED_MAX):
                     settled.add(queue)
 
     def _is_outranked(self, hold: Hold) -> bool:
@@ -109,15 +112,17 @@ class _Planner:
         snapshot = self._snapshot
         search, absent = RoomSearch(snapshot, queue, before), self._absent_from(queue, before)
         own = [one for name in before.workers if name not in absent and (one := search.on(snapshot.fleet[name]))]
-        others: Sequence[Worker] = () if self._claimer is None else [self._claimer]
-        if len(own) < queue.members or (may_search and any(one.awaits for one in own)):
-            others = self._workers_to_search(queue)
-        new = [one for worker in others if worker.name not in before.workers and (one := search.on(worker))]
 
         # Nobody knows when a job ends. So a reservation moves to a worker whose jobs all began long after it was made.
         # Each stay is longer than all earlier ones together, so one of them outlasts the jobs.
         stay_ms = snapshot.log_ms - before.since_log_ms
-        may_move = stay_ms > max(STAY_MS_MIN, before.since_log_ms - before.first_log_ms)
+        young_ms = stay_ms // 4 if stay_ms > max(STAY_MS_MIN, before.since_log_ms - before.first_log_ms) else 0
+        others = [] if self._claimer is None else [self._claimer]
+        if len(own) < queue.members:
+            others = snapshot.candidates_for(queue, self._asking)
+        elif may_search and any(one.awaits for one in own):
+            others = [one for one in snapshot.candidates_for(queue, self._asking) if search.is_promising(one, young_ms)]
+        new = self._search(search, [worker for worker in others if worker.name not in before.workers])
 
         def preference(opening: Opening) -> tuple[object, ...]:
             is_own = opening.worker.name in before.workers
@@ -125,7 +130,7 @@ class _Planner:
                 return 0, not (is_own and before.is_stopping), *_by_cost(opening), not is_own
             if is_own:
                 return (3 if opening.age_ms >= stay_ms else 1), opening.age_ms
-            return (2 if may_move and 4 * opening.age_ms < stay_ms else 4), opening.awaits, opening.age_ms
+            return (2 if opening.age_ms < young_ms else 4), opening.awaits, opening.age_ms
 
         return self._reservation(queue, sorted((*own, *new), key=preference), before)
 
@@ -167,7 +172,7 @@ class _Planner:
             return False
         if self._claimer is not None:
             return self._fits_claim(queue)
-        return self._searched < SEARCHED_MAX and RoomSearch(self._snapshot, queue).may_stop_any
+        return not self._is_over and RoomSearch(self._snapshot, queue).may_stop_any
 
     def _serve_claim(self, queue: Queue, claimer: Worker, passed: list[Queue]) -> bool:
         """Return whether anything was decided."""
@@ -185,6 +190,7 @@ class _Planner:
             return False
         if not any(self._protect(passed, queue, self._snapshot.fleet[name]) for name in reservation.workers):
             self._snapshot.hold(queue, reservation)
+        self._is_over = self._searched >= SEARCHED_MAX
         return True
 
     def _protect(self, passed: list[Queue], later: Queue, worker: Worker) -> bool:
@@ -197,14 +203,15 @@ class _Planner:
         return False
 
     def _reserve(self, queue: Queue, worker: Worker) -> bool:
-        """Reserve this worker and a gang's others, unless the item can have room sooner or cheaper elsewhere."""
+        """Reserve this worker and a gang's others, unless the item can have room by cheaper stops elsewhere."""
         search = RoomSearch(self._snapshot, queue)
         if self._snapshot.quota_left(queue) < 1 or (here := search.on(worker)) is None:
             return False
         openings = [here]
         if queue.members > 1:
-            openings += filter(None, (search.on(other) for other in self._members_for(queue) if other is not worker))
-        elif search.may_stop_any:
+            others = (search.on(other) for other in self._members_for(queue) if other is not worker)
+            openings += islice(filter(None, others), GANG_CHOICE * queue.members)
+        elif here.stops:
             openings += self._ready_openings(queue)
         openings.sort(key=lambda one: (one.awaits, one.age_ms, _by_cost(one)))
         reservation = self._reservation(queue, openings)
@@ -212,17 +219,15 @@ class _Planner:
             self._snapshot.hold(queue, reservation)
         return reservation is not None
 
-    def _members_for(self, gang: Queue) -> list[Worker]:
+    def _members_for(self, gang: Queue) -> Iterator[Worker]:
         """A gang has had its turn only against the work for the claiming worker. Other work may go before it."""
         snapshot, claimer = self._snapshot, self._claimer
         others = (one for one in snapshot.queues.values() if one.count > 0 and claimer and not claimer.asks_for(one))
         earlier = [queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue]
         earlier = [queue for queue in earlier if snapshot.quota_left(queue) > 0 and queue.members == 1]
-        return [
-            worker
-            for worker in snapshot.workers_for(gang)
-            if not any(worker.suits(queue) and worker.would_delay(gang, queue) for queue in earlier)
-        ]
+        for worker in sorted(snapshot.candidates_for(gang), key=lambda one: (-one.gpus_within_reach(), one.used_slots)):
+            if worker.suits(gang) and not any(worker.suits(one) and worker.would_delay(gang, one) for one in earlier):
+                yield worker
 
     def _yields_to_gate(self, queue: Queue) -> bool:
         """The leader is about to add a gate's matches, which would have to wait for self-play that starts now."""
@@ -276,15 +281,15 @@ class _Planner:
         self._wanted = 0 if queue.key.shape.gang_size else self._wanted - 1
         return True
 
-    def _workers_to_search(self, queue: Queue) -> list[Worker]:
-        workers = self._snapshot.workers_for(queue, self._asking)
+    def _search(self, search: RoomSearch, workers: Sequence[Worker]) -> list[Opening]:
         self._searched += len(workers)
-        return [worker for worker in workers if worker.name not in self._plan.absent]
+        return [one for worker in workers if worker.name not in self._plan.absent and (one := search.on(worker))]
 
     def _ready_openings(self, queue: Queue) -> list[Opening]:
         """Return the openings that need no waiting, the cheapest first."""
-        openings = map(RoomSearch(self._snapshot, queue).on, self._workers_to_search(queue))
-        return sorted((one for one in openings if one is not None and not one.awaits), key=_by_cost)
+        search = RoomSearch(self._snapshot, queue)
+        workers = list(filter(search.is_promising, self._snapshot.candidates_for(queue, self._asking)))
+        return sorted((one for one in self._search(search, workers) if not one.awaits), key=_by_cost)
 
     def _reservation(
         self, queue: Queue, openings: Sequence[Opening], before: Reservation | None = None

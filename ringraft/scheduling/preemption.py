@@ -13,14 +13,15 @@ from typing import Final, NamedTuple
 
 from ringraft.scheduling.capacity import has_room_beside
 from ringraft.scheduling.queues import Queue
-from ringraft.scheduling.room import Demand, Length, Occupant, Room
-from ringraft.scheduling.shares import Harm
+from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpus_of
+from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, SOURCE, Account
 from ringraft.scheduling.workers import Worker
+from ringraft.state.matching import need_of
 from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.reservations import is_preemptible
-from ringraft.state.records import SCHEDULER_SINCE, Reservation, source_of
+from ringraft.state.records import SCHEDULER_SINCE, Reservation
 
 PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
@@ -57,6 +58,11 @@ class RoomSearch:
         victims = [account for account, count in engines.items() if count > 0 and len(account) == SOURCE]
         return self._preempts_up_to >= 0 or any(self._harm(account) is not None for account in victims)
 
+    def is_promising(self, worker: Worker, young_ms: int = 0) -> bool:
+        """Return False if surely neither stops nor the end of work younger than ``young_ms`` would make room."""
+        needed = gpus_of(self._queue.kind.demand.requirements)
+        return self._preempts_up_to >= 0 or worker.gpus_within_reach(young_ms) + ROUNDING >= needed
+
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
         queue, demand = self._queue, self._queue.kind.demand
@@ -80,11 +86,13 @@ class RoomSearch:
             others = {one: cost for one, cost in costs.items() if one not in needed}
             stops = [*needed, *_cheapest(room.without(needed), demand, others)]
             return Opening(worker, stops, _total(stops, costs))
-        ending = [one for one in occupants if one not in costs and one.length > Length.ENGINE and self._competes(one)]
+        # An engine that is only about to start on a held worker can be stopped in a moment.
+        ending = [one for one in occupants if one.length > Length.ENGINE or (is_held and one.item is None)]
+        ending = [one for one in ending if one not in costs and self._competes(one)]
         for occupant in sorted(ending, key=lambda one: (one.length, one.age_ms)):
             cleared.remove(occupant)
             if cleared.fits(demand):
-                return Opening(worker, awaits=int(occupant.length), age_ms=occupant.age_ms)
+                return Opening(worker, awaits=int(max(Length.SHORT, occupant.length)), age_ms=occupant.age_ms)
         return None
 
     def _competes(self, occupant: Occupant) -> bool:
@@ -102,22 +110,29 @@ class RoomSearch:
                 return None
             saved_ms = occupant.age_ms if item.checkpoint is None else snapshot.wall_ms - item.checkpoint.wall_ms
             harm = Harm.DECIDED if is_decided else Harm.BELOW_SHARE
-            return Cost(harm, item.priority, self._size(occupant) * max(1, min(occupant.age_ms, saved_ms)))
+            return Cost(harm, item.priority, occupant.size * max(1, min(occupant.age_ms, saved_ms)))
         engine_harm = Harm.DECIDED if is_decided else self._harm(occupant.account)
         if not is_held and engine_harm is not None and self._spares_own_engine(worker, occupant):
             return None
         if engine_harm is None:
-            if not is_held or not self._competes(occupant):
+            if not is_held or not self._competes(occupant) or not self._is_larger_than(occupant):
                 return None
             engine_harm = Harm.BELOW_SHARE  # The item has had its turn, and engines only fill the time until it fits.
         report = snapshot.memory.contacts.engines.get(occupant.token)
-        lost_ms = max(1, occupant.age_ms) if report is None else report.warm_up_ms
-        return Cost(engine_harm, -1, self._size(occupant) * lost_ms)
+        if report is not None:
+            lost_ms = report.warm_up_ms
+        elif snapshot.log_ms - occupant.age_ms < snapshot.memory.since_log_ms:
+            lost_ms = snapshot.shares.warm_up_ms(occupant.account)  # It has reported only to earlier leaders.
+        else:
+            lost_ms = max(1, occupant.age_ms)
+        return Cost(engine_harm, -1, occupant.size * lost_ms)
 
-    def _size(self, occupant: Occupant) -> float:
-        assert occupant.item is not None
-        spec = occupant.item.spec
-        return self._snapshot.kinds.of(spec.shape, source_of(spec)).size * max(1, spec.shape.gang_size)
+    def _is_larger_than(self, engine: Occupant) -> bool:
+        """Only then can the engine have taken room that was freed for the item."""
+        own, other = need_of(self._queue.kind.demand.requirements), need_of(engine.demand.requirements)
+        if self._queue.members > 1 or self._queue.kind.size > engine.size:
+            return True
+        return own.cpus > other.cpus > 0 or own.memory > other.memory > 0
 
     def _harm(self, victim: Account) -> Harm | None:
         if victim not in self._harms:
@@ -149,7 +164,8 @@ class RoomSearch:
             return False
         if spec.minted is None:
             return True
-        has_matches = any(one.demand == queue.kind.demand for one in worker.running) and worker.name in tables.nodes
+        shapes = (one.item.spec.shape for one in worker.running if one.item is not None)
+        has_matches = queue.key.shape in shapes and worker.name in tables.nodes
         return has_matches and has_room_beside(tables, worker.name, queue.key.shape, [spec.shape])
 
     @cached_property

@@ -10,9 +10,9 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.capacity import Capacity, demand_of
-from ringraft.scheduling.room import Demand, Length
+from ringraft.scheduling.room import Demand, Length, gpus_of
 from ringraft.scheduling.usage import CPU, GPU, Account
-from ringraft.state.matching import WHOLE_GPU, need_of
+from ringraft.state.matching import need_of
 from ringraft.state.queue.scheduling.policy import is_allowed, is_quarantined
 from ringraft.state.queue.storage.indexes import SEQ_BITS, priority_at, sort_key
 from ringraft.state.records import CAMPAIGN_SOURCE, CampaignRecord, Item, QueueKey, ShapeKey, source_of
@@ -67,8 +67,7 @@ class Kinds:
 
 @lru_cache(maxsize=8192)
 def _kind(shape: ShapeKey, source: str, demand: Demand, takes_gpu: bool, is_engine: bool) -> Kind:
-    need = need_of(demand.requirements)
-    size = (need.fraction / WHOLE_GPU or need.gpus) if takes_gpu else need.cpus / 1000
+    size = gpus_of(demand.requirements) if takes_gpu else need_of(demand.requirements).cpus / 1000
     # All stages of a loop count as its self-play.
     work_type = SELFPLAY if is_loop(source) else shape.work_type
     account = (GPU if takes_gpu else CPU, shape.submitter, f"{work_type}/{shape.variant}", source)

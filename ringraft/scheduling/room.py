@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import lru_cache
 from typing import NamedTuple
 
 from ringraft.scheduling.usage import Account
-from ringraft.state.matching import Load, need_of
+from ringraft.state.matching import WHOLE_GPU, Load, need_of
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import NO_SHARED_GPU
 from ringraft.state.records import Item
@@ -24,6 +25,12 @@ class Length(IntEnum):
     TRAINING = 2
     JOB = 3
     """Nobody knows."""
+
+
+@lru_cache(maxsize=4096)
+def gpus_of(requirements: bytes) -> float:
+    need = need_of(requirements)
+    return need.fraction / WHOLE_GPU or need.gpus
 
 
 class Demand(NamedTuple):
@@ -49,6 +56,8 @@ class Occupant:
     item: Item | None = None
     """None for a copy, and for what has no lease yet. Neither can be stopped."""
     token: int = 0
+    size: float = 0.0
+    """What its item holds on all of its workers."""
 
 
 @dataclass(slots=True)

@@ -46,14 +46,18 @@ class Shares:
         self._tables, self._usage, self._log_ms = tables, ledger.accounts, log_ms
         self.weights = weights_of(tables, sources)
         self.held: defaultdict[Account, float] = defaultdict(float)
+        self._awaited: defaultdict[Account, float] = defaultdict(float)
+        """The part of ``held`` that is only reserved, and waits for other items to end."""
         self.engines = Counter[Account]()
         self._running = Counter[Kind]()
         self._playing = Counter[Account]()
 
-    def add(self, kind: Kind, leases: int) -> None:
+    def add(self, kind: Kind, leases: int, *, is_awaited: bool = False) -> None:
         for level in levels_of(kind.account):
             self.held[level] += leases * kind.size
-            if kind.length is Length.ENGINE:
+            if is_awaited:
+                self._awaited[level] += leases * kind.size
+            elif kind.length is Length.ENGINE:
                 self.engines[level] += leases
         self._running[kind] += leases
         if kind.demand.work_type == SELFPLAY:
@@ -182,11 +186,9 @@ class Shares:
     def lead_allowed_ms(self, queue: Queue, victim: Account) -> float:
         """Return the greatest lead over the victim with which the queue's account may stop one of its engines."""
         own, other = rivals_of(account_beside(queue.kind.account, victim), victim)
-        held, own_weight, other_weight = (
-            self._held_with_debts((own, other)),
-            self.weights.get(own, 1),
-            self.weights[other],
-        )
+        own_weight, other_weight = self.weights.get(own, 1), self.weights[other]
+        held = self._held_with_debts((own, other))
+        held[other] -= self._awaited[other]
         warm_up_ms = self.warm_up_ms(victim)
         if held[own] / own_weight >= held[other] / other_weight - ROUNDING:
             return float("-inf")

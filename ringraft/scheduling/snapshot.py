@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ringraft.scheduling.capacity import Capacity
+from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
 from ringraft.scheduling.shares import PATIENCE_MS, Shares
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
@@ -32,6 +32,7 @@ class Memory:
 
     reservations: tuple[Reservation, ...] = ()
     ledger: Ledger = field(default_factory=Ledger)
+    since_log_ms: int = 0
     contacts: Contacts = field(default_factory=Contacts)
     proposals: list[Proposal] = field(default_factory=list)
     waiting_since_ms: dict[QueueKey, int] = field(default_factory=dict)
@@ -41,7 +42,7 @@ class Memory:
     @classmethod
     def from_log(cls, tables: Tables, log_ms: int) -> Memory:
         recorded = tables.ledgers[""].accounts if tables.ledgers else ()
-        return cls(tables.logged_reservations, Ledger(recorded, log_ms))
+        return cls(tables.logged_reservations, Ledger(recorded, log_ms), log_ms)
 
 
 class Snapshot:
@@ -102,14 +103,21 @@ class Snapshot:
                     self.queues[key].skip(count)
         return leases
 
-    def workers_for(self, queue: Queue, asking: str | None = None) -> list[Worker]:
+    def workers_for(self, queue: Queue) -> list[Worker]:
+        return [worker for worker in self.candidates_for(queue) if worker.suits(queue)]
+
+    def candidates_for(self, queue: Queue, asking: str | None = None) -> list[Worker]:
         """Return the workers on which to look for room. The one that asks comes first."""
         if queue.only_worker is not None:
             names = [queue.only_worker]
         else:
             listed = self.memory.capacity.places(self.tables, queue.key.shape).workers
-            names = [*filter(None, [asking]), *listed, *sorted(self.memory.contacts.unlisted)]
-        return [worker for name in dict.fromkeys(names) if (worker := self.fleet[name]).suits(queue)]
+            names = [
+                *filter(None, [asking]),
+                *listed,
+                *sorted(self.memory.contacts.unlisted)[: WORKERS_MAX + queue.members],
+            ]
+        return [self.fleet[name] for name in dict.fromkeys(names)]
 
     def quota_left(self, queue: Queue, *, is_reserved: bool = False) -> int:
         """Return how many more leases the queue's submitter may get. Its reservations go first."""
@@ -143,7 +151,7 @@ class Snapshot:
     def _count_hold(self, hold: Hold, change: int) -> None:
         queue, reservation = hold
         queue.count -= change
-        self.shares.add(queue.kind, change * queue.members)
+        self.shares.add(queue.kind, change * queue.members, is_awaited=reservation.awaits > 0)
         self._leases_reserved[queue.key.shape.submitter] += change * queue.members
         for victim in self.victims_of(reservation):
             self.shares.add(self.kinds.of(victim.spec.shape, source_of(victim.spec)), -change)

@@ -5,20 +5,21 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Final, NamedTuple
 
+from ringraft.base.setup_wait import setup_wait_in
 from ringraft.scheduling import copies, setups, speeds
 from ringraft.scheduling.queues import Kind, Kinds, Queue
-from ringraft.scheduling.room import Demand, Length, Occupant, Room
+from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpus_of
 from ringraft.scheduling.usage import CPU, GPU
 from ringraft.state.commands import Claim
-from ringraft.state.matching import Load
+from ringraft.state.matching import Load, unpack_map
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
 from ringraft.state.records import Item, Reservation, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import shuns_worker
-from ringraft.state.training.continuous import is_continuous
+from ringraft.state.training.continuous import SELFPLAY, is_continuous
 
 OPEN_CLAIM_MS: Final = 65_000
 """A claim that got nothing shows for this long that its worker wants work. That is longer than any long poll."""
@@ -160,6 +161,18 @@ class Worker:
         self._started = [_add(room, kind) for kind in starting]
         return room
 
+    def gpus_within_reach(self, young_ms: int = 0) -> float:
+        """Return its GPUs that only self-play holds, or work younger than ``young_ms``. A quick bound for a search."""
+        return _gpu_count(self._capabilities) - sum(gpus for age_ms, gpus in self._other_work if age_ms >= young_ms)
+
+    @cached_property
+    def _other_work(self) -> list[tuple[int, float]]:
+        return [
+            (speeds.ran_ms(item.grant, self._fleet.log_ms), gpus_of(item.spec.new.requirements))
+            for item in self._items
+            if item.grant is not None and item.spec.new.work_type != SELFPLAY
+        ]
+
     def start(self, queue: Queue) -> None:
         occupant = _add(self.room, queue.kind)
         self._started.append(occupant)
@@ -178,7 +191,10 @@ class Worker:
             is_silent = fleet.log_ms - report.log_ms > max(SILENT_ENGINE_MS, 2 * report.warm_up_ms)
             length = Length.JOB if is_silent else Length.ENGINE
         demand = Demand(spec.new.work_type, spec.new.requirements)
-        return Occupant(demand, item.shared_gpu_on(self.name), kind.account, length, age_ms, item, token)
+        if item.grant.started_log_ms is None and (setup := setup_wait_in(item.waiting)) is not None:
+            age_ms = int(1000 * setup.ran_s)
+        size = kind.size * (spec.shape.gang_size or 1)
+        return Occupant(demand, item.shared_gpu_on(self.name), kind.account, length, age_ms, item, token, size)
 
     def _copies(self) -> Iterator[Occupant]:
         for work_id in self._tables.indexes.copies.get(self.name, ()):
@@ -244,4 +260,9 @@ class Worker:
 
 
 def _add(room: Room, kind: Kind) -> Occupant:
-    return Occupant(kind.demand, room.add(kind.demand), kind.account, max(kind.length, Length.SHORT))
+    return Occupant(kind.demand, room.add(kind.demand), kind.account, kind.length)
+
+
+@lru_cache(maxsize=4096)
+def _gpu_count(capabilities: bytes) -> int:
+    return len(unpack_map(capabilities).get("gpus") or ())

@@ -17,6 +17,7 @@ SHARE_TOLERANCE: Final = 0.1
 TURN_WARM_UPS: Final = 12
 WAIT_RUNS_MAX: Final = 8
 """An urgent job starts within this many of the longest run times, and one turn of the engines."""
+ENGINE_LOSS_MAX: Final = 0.1
 FOR_OTHER_WORK: Final = "its slot goes to "
 
 
@@ -137,6 +138,10 @@ class Checker:
     def _vain_stops(self) -> Iterator[str]:
         world = self._world
         has_room_for_cpus = any(not machine.slots or machine.slots > machine.gpus for machine in world.machines)
+        played_ms = sum(self.run.history.gpu_ms[loop] for loop in world.loops)
+        lost_ms = sum(stop.lost_ms for stop in self.run.history.stops if "the next selfplay" in stop.why)
+        if lost_ms > ENGINE_LOSS_MAX * played_ms + self._turn_ms / 4:
+            yield f"self-play lost {lost_ms / played_ms:.0%} of its time by stops for other self-play"
         for stop in self.run.history.stops:
             is_checked = stop.at_ms < world.span_ms - 2 * world.report_ms and not self._is_disturbed(stop.at_ms)
             if not stop.why.startswith(FOR_OTHER_WORK) or not is_checked:
@@ -144,6 +149,8 @@ class Checker:
             when, taker = f"on {stop.engine.worker} in minute {stop.at_ms // MINUTE_MS}", self._taker_of(stop)
             if taker is None:
                 yield f"{when}, {stop.why}, which did not start there"
+            elif taker.is_engine and taker.work == stop.engine.work:
+                yield f"{when}, an engine was stopped for one like it"
             elif not taker.gpus and has_room_for_cpus:
                 yield f"{when}, an engine was stopped for work without a GPU"
 
