@@ -6,10 +6,13 @@
     python -m bench.engine slurm            the large one, in jobs that get SIGTERM after 4 hours
     python -m bench.engine variants         four games that share the 12 cards
     python -m bench.engine fifty            one run on 50 cards, for the lag
+    python -m bench.engine one_gpu          the large network with its trainings and matches on one card; 20 minutes
+    python -m bench.engine one_machine      the same on one machine of four cards; 7 minutes
 
 The engine is a stand-in that sleeps as a GPU computes (``stand_in.py``), many times as fast as it would. An endless
 loop with default settings runs it as continuous self-play, or with --items as ordinary items. Each slot stands for one
-card. Trainings run on a further worker, as they do under an engine's own scripts.
+card. Trainings run on a further worker, as they do under an engine's own scripts. In the last two cases they use the
+same cards. The engine alone then loses only the trainings' time, and is never restarted.
 
 Only the stand-in is sped up. Every delay of ringraft counts at its full length, and report_s is at least 1 s, which is
 10 minutes at a speed of 600. The one exception is the start of a machine's worker, which is sped up like the stand-in.
@@ -71,6 +74,9 @@ class Case:
     """On the engine's clock."""
     vanishes: bool = False
     """Whether a life ends without a warning, after an exponentially distributed time."""
+    has_trainer: bool = True
+    """Whether trainings have a worker of their own."""
+    seconds: float = 200
 
     def slower(self, factor: float) -> Case:
         return replace(self, speed=self.speed / factor, report_s=self.report_s * factor)
@@ -83,6 +89,8 @@ CASES = {
     "slurm": Case(life_s=4 * HOUR_S),
     "variants": Case(report_s=2, games=4),
     "fifty": Case(speed=120, report_s=5, workers=5, slots=10),
+    "one_gpu": Case(workers=1, slots=1, has_trainer=False, seconds=1250),
+    "one_machine": Case(workers=1, slots=4, has_trainer=False, seconds=420),
 }
 
 
@@ -188,8 +196,12 @@ async def measure(directory: Path, case: Case, options: argparse.Namespace) -> d
     cluster = plan_nodes(directory, 3, count, secret, {"worker.allow_code": "true", "worker.lease_s": "10"})
     trainer, *players = cluster.workers
     trainer.arguments += ("--set", 'worker.work_types=["training"]', "--set", f"worker.slots={case.games}")
+    work_types = ["selfplay", "evaluation"]
+    if not case.has_trainer:
+        del cluster.nodes[trainer.node_id]
+        work_types.append("training")
     for worker in players:
-        worker.arguments += ("--set", 'worker.work_types=["selfplay","evaluation"]')
+        worker.arguments += ("--set", f"worker.work_types={json.dumps(work_types)}")
         worker.arguments += ("--set", f"worker.slots={case.slots}")
     first, spares = players[: case.workers], players[case.workers :]
     for worker in spares:
@@ -214,6 +226,10 @@ async def measure(directory: Path, case: Case, options: argparse.Namespace) -> d
     alone = games_alone(stand_in.ENGINES[case.engine].faster(case.speed), lives, case.report_s)
     card_s = sum(life.seconds for life in lives)
     figures = account(lines, card_s, end_s)
+    if not case.has_trainer:
+        training_share = figures["trainings"] * stand_in.ENGINES[case.engine].training_s / case.speed / card_s
+        alone = round(alone * (1 - training_share))
+        figures["idle_share"] -= training_share
     card_days = card_s * case.speed / (24 * HOUR_S)
     return figures | {
         "share": sum(games.values()) / alone,
@@ -246,13 +262,14 @@ def show(figures: dict[str, Any]) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("case", choices=CASES)
-    parser.add_argument("--seconds", type=float, default=200, help="how long the loops run")
+    parser.add_argument("--seconds", type=float, help="how long the loops run; by default 200, or what the case needs")
     parser.add_argument("--slower", type=float, default=1, help="play the same games in so many times the seconds")
     parser.add_argument("--items", action="store_true", help="play ordinary items, and not continuously")
     parser.add_argument("--seed", type=int, default=0, help="for the lives of machines")
     parser.add_argument("--journal", help="keep what each program did and when in this file, as lines of JSON")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
+    options.seconds = options.seconds or CASES[options.case].seconds
     if not 10 <= options.seconds <= HOUR_S or not 1 <= options.slower <= CASES[options.case].speed:
         parser.error(f"--seconds must be from 10 to 3600, and --slower from 1 to {CASES[options.case].speed:g}")
     case = CASES[options.case].slower(options.slower)
