@@ -267,7 +267,12 @@ class Replica:
         assert isinstance(command.op, Claim)
         if self._log().brief_status().role is not Role.LEADER:
             return command
-        return Command(self.scheduler.choose(self.machine.tables, command.op, self.log_now_ms()), command.key)
+        try:
+            return Command(self.scheduler.choose(self.machine.tables, command.op, self.log_now_ms()), command.key)
+        except Exception:
+            # A fault in the policy must not stop all work. The claim takes single items in turn instead.
+            log.exception("the scheduler failed action=scheduler_failed node_id=%s", command.op.node_id)
+            return command
 
     @property
     def tables(self) -> Tables:

@@ -11,6 +11,7 @@ without a claim looks for stops on all of them.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -32,6 +33,8 @@ QUEUES_MAX: Final = 24
 """A pass orders this many queues that can start, and as many that cannot: those of the accounts that hold least."""
 SEARCHED_MAX: Final = 48
 """A pass that has made a reservation, and has looked at this many workers, leaves the rest to the next."""
+REVIEWS_MAX: Final = 8
+"""Beyond this many, the reservations take turns in being reviewed, apart from those on the worker that asks."""
 GANG_CHOICE: Final = 4
 """A gang first compares this many of the emptiest workers for each member. Later passes find better ones."""
 RESERVATIONS_MAX: Final = 256
@@ -82,10 +85,14 @@ class _Planner:
             reservation = hold.reservation
             return self._asking not in reservation.workers, not reservation.is_stopping, reservation.first_log_ms
 
-        for hold in sorted(snapshot.holds, key=order):
+        groups = math.ceil(len(snapshot.holds) / REVIEWS_MAX)
+        for position, hold in enumerate(sorted(snapshot.holds, key=order)):
             queue, before = hold
-            is_here = claimer is not None and claimer.name in before.workers
-            if claimer is not None and not is_here and (before.is_stopping or not self._fits_claim(queue)):
+            if claimer is None:
+                is_due = (position + snapshot.memory.rounds) % groups == 0
+            else:
+                is_due = not before.is_stopping and self._fits_claim(queue)
+            if not is_due and self._asking not in before.workers:
                 continue
             snapshot.release(hold)
             if self._fits_claim(queue, before) and not self._is_outranked(hold) and self._start(queue, before):

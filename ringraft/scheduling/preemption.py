@@ -65,16 +65,22 @@ class RoomSearch:
 
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
-        queue, demand = self._queue, self._queue.kind.demand
-        is_held = self._reservation is not None and worker.name in self._reservation.workers
-        if not worker.suits(queue) or not (is_held or worker.admits(queue)):
+        if not worker.suits(self._queue):
             return None
+        if self._reservation is None or worker.name not in self._reservation.workers:
+            return self._opening(worker, None) if worker.admits(self._queue) else None
+        # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
+        return self._opening(worker, self._reservation.first_log_ms) or self._opening(worker, 0)
+
+    def _opening(self, worker: Worker, backfill_since_ms: int | None) -> Opening | None:
+        """``backfill_since_ms`` is set on a held worker: engines that have started since may be stopped in any case."""
+        queue, demand, is_held = self._queue, self._queue.kind.demand, backfill_since_ms is not None
         room, occupants = worker.future()
         lacks_quota = not queue.key.shape.gang_size and self._snapshot.quota_left(queue, is_reserved=is_held) < 1
         lacks_quota = lacks_quota and not (self._reservation and self._reservation.is_stopping)
         if room.fits(demand) and not lacks_quota:
             return Opening(worker)
-        costs = {one: cost for one in occupants if (cost := self._cost(worker, one, is_held)) is not None}
+        costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
         needed = []
         if lacks_quota:
             own = [one for one in costs if one.account[1] == queue.key.shape.submitter]
@@ -99,7 +105,7 @@ class RoomSearch:
         """Work that has room beside the GPUs' work does not take that work's place."""
         return not (self._queue.kind.account[0] == CPU and occupant.account[0] == GPU)
 
-    def _cost(self, worker: Worker, occupant: Occupant, is_held: bool) -> Cost | None:
+    def _cost(self, worker: Worker, occupant: Occupant, backfill_since_ms: int | None) -> Cost | None:
         """Return what it costs to stop the occupant; None if it may not be stopped."""
         item, snapshot = occupant.item, self._snapshot
         if item is None:
@@ -112,13 +118,16 @@ class RoomSearch:
             harm = Harm.DECIDED if is_decided else Harm.BELOW_SHARE
             return Cost(harm, item.priority, occupant.size * max(1, min(occupant.age_ms, saved_ms)))
         engine_harm = Harm.DECIDED if is_decided else self._harm(occupant.account)
-        if not is_held and engine_harm is not None and self._spares_own_engine(worker, occupant):
+        if backfill_since_ms is None and (engine_harm is None or self._spares_own_engine(worker, occupant)):
             return None
-        if engine_harm is None:
-            if not is_held or not self._competes(occupant) or not self._is_larger_than(occupant):
-                return None
-            engine_harm = Harm.BELOW_SHARE  # The item has had its turn, and engines only fill the time until it fits.
         report = snapshot.memory.contacts.engines.get(occupant.token)
+        if engine_harm is None:
+            started_ms = snapshot.log_ms - occupant.age_ms if report is None else report.started_log_ms
+            if started_ms < (backfill_since_ms or 0) or not (
+                self._competes(occupant) and self._is_larger_than(occupant)
+            ):
+                return None
+            engine_harm = Harm.BELOW_SHARE
         if report is not None:
             lost_ms = report.warm_up_ms
         elif snapshot.log_ms - occupant.age_ms < snapshot.memory.since_log_ms:

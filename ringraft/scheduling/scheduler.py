@@ -155,7 +155,8 @@ class Scheduler:
         before = memory.contacts.engines.get(token)
         if before is not None and before.stops_for:
             return before.stops_for
-        memory.contacts.engines[token] = report = EngineReport(name, warm_up_ms, log_ms)
+        started_ms = (item.grant.started_log_ms or 0) if before is None else before.started_log_ms
+        memory.contacts.engines[token] = report = EngineReport(name, warm_up_ms, log_ms, started_ms)
         memory.contacts.slots[name] = worker_slots
         snapshot = self._snapshot(tables, log_ms)
         victim = snapshot.kinds.of(item.spec.shape, source_of(item.spec))
@@ -186,6 +187,7 @@ class Scheduler:
         self._follow_epoch(tables, log_ms)
         self._forget_old_contacts(tables, log_ms)
         self._refusals.clear()
+        self.memory.rounds += 1
         self._hung = [item.spec.id for item in copies.hung_without_copy(tables, log_ms)]
         snapshot, ledger = self._snapshot(tables, log_ms), self.memory.ledger
         self._adopt(snapshot, plan(snapshot))

@@ -33,6 +33,7 @@ class Memory:
     reservations: tuple[Reservation, ...] = ()
     ledger: Ledger = field(default_factory=Ledger)
     since_log_ms: int = 0
+    rounds: int = 0
     contacts: Contacts = field(default_factory=Contacts)
     proposals: list[Proposal] = field(default_factory=list)
     waiting_since_ms: dict[QueueKey, int] = field(default_factory=dict)
@@ -158,8 +159,8 @@ class Snapshot:
 
     def victims_of(self, reservation: Reservation) -> list[Item]:
         """Return those of its stops that still run."""
-        running = (one for name in reservation.workers if reservation.stops for one in self.fleet[name].running)
-        return [one.item for one in running if one.item is not None and one.token in reservation.stops]
+        running = (item for name in reservation.workers if reservation.stops for item in self.fleet[name].items)
+        return [item for item in running if item.grant is not None and item.grant.token in reservation.stops]
 
     def recent_shares(self, level: int) -> dict[Account, float]:
         """Return each account's part of its resource's recent usage. What it holds now counts for a moment."""

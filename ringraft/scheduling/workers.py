@@ -37,6 +37,7 @@ class EngineReport(NamedTuple):
     node_id: str
     warm_up_ms: int
     log_ms: int
+    started_log_ms: int = 0
     stops_for: str = ""
     """The item for which it was told to stop."""
 
@@ -133,13 +134,13 @@ class Worker:
     # -- its room ----------------------------------------------------------------------------------------------
 
     @cached_property
-    def _items(self) -> list[Item]:
+    def items(self) -> list[Item]:
         leased = (self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(self.name, ()))
         return [item for item in leased if not item.has_exited]
 
     @property
     def used_slots(self) -> int:
-        return len(self._items) + len(self._tables.indexes.copies.get(self.name, ()))
+        return len(self.items) + len(self._tables.indexes.copies.get(self.name, ()))
 
     @cached_property
     def room(self) -> Room:
@@ -169,7 +170,7 @@ class Worker:
     def _other_work(self) -> list[tuple[int, float]]:
         return [
             (speeds.ran_ms(item.grant, self._fleet.log_ms), gpus_of(item.spec.new.requirements))
-            for item in self._items
+            for item in self.items
             if item.grant is not None and item.spec.new.work_type != SELFPLAY
         ]
 
@@ -179,7 +180,7 @@ class Worker:
 
     @cached_property
     def running(self) -> list[Occupant]:
-        return [*map(self._occupant, self._items), *self._copies()]
+        return [*map(self._occupant, self.items), *self._copies()]
 
     def _occupant(self, item: Item) -> Occupant:
         assert item.grant is not None
