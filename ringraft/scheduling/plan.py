@@ -150,7 +150,7 @@ class _Planner:
             limit_ms = max(limit_ms, SAVE_MS_MAX)
         if reservation.free_log_ms is None or snapshot.log_ms - reservation.free_log_ms < limit_ms:
             return set()
-        absent = {name for name in reservation.workers if not _has_asked_since(snapshot.fleet[name], queue)}
+        absent = {name for name in reservation.workers if _is_silent(snapshot.fleet[name], queue)}
         if absent:
             self._plan.absent |= absent
             self._plan.timed_out.append(reservation)
@@ -319,8 +319,10 @@ class _Planner:
             told = (one.token for one in opening.worker.running if opening.worker.is_told_to_stop(one))
             stops.update(token for token in told if token in before.stops)
         is_stopping = before.is_stopping and not set(workers).isdisjoint(before.workers)
-        after = after._replace(stops=tuple(sorted(stops)), is_stopping=is_stopping)
-        if stops or not all(one.worker.room.fits(queue.kind.demand) for one in chosen):
+        # Nothing is stopped for a gang while one of its free workers may be gone.
+        is_in_doubt = queue.members > 1 and not is_stopping and any(_is_silent(one.worker, queue) for one in chosen)
+        after = after._replace(stops=() if is_in_doubt else tuple(sorted(stops)), is_stopping=is_stopping)
+        if not is_in_doubt and (stops or not all(one.worker.room.fits(queue.kind.demand) for one in chosen)):
             return after
         is_timed = before.free_log_ms is not None and workers == before.workers
         return after._replace(free_log_ms=before.free_log_ms if is_timed else log_ms)
@@ -342,6 +344,10 @@ def _by_cost(opening: Opening) -> tuple[object, ...]:
 def _by_progress(hold: Hold) -> tuple[object, ...]:
     reservation = hold.reservation
     return not reservation.is_stopping, reservation.awaits, reservation.first_log_ms, reservation.workers
+
+
+def _is_silent(worker: Worker, queue: Queue) -> bool:
+    return worker.room.fits(queue.kind.demand) and not _has_asked_since(worker, queue)
 
 
 def _has_asked_since(worker: Worker, queue: Queue) -> bool:

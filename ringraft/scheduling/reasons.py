@@ -89,7 +89,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if not reservation.awaits:
         return f"{message}, and it starts at the next claim"
     awaited = listed(awaited_ids(snapshot, hold)) or "other items of its submitter"
-    return f"{message}, which waits for the end of {awaited}: cancel that, or start another worker"
+    return f"{message}, and waits for the end of {awaited}: cancel that, or start another worker"
 
 
 def awaited_ids(snapshot: Snapshot, hold: Hold) -> list[str]:

@@ -17,7 +17,7 @@ from ringraft.scheduling.queues import Kind, Queue, is_loop
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.usage import CPU, GPU, HOUR_MS, KIND, SOURCE, SUBMITTER, Account, Ledger, levels_of
 from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, share_of, weight_of
-from ringraft.state.records import CAMPAIGN_SOURCE, CampaignOrder
+from ringraft.state.records import CAMPAIGN_SOURCE, CampaignOrder, class_of_shape
 from ringraft.state.tables import Tables
 from ringraft.state.training.continuous import SELFPLAY
 
@@ -83,7 +83,13 @@ class Shares:
         groups = [(queue.is_throttled, queue.kind.account[0] == CPU) for queue in queues]
         best = min(groups)
         chosen = [queue for queue, group in zip(queues, groups, strict=True) if group == best]
-        return self._first_at(SUBMITTER, chosen, fitting)
+        first = self._first_at(SUBMITTER, chosen, fitting)
+        if not first.is_loop_step:
+            return first
+        # A loop's training or match is on the loop's account, but of one kind with those that are added by hand.
+        alike = (one for one in chosen if class_of_shape(one.key.shape) == class_of_shape(first.key.shape))
+        urgent = (one for one in alike if not one.key.source and one.priority > first.priority)
+        return min(urgent, key=lambda queue: queue.place, default=first)
 
     def _first_at(self, level: int, queues: Sequence[Queue], fitting: Collection[Queue]) -> Queue:
         if len(queues) == 1:

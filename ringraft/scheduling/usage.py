@@ -33,7 +33,7 @@ GAP_MS: Final = 60_000
 """An account stays behind through a gap in its work of this length, as between two stages of a loop."""
 FORGOTTEN_MS: Final = 6 * HOUR_MS
 IDLE_ACCOUNTS_MAX: Final = 64
-START_MS: Final = 50
+START_MS: Final = 10
 """What a start counts for, so that items which end between two passes are not free."""
 RECORDED_MAX: Final = 256
 

@@ -87,6 +87,7 @@ class Worker:
         self._node = node = fleet.tables.nodes.get(name)
         self.holds = fleet.holds[name]
         self._started: list[Occupant] = []
+        self._future: tuple[object, tuple[Room, list[Occupant]]] | None = None
         self._suits: dict[Queue, bool] = {}
         self._capabilities = b"" if node is None else node.capabilities
         self._offer = b"" if node is None else fleet.tables.registered_offer(node)
@@ -210,6 +211,12 @@ class Worker:
 
     def future(self, apart_from: Hold | None = None) -> tuple[Room, list[Occupant]]:
         """Return its room and its occupants once the decided stops are over, and their takers have started."""
+        asked = (*self.holds, apart_from, len(self._started))
+        if self._future is None or self._future[0] != asked:
+            self._future = asked, self._find_future(apart_from)
+        return self._future[1]
+
+    def _find_future(self, apart_from: Hold | None) -> tuple[Room, list[Occupant]]:
         stops = {token for hold in self.holds for token in hold.reservation.stops}
         leaving = [one for one in self.running if one.token in stops or self.is_told_to_stop(one)]
         room = self.room.without(leaving)
@@ -252,6 +259,12 @@ class Worker:
         """Return whether one queue's first item would make that of another start later here."""
         if large.kind.account[0] == CPU and small.kind.account[0] == GPU:
             return False
+        if (
+            small.kind.demand.has_gpu
+            and large.kind.size >= _gpu_count(self._capabilities)
+            and large.kind.demand.has_gpu
+        ):
+            return True
         room, occupants = self.future()
         if large.kind.account[0] == GPU and small.kind.account[0] == CPU:
             # While it waits for a GPU, it can count on the slot and the CPUs that will be freed with that.

@@ -745,7 +745,7 @@ class Reservation(NamedTuple):
     is_stopping: bool = False
     """Whether a stop has begun. The item then starts on no other worker."""
     free_log_ms: int | None = None
-    """Since when all its workers have had room."""
+    """Since when it has waited only for the claims of workers that have room."""
 
 
 @stored("reservations", since=13)

@@ -1,0 +1,157 @@
+"""Who gets a GPU, on real workers. Each job runs until the test creates its file."""
+
+import json
+from collections import Counter
+
+import pytest
+import yaml
+
+from chaos.live.builds import NO_HISTORY, has_history
+from ringraft.state.model import COMMAND_VERSION
+from tests.integration.test_continuous import NEVER_TRAINS, Engines, go  # noqa: F401
+from tests.integration.test_upgrade import VOTERS, Upgraded
+from tests.node.processes import ROOT
+from tests.waiting import eventually
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+
+ONE_GPU = {"gpu": {"count": 1}}
+TYPES = ("selfplay", "training", "evaluation", "run")
+
+
+def machine(cluster, name, gpus, slots=None):
+    capabilities = {"gpus": [{"name": "A100", "vram_gb": 80}] * gpus, "cpus": 16}
+    settings = (f"worker.capabilities={json.dumps(capabilities)}", "worker.lease_s=6")
+    cluster.player(name, *settings, types=TYPES, slots=slots or gpus)
+
+
+def play(cluster, engines, *words, name="go"):
+    game = cluster.add_engine(name, requirements=ONE_GPU) / "game.yaml"
+    stages = yaml.safe_load(game.read_text())
+    stages["train"]["requirements"] = stages["match"]["requirements"] = ONE_GPU
+    game.write_text(yaml.safe_dump(stages))
+    cluster.cli("game", "add", str(game.parent))
+    loop = cluster.loop(name, *words or NEVER_TRAINS)
+    eventually(lambda: len(cluster.engines()) == engines)
+    return loop
+
+
+def job(cluster, name, *options, first=":"):
+    script = f"{first}; until [ -e {cluster.directory / name}.end ]; do sleep 0.2; done"
+    cluster.cli("run", "--id", name, *options, "--", "sh", "-c", script)
+
+
+def end(cluster, name):
+    (cluster.directory / f"{name}.end").touch()
+
+
+def runs(cluster, name):
+    eventually(lambda: cluster.item(name)["state"] == "RUNNING", describe=lambda: why(cluster, name))
+
+
+def why(cluster, name):
+    return "; ".join(reason["detail"] for reason in cluster.get("n1", f"/work/why/{name}").ok()["reasons"])
+
+
+@pytest.mark.parametrize("members", [pytest.param(1, marks=pytest.mark.long), 3])
+def test_a_job_stops_as_many_engines_as_it_needs_and_they_come_back(go, members):  # noqa: F811
+    for number in range(members):
+        machine(go, f"w{number}", 1)
+    play(go, members)
+    job(go, "job", "--gpus", "1", *(("--nodes", str(members)) if members > 1 else ()))
+    runs(go, "job")
+    end(go, "job")
+    eventually(lambda: len(go.engines()) == members)
+    assert len(go.events("end")) == members and go.final("job")["state"] == "COMPLETED"
+
+
+@pytest.mark.long
+def test_a_sweep_without_gpus_stops_no_engine(go):  # noqa: F811
+    machine(go, "w1", 2)
+    machine(go, "w2", 0, slots=1)
+    play(go, 2)
+    for name in "abc":
+        job(go, name)
+    runs(go, "a")
+    go.await_reports(8)
+    for name in "abc":
+        end(go, name)
+        assert go.final(name)["state"] == "COMPLETED"
+    assert not go.events("end")
+
+
+@pytest.mark.long
+def test_a_loop_goes_on_beside_the_long_job_that_a_large_one_waits_for(go):  # noqa: F811
+    machine(go, "w1", 4)
+    job(go, "long", "--gpus", "1")
+    runs(go, "long")
+    job(go, "large", "--gpus", "4")
+    job(go, "small", "--gpus", "1")
+    play(go, 3, "endless=true", "num_games=60", "judge_games=2")
+    eventually(lambda: len(go.events("train")) >= 3)
+    assert "w1 is reserved for it, and waits for the end of long" in why(go, "large")
+    assert go.item("small")["state"] == "PENDING"
+    end(go, "long")
+    runs(go, "large")
+
+
+@pytest.mark.long
+def test_two_jobs_are_preempted_for_one_with_two_gpus(go):  # noqa: F811
+    go.cli("config", "set", "queue.preempt_margin=10")
+    machine(go, "w1", 3)
+    for name in "abc":
+        job(go, name, "--gpus", "1", first='echo 1 > "$RINGRAFT_CHECKPOINT_DIR/state"')
+    eventually(lambda: all("checkpoint" in go.item(name) for name in "abc"))
+    job(go, "urgent", "--gpus", "2", "--priority", "100")
+    runs(go, "urgent")
+    assert Counter(go.item(name)["state"] for name in "abc") == {"PENDING": 2, "RUNNING": 1}
+
+
+@pytest.mark.long
+def test_short_jobs_keep_half_of_the_gpus_beside_long_ones(go):  # noqa: F811
+    executors = {"short": {"command": ["sleep", "2"]}, "long": {"command": ["sleep", "20"]}}
+    for work_type, count in (("short", 60), ("long", 12)):
+        for _ in range(count):
+            go.add(work_type=work_type, requirements=ONE_GPU)
+    cards = {"gpus": [{"name": "A100", "vram_gb": 80}] * 4}
+    settings = (f"worker.capabilities={json.dumps(cards)}", f"worker.executors={json.dumps(executors)}")
+    go.player("w1", *settings, types=tuple(executors), slots=4)
+    for count in (2, 4):
+        eventually(lambda: len(go.items("COMPLETED", "long")) >= count)  # noqa: B023
+    shares = {row["work_type"]: row["gpu_share"] for row in go.get("n1", "/work/weights").ok()["in_force"]}
+    print(go.cli("work", "weights").stdout)
+    assert shares == pytest.approx({"short": 0.5, "long": 0.5}, abs=0.05)
+    assert len(go.items("RUNNING", "long")) <= 2 and len(go.items("COMPLETED", "short")) > 20
+
+
+class UpgradedEngines(Upgraded, Engines):
+    pass
+
+
+@pytest.mark.long
+def test_a_rolling_upgrade_under_engines_and_a_waiting_gang_loses_nothing(tmp_path):
+    if not has_history():
+        pytest.skip(NO_HISTORY)
+    cluster = UpgradedEngines(tmp_path)
+    del cluster.loop
+    try:
+        cluster.start()
+        for name in ("w1", "w2"):
+            machine(cluster, name, 2)
+        job(cluster, "long", "--gpus", "1")
+        runs(cluster, "long")
+        loop = play(cluster, 3, "endless=true", "num_games=60", "judge_games=2", "window_games=100000")
+        job(cluster, "gang", "--gpus", "2", "--nodes", "2")
+        for name in VOTERS:
+            cluster.restart(name, ROOT)
+        eventually(lambda: cluster.agreed_version() == COMMAND_VERSION)
+        trainings = len(cluster.events("train"))
+        eventually(lambda: len(cluster.events("train")) >= trainings + 2)
+        end(cluster, "long")
+        end(cluster, "gang")
+        eventually(lambda: cluster.item("gang")["state"] == "COMPLETED", describe=lambda: why(cluster, "gang"))
+        cluster.cli("loop", "pause", loop)
+        eventually(lambda: not cluster.engines() and cluster.games() == 2 * len(cluster.events("file")))
+        assert [len(cluster.item(name)["history"]) for name in ("long", "gang")] == [1, 1]
+    finally:
+        cluster.close()

@@ -1,0 +1,117 @@
+"""The scheduler's six promises on virtual time: in known cases, on drawn fleets, and with each rule broken."""
+
+from dataclasses import replace
+
+import pytest
+
+from bench.scheduler import ROWS, measure_shares
+from chaos.sim.scheduling.promises import Checker, Promise
+from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World, draw
+from ringraft.scheduling import plan, reasons
+from ringraft.scheduling.capacity import Capacity
+from ringraft.scheduling.usage import Ledger
+from ringraft.scheduling.workers import Worker
+
+ENGINE = Loop("game", warm_up_ms=40 * MINUTE_MS)
+ONE, FOUR = Machine(1), Machine(4)
+REPORT_MS = 10 * MINUTE_MS
+
+
+def world(machines, jobs=(), loops=(), hours=4):
+    return World(tuple(machines), tuple(jobs), tuple(loops), hours * HOUR_MS, REPORT_MS)
+
+
+def urgent(gpus=1, members=1, owner="guest", run_ms=1000):
+    return Jobs(owner, run_ms, gpus, members, priority=100, count=1, from_ms=HOUR_MS)
+
+
+def played(world):
+    checker = Checker(world)
+    assert checker.check() == {}
+    return checker.run.history
+
+
+def wait_ms(history, jobs):
+    return next(lease.start_ms for lease in history.starts if lease.work == jobs) - jobs.from_ms
+
+
+BLOCKED = world(
+    [FOUR],
+    [Jobs("long", DAY_MS, count=1), replace(urgent(4), from_ms=1)],
+    [replace(ENGINE, generation_ms=3 * HOUR_MS, from_ms=2)],
+)
+CASES = {
+    Promise.SHARES: (
+        world([ONE], [Jobs("short", 20 * MINUTE_MS), Jobs("long", 2 * HOUR_MS)], hours=16),
+        (Ledger, "_advance_leads", lambda *_: None),
+    ),
+    Promise.STARTS: (
+        world([FOUR] * 2, [Jobs("sweep", HOUR_MS), urgent(4, 2)], hours=12),
+        (plan._Planner, "_protect", lambda *_: False),
+    ),
+    Promise.STOPS: (
+        world([Machine(4, slots=4), Machine(0, slots=1)], [Jobs("sweep", HOUR_MS, 0, from_ms=HOUR_MS)], [ENGINE]),
+        (Capacity, "displaces_gpu_work", lambda _, tables, shape, __: True),
+    ),
+    Promise.NO_IDLE_GPU: (BLOCKED, (Worker, "admits", lambda worker, _: not worker.holds)),
+    Promise.PAYS: (
+        world([ONE], [Jobs("trickle", 1000, every_ms=30 * MINUTE_MS)], [ENGINE], hours=16),
+        (Ledger, "note_stop", lambda *_: None),
+    ),
+    Promise.REASON: (BLOCKED, (reasons, "why_waits", lambda *_: "it starts at the next claim")),
+}
+
+
+@pytest.mark.parametrize("promise", Promise, ids=lambda promise: promise.name)
+def test_a_promise_holds_and_fails_without_its_rule(promise, monkeypatch):
+    case, patch = CASES[promise]
+    played(case)
+    monkeypatch.setattr(*patch)
+    assert promise in Checker(case).check()
+
+
+@pytest.mark.parametrize(
+    ("machines", "job", "stops"), [([ONE], urgent(), 1), ([ONE] * 4, urgent(1, 3), 3), ([FOUR], urgent(2), 2)]
+)
+def test_one_job_starts_at_the_next_reports_and_stops_only_what_it_needs(machines, job, stops):
+    history = played(world(machines, [job], [ENGINE], hours=2))
+    assert wait_ms(history, job) <= REPORT_MS and len(history.stops) == stops
+
+
+def test_the_youngest_engine_is_stopped():
+    first = Jobs("first", 55 * MINUTE_MS, count=1)
+    job = replace(urgent(), from_ms=70 * MINUTE_MS)
+    [stop] = played(world([ONE] * 3, [first, job], [ENGINE], hours=2)).stops
+    assert stop.engine.start_ms > 0
+
+
+def test_a_loop_trains_on_a_worker_that_is_held_for_a_large_job():
+    history = played(BLOCKED)
+    assert {"training", "evaluation"} <= {lease.work_type for lease in history.starts}
+    assert not any("job-" in stop.why for stop in history.stops)
+
+
+@pytest.mark.parametrize("warm_up_ms", [0, 10 * MINUTE_MS], ids=["items", "engines"])
+def test_a_new_sweep_gets_its_half_soon_and_no_more(warm_up_ms):
+    sweep = Jobs("sweep", DAY_MS, from_ms=2 * HOUR_MS)
+    history = played(world([FOUR], [sweep], [Loop("game", 20 * MINUTE_MS, warm_up_ms)]))
+    starts_ms = [lease.start_ms - sweep.from_ms for lease in history.starts if lease.work == sweep]
+    assert len(starts_ms) == 2 and max(starts_ms) <= 24 * MINUTE_MS
+
+
+def test_engines_do_not_stop_each_other_while_they_wait_behind_fractions():
+    loops = [replace(ENGINE, name=name, from_ms=1) for name in "ab"]
+    assert len(played(world([FOUR], [Jobs("halves", HOUR_MS, 0.5)], loops)).stops) <= 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("machines", [1, 3, 4])
+@pytest.mark.parametrize(("first", "gpus"), ROWS)
+def test_two_submitters_get_half_of_a_day_each(first, gpus, machines):
+    assert 45 <= measure_shares(first, gpus, machines, seed=0)["first_percent"] <= 55
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(40))
+def test_the_promises_hold_on_drawn_fleets(seed):
+    assert Checker(draw(seed, machines_max=2), seed).check() == {}
