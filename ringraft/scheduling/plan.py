@@ -91,7 +91,7 @@ class _Planner:
             if claimer is None:
                 is_due = (position + snapshot.memory.rounds) % groups == 0
             else:
-                is_due = not before.is_stopping and self._fits_claim(queue)
+                is_due = not before.is_stopping and self._fits_claim(queue, before)
             if not is_due and self._asking not in before.workers:
                 continue
             snapshot.release(hold)

@@ -31,7 +31,7 @@ OPTIONS = (
     click.option("--nodes", "--gang", "gang_size", type=click.IntRange(1), metavar="N",
                  help="Run on this many workers at once (gang scheduling)."),
     click.option("--gang-timeout-s", type=click.FloatRange(0, min_open=True),
-                 help="Seconds allowed for reserving all workers of a gang."),
+                 help="Seconds in which the free workers of a gang must claim it."),
     click.option("--strict", is_flag=True, help="Refuse the item if no registered node could run it."),
 )  # fmt: skip
 FIELDS = (
