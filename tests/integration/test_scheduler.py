@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from chaos.live.builds import NO_HISTORY, has_history
-from ringraft.state.model import COMMAND_VERSION
+from ringraft.state.model import COMMAND_VERSION, RUN_TYPE
 from tests.integration.test_continuous import NEVER_TRAINS, Engines, go  # noqa: F401
 from tests.integration.test_upgrade import VOTERS, Upgraded
 from tests.node.processes import ROOT
@@ -16,12 +16,12 @@ from tests.waiting import eventually
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 ONE_GPU = {"gpu": {"count": 1}}
-TYPES = ("selfplay", "training", "evaluation", "run")
+TYPES = ("selfplay", "training", "evaluation", RUN_TYPE)
 
 
 def machine(cluster, name, gpus, slots=None):
     capabilities = {"gpus": [{"name": "A100", "vram_gb": 80}] * gpus, "cpus": 16}
-    settings = (f"worker.capabilities={json.dumps(capabilities)}", "worker.lease_s=6")
+    settings = (f"worker.capabilities={json.dumps(capabilities)}", "worker.checkpoint_s=1")
     cluster.player(name, *settings, types=TYPES, slots=slots or gpus)
 
 
