@@ -443,7 +443,10 @@ def check_indexes(tables: Tables) -> None:
 
 
 def _shapes(indexes: Indexes) -> dict[Any, Any]:
-    shapes: dict[Any, Any] = {key: (shape.live, list(shape.ready)) for key, shape in indexes.shapes.items()}
+    shapes: dict[Any, Any] = {
+        key: (shape.live, list(shape.ready), {source: list(ready) for source, ready in shape.by_source.items()})
+        for key, shape in indexes.shapes.items()
+    }
     for key, of_class in indexes.classes.items():
         shapes[key] = (of_class.live, of_class.ready, set(of_class.shapes))
     return shapes

@@ -739,7 +739,7 @@ class Reservation(NamedTuple):
     since_log_ms: int
     """When it was made, and when it last moved to another worker."""
     awaits: int = 0
-    """The longest kind of work that must end by itself first (``scheduling.queues.Length``); 0 if there is none."""
+    """The longest kind of work that must end by itself first (``scheduling.room.Length``); 0 if there is none."""
     stops: tuple[int, ...] = ()
     """The tokens of the engines and jobs to stop. There are none while it ``awaits`` anything."""
     is_stopping: bool = False

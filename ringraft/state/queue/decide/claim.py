@@ -69,11 +69,12 @@ def _grant(
         return decision
     if op.copies and (decision := copies.grant_copies(tables, op, spare, count, lease_ms, at)) is not None:
         return decision
-    if op.picks and (queue := op.picks[0][0]).shape.gang_size:
+    picks = [pick for pick in op.picks or () if op.work_types is None or pick[0].shape.work_type in op.work_types]
+    if picks and (queue := picks[0][0]).shape.gang_size:
         return gang.grant_picked(tables, queue, op, spare, lease_ms, at)
     maker = tables.item_maker(op, at, spare)
     if op.picks is not None:
-        return _lease(tables, op, islice(picked_ids(tables, op.picks, spare, maker), count), maker, lease_ms, at)
+        return _lease(tables, op, islice(picked_ids(tables, picks, spare, maker), count), maker, lease_ms, at)
     only = only_turn(tables, op.work_types, spare) if count == 1 and maker is None else None
     turns = only or FairQueue(tables, op.work_types, spare, dict.items if maker is None else maker.join)
     decision = _lease(tables, op, turns.take_up_to(count), maker, lease_ms, at)

@@ -53,6 +53,8 @@ def grant_picked(
 
 def _may_join(tables: QueueTables, shape: ShapeKey, node_id: str) -> bool:
     """Only the leader has seen the member's claim, which may have other capabilities than it has registered."""
+    if node_id in shape.excluded_nodes:
+        return False
     if is_drained(tables, node_id) or room_for(tables, node_id) < 1 or not has_room(tables, node_id, shape.work_type):
         return False
     node = tables.nodes.get(node_id)

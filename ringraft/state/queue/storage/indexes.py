@@ -446,7 +446,7 @@ class Indexes:
         else:
             del self.held_types[key]
         self._count_load(item, node_id, change)
-        if spec.new.class_key and is_of_loop(spec):
+        if (spec.parent or spec.minted) and spec.new.class_key and is_of_loop(spec):
             alike = self.loop_leases.setdefault(kind := (spec.shape, spec.new.group, spec.minted is not None), {})
             if change > 0:
                 alike[spec.id] = None
@@ -460,7 +460,7 @@ class Indexes:
         if item.exited_token is not None and item.has_exited:
             return
         spec = item.spec
-        key = spec.shape, source_of(spec) if spec.new.class_key or spec.minted else ""
+        key = spec.shape, source_of(spec) if spec.parent or spec.minted or spec.new.origin else ""
         if count := self.running.get(key, 0) + change:
             self.running[key] = count
         else:
@@ -494,7 +494,7 @@ class Indexes:
         shape.ready.put(sort_key(item), item.spec.id)
         shape.of_class.ready += 1
         spec = item.spec
-        if (spec.new.class_key or spec.minted) and (source := source_of(spec)):
+        if (spec.parent or spec.minted or spec.new.origin) and (source := source_of(spec)):
             shape.by_source.setdefault(source, OrderedIndex()).put(sort_key(item), spec.id)
 
     def _remove_ready(self, shape: Shape, item: Item) -> None:
