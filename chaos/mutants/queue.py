@@ -100,7 +100,7 @@ QUEUE = (
         "fencing tokens increase with every lease",
         (
             Edit(
-                "ringraft.state.queue.decide.claim:_grant",
+                "ringraft.state.queue.decide.claim:_lease",
                 "grant = Grant(op.node_id, token, lease_ms,",
                 "token = item.grant.token if item.grant is not None else token\n"
                 "        grant = Grant(op.node_id, token, lease_ms,",

@@ -22,6 +22,7 @@ from ringraft.auth.principals import ANYBODY
 from ringraft.auth.problems import Problem
 from ringraft.consensus.base import Leadership, ProposalError, Role
 from ringraft.replica.replica import Replica, WaitersFull
+from ringraft.state.commands import Claim
 from ringraft.state.model import Command, Done, Epoch, Limits, Outcome, Rejected
 
 LIMITS = Limits(lease_min_ms=100)
@@ -142,7 +143,7 @@ class Frontend:
         self, request: Request, command: Command, left_s: float
     ) -> Outcome | ProposalError | WaitersFull:
         try:
-            if request.wait_s > 0:
+            if type(command.op) is Claim:
                 wait_s = min(request.wait_s, left_s)
                 return await self._replica.claim(command, deadline_s=max(0.01, left_s - wait_s), wait_s=wait_s)
             return await self._replica.submit(command, deadline_s=max(0.01, left_s))

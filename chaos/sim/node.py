@@ -21,6 +21,7 @@ from chaos.sim.net import Calls, Network, SimLinks
 from chaos.sim.plan import DRIFT_MAX, Plan
 from chaos.sim.threads import SimLock
 from ringraft.consensus import node
+from ringraft.consensus.base import Role
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.modes.bully import Bully
 from ringraft.consensus.modes.candidate import Times
@@ -35,7 +36,9 @@ from ringraft.consensus.storage.disk import DiskFailed
 from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 from ringraft.consensus.voters import LocalNode
+from ringraft.duties.duty import DutyContext
 from ringraft.duties.leader import Duties
+from ringraft.duties.upkeep_of_work import UPKEEP_S, UpkeepOfWork
 from ringraft.membership.base import Member, MemberChange, MemberState
 from ringraft.node.modes import modes
 from ringraft.replica.events import EventRing
@@ -449,6 +452,7 @@ class Process:
             group.create_task(duties.run(), name="duties")
             group.create_task(self._follow_leadership(), name="leadership")
             group.create_task(self._sweep(), name="sweep")
+            group.create_task(self._schedule(), name="scheduler")
 
     @property
     def is_healthy(self) -> bool:
@@ -496,6 +500,16 @@ class Process:
         while True:
             await asyncio.sleep(SWEEP_S)
             self.replica.sweep_waiting_claims()
+
+    async def _schedule(self) -> None:
+        context = DutyContext(self.replica, self.consensus, self.clock, self._leads)
+        upkeep = UpkeepOfWork(context, self.replica.scheduler)
+        while True:
+            await asyncio.sleep(UPKEEP_S)
+            await upkeep.run()
+
+    def _leads(self) -> bool:
+        return self.consensus.brief_status().role is Role.LEADER
 
     def _failed(self, error: BaseException) -> None:
         self.machine.world.process_failed(self, error)

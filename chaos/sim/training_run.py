@@ -15,7 +15,6 @@ from typing import Any, Final
 
 import msgpack
 
-from ringraft.scheduling import upkeep
 from ringraft.state import commands as ops
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import (
@@ -73,7 +72,6 @@ class TrainingRun:
         copies = [
             copy.holding(tables.items[name]) for name, copy in sorted(tables.copies.items()) if not copy.is_beaten
         ]
-        yield from upkeep.decide(tables, tables.log_ms)
         for item in leased + copies:
             assert item.grant is not None
             if item.grant.token not in self._results and not _cannot_know_its_model(tables, item):

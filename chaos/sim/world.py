@@ -31,7 +31,7 @@ from chaos.sim.voter_tracker import VoterTracker
 from ringraft.consensus.base import Role
 from ringraft.consensus.modes.bully import Bully
 from ringraft.consensus.storage.disk import DiskFailed
-from ringraft.state.commands import LiftQuarantine
+from ringraft.state.commands import Claim, LiftQuarantine
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
 
@@ -84,6 +84,9 @@ class Result:
 
 def _submit(op: object, process: Process) -> Awaitable[object]:
     """Submit an operator's command. A failed attempt is repeated at the next step."""
+    if isinstance(op, Claim) and op.copies:
+        # The scheduler would drop most of the copies that a training run asks for at random.
+        return process.consensus.propose(Command(op), deadline_s=STEP_S)
     return process.replica.submit(Command(op), deadline_s=STEP_S)
 
 
