@@ -39,7 +39,9 @@ from tests.api.training.test_rollback import KEY, TOY
 from tests.api.training.test_safeguards import Toy
 from tests.pools.world import POOL, simulated
 from tests.problems import test_failing_items, test_gpu_load, test_matches, test_stalls
+from tests.scheduling.leader import Leader, gpus
 from tests.state.queue.scheduling import test_reservations
+from tests.state.support import new_item
 
 run = test_rollback.run
 pytestmark = pytest.mark.process
@@ -269,7 +271,7 @@ async def plateaus(run):
 
 
 @example("idle_gpus", "gpus_unused", "gpu_withdrawn")
-async def gpus(run):
+async def gpus_without_work(run):
     await run.start("endless")
     settings, work_id = run.api.node.settings.notify, (await run.claim())["work_id"]
     for unused_s, holders in ((0, []), (0, [work_id]), (86_400, [work_id])):
@@ -290,11 +292,27 @@ async def long_reservation(run):
     fleet = test_reservations.Fleet("w1")
     fleet.add("large", 4, priority=100)
     fleet.refill("w1")
-    tables = fleet.machine.tables
-    assert not list(work.long_reservations(tables, tables.log_ms + 3_500_000))
-    [problem] = work.long_reservations(tables, tables.log_ms + 7_200_000)
+    assert not list(work.long_reservations(fleet.scheduler.view(fleet.tables, fleet.log_ms + 3_500_000)))
+    [problem] = work.long_reservations(fleet.scheduler.view(fleet.tables, fleet.log_ms + 7_200_000))
     assert all(words in problem.cause for words in ("w1", "2 hours", "large", "small-1"))
     yield [problem]
+
+
+@example("loop_waits")
+async def loop_behind_a_job(run):
+    leader = Leader()
+    leader.register("w1", slots=1)
+    leader.done(ops.Add(new_item("long", work_type="job", requirements=gpus(1))))
+    [job] = leader.start("w1", "job")
+    leader.start_loop(9, requirements=gpus(1))
+    leader.done(ops.Tick(), work.LOOP_WAIT_MS - 1)
+    assert not list(work.waiting_loops(leader.view()))
+    leader.done(ops.Tick(), 1)
+    [problem] = work.waiting_loops(leader.view())
+    assert all(words in problem.cause for words in ("loop-1", "selfplay", "w1"))
+    yield [problem]
+    leader.finish(job)
+    assert not list(work.waiting_loops(leader.view()))
 
 
 @example("gpus_underused")

@@ -42,9 +42,14 @@ def replica_of(waiters_max=100):
     replica = Replica(
         machine=FakeMachine(), clock=clock, archive=archive, events=EventRing(1000), waiters_max=waiters_max
     )
+    replica.scheduler.has_work = lambda _, op, *_time, **_copies: replica.machine.could_claim(op)
     log = OneVoterLog(replica, clock)
     replica.attach(log)
     return replica, log, archive
+
+
+def replica_with(machine):
+    return Replica(machine=machine, clock=ManualClock(), archive=None, events=EventRing(10), waiters_max=1)
 
 
 async def do(replica, command: Command):
@@ -107,7 +112,7 @@ async def test_a_claim_that_waits_for_its_nodes_gpu_is_woken_when_the_gpu_is_fre
         for step, is_woken in ((Start("a", token), False), (ending(token), True)):
             entry = replace(queue.entries[-1], commands=(Command(step),))
             applied = queue.machine.apply(queue.machine.index + 1, entry)
-            claims.applied(queue.machine, applied, timers_fired=False)
+            claims.applied(replica_with(queue.machine), applied, timers_fired=False)
             assert waiting.was_woken is is_woken
 
 
@@ -119,7 +124,9 @@ async def test_a_claim_on_another_node_is_woken_when_the_trainer_s_state_is_free
     [token] = queue.done(Claim("w1", None, 2, None, None))["tokens"]
     with claims.register(Claim("w2", None, 1, None, None)) as waiting:
         entry = replace(queue.entries[-1], commands=(Command(Complete("a", token)),))
-        claims.applied(queue.machine, queue.machine.apply(queue.machine.index + 1, entry), timers_fired=False)
+        claims.applied(
+            replica_with(queue.machine), queue.machine.apply(queue.machine.index + 1, entry), timers_fired=False
+        )
         assert waiting.was_woken
 
 

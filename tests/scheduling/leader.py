@@ -1,12 +1,13 @@
-"""A state machine with an endless loop, and a leader that advises its claims."""
+"""A state machine with an endless loop, and a leader that schedules its claims."""
 
 import msgpack
 
-from ringraft.scheduling import claims, upkeep
+from ringraft.scheduling import upkeep
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from ringraft.state.records import EndlessOrder
-from tests.state.support import Queue, code, order
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import code, order
 
 HEX, ITEM_MS, DAY_MS, GAMES = "hex8_2p", 60_000, 86_400_000, 20
 
@@ -15,13 +16,9 @@ def gpus(count):
     return msgpack.packb({"gpu": {"count": count}})
 
 
-class Leader(Queue):
+class Leader(Scheduled):
     def __init__(self):
         super().__init__(Limits(lease_default_ms=DAY_MS, lease_max_ms=DAY_MS, retention_ms=1 << 40))
-
-    @property
-    def tables(self):
-        return self.machine.tables
 
     def register(self, node, incarnation=1, slots=2):
         capabilities = msgpack.packb({"gpus": [{"name": "a", "vram_gb": 24}] * slots})
@@ -38,7 +35,7 @@ class Leader(Queue):
     def start(self, node, *work_types, count=1):
         """Claim and start items, and return their (id, token)."""
         claim = ops.Claim(node, work_types or ("selfplay",), count, None, None)
-        answer = self.done(claims.advise(self.tables, claim, self.log_ms))
+        answer = self.done(claim)
         leases = list(zip(answer["claimed"], answer["tokens"], strict=True))
         for lease in leases:
             self.done(ops.Start(*lease))
@@ -54,6 +51,7 @@ class Leader(Queue):
         self.done(ops.Tick(), round(items * ITEM_MS))
         for op in upkeep.decide(self.tables, self.log_ms):
             self.done(op)
+        self.schedule()
 
 
 def measured(left=1, fields=None, **times):

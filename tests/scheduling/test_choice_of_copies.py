@@ -2,6 +2,7 @@
 
 import random
 from itertools import permutations
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,7 +11,7 @@ from ringraft.membership.machines import Machine
 from ringraft.problems.nodes import late_workers
 from ringraft.problems.work import hung_items
 from ringraft.replica.long_poll import WaitingClaims
-from ringraft.scheduling import claims, copies, hangs, placement, shares, speeds
+from ringraft.scheduling import affinity, claims, copies, hangs, speeds
 from ringraft.state import commands as ops
 from ringraft.state.model import Applied, Event
 from tests.scheduling.leader import GAMES, HEX, ITEM_MS, Leader, gpus, measured
@@ -207,13 +208,16 @@ async def test_the_fastest_waiting_worker_is_woken_for_a_loop_and_the_first_for_
     [lease] = leader.start("slow")
     leader.done(ops.Release(*lease))
     leader.done(ops.Add(new_item("own", work_type="evaluation", class_key=HEX, group="mine")))
+    replica = SimpleNamespace(
+        tables=leader.tables, reserved_workers=set(), could_claim=lambda op: leader.would_wake(op.node_id)
+    )
     for work_id, expected in (("own", "slow"), (lease[0], "fast")):
         with (
             waiting.register(ops.Claim("slow", None, 1, None, None)) as slow,
             waiting.register(ops.Claim("fast", None, 1, None, None)) as fast,
         ):
             event = Event(0, 0, "WORK_ADDED", 0, {"work_id": work_id, "group": "any"})
-            waiting.applied(leader.machine, Applied((), (event,)), timers_fired=False)
+            waiting.applied(replica, Applied((), (event,)), timers_fired=False)
             assert [claim.op.node_id for claim in (slow, fast) if claim.was_woken] == [expected]
 
 
@@ -241,9 +245,9 @@ def eventful_log():
 def test_other_thresholds_change_what_the_leader_proposes_but_no_digest(monkeypatch, factor):
     leader = eventful_log()
     proposed = [command.op for entry in leader.entries for command in entry.commands]
-    assert {ops.EndCopy, ops.FreeItem, ops.SetLengths} <= set(map(type, proposed))
+    assert {ops.EndCopy, ops.SetUsage} <= set(map(type, proposed))
     assert any(isinstance(op, ops.Claim) and op.item_games for op in proposed)
-    for module in (claims, copies, hangs, placement, shares, speeds):
+    for module in (affinity, claims, copies, hangs, speeds):
         for name in module.__annotations__:
             monkeypatch.setattr(module, name, factor * getattr(module, name))
     follower = newest()

@@ -1,6 +1,6 @@
 """A training that hangs gets its copy although engines hold every slot."""
 
-from ringraft.scheduling import claims, hangs
+from ringraft.scheduling import hangs
 from ringraft.state import commands as ops
 from tests.scheduling.test_engines import Fleet
 
@@ -16,7 +16,6 @@ def test_the_copy_of_a_hung_training_takes_one_engines_slot():
     fleet.done(ops.Tick(), hangs.NEW_KIND_HUNG_MS_MIN)
     [node] = [node for node, lease in engines.items() if fleet.ask(lease) == "stop"]
     assert fleet.finish(engines.pop(node)) == "done"
-    claim = claims.advise(fleet.tables, ops.Claim(node, None, 1, None, None), fleet.log_ms)
-    fleet.done(fleet.slots.advise(fleet.tables, claim, fleet.log_ms))
+    fleet.claim_on(node)
     assert [copy.work_type for copy in fleet.tables.copies.values()] == ["training"]
     assert [fleet.ask(lease) for lease in engines.values()] == ["next"]

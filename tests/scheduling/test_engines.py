@@ -6,7 +6,6 @@ import msgpack
 import pytest
 
 from ringraft.scheduling import engines
-from ringraft.scheduling.slots import Slots
 from ringraft.state import commands as ops
 from ringraft.state.model import Origin, Purpose
 from ringraft.state.training import declaration
@@ -18,12 +17,18 @@ ENGINE = engines.Engine(20, is_due=True, has_room=True, switches_models=True, wa
 OFFER = msgpack.packb({"code": True, "types": {"selfplay": [], "evaluation": [], "training": []}})
 
 
+def match(purpose=Purpose.GATE, **fields):
+    return new_item(work_type="evaluation", class_key="a_2p", origin=Origin("loop-a", 1, purpose), **fields)
+
+
 class Fleet(Leader):
     """Workers of one slot each. Self-play reports each minute, and other items never end."""
 
+    checks_every = 23
+
     def __init__(self, workers):
         super().__init__()
-        self.slots, self.starts, self.held = Slots(), 0, Counter()
+        self.starts, self.held = 0, Counter()
         self.leases = dict.fromkeys(f"w{number}" for number in range(workers))
         for node in self.leases:
             self.join(node)
@@ -38,8 +43,7 @@ class Fleet(Leader):
         self.start_loop(items, f"loop-{name}", has_lead=False, class_key=f"{name}_2p", **fields)
 
     def claim_on(self, node):
-        claim = self.slots.advise(self.tables, ops.Claim(node, None, 1, None, None), self.log_ms)
-        return self._started(self.done(claim))
+        return self._started(self.done(ops.Claim(node, None, 1, None, None)))
 
     def _started(self, answer):
         for lease in zip(answer["claimed"], answer["tokens"], strict=True):
@@ -60,9 +64,7 @@ class Fleet(Leader):
 
     def ask(self, lease, slots=1):
         item = self.tables.items[lease[0]]
-        verdict = engines.decide(self.tables, self.slots, item, ENGINE._replace(worker_slots=slots), self.log_ms)
-        if verdict.taker is not None:
-            self.slots.note_move(item, verdict.taker)
+        verdict = engines.decide(self.tables, self.scheduler, item, ENGINE._replace(worker_slots=slots), self.log_ms)
         return verdict.action
 
     def report(self, lease, items=0):
@@ -100,7 +102,7 @@ def test_matches_take_one_slot_and_another_only_after_a_warm_up():
     fleet.add_run("a")
     fleet.run(1)
     for _ in range(2):
-        fleet.done(ops.Add(new_item(work_type="evaluation", class_key="a_2p")))
+        fleet.done(ops.Add(match()))
     fleet.run(3)
     assert fleet.holders() == {"a": 3, "evaluation": 1}
     fleet.run(3)
@@ -112,7 +114,7 @@ def test_rating_games_keep_to_one_slot_until_a_gate_waits_behind_them():
     fleet.add_run("a")
     fleet.run(1)
     for purpose, slots in [(Purpose.RATING, 1), (Purpose.MILESTONE, 1), (Purpose.GATE, 3)]:
-        fleet.done(ops.Add(new_item(work_type="evaluation", class_key="a_2p", origin=Origin("", 1, purpose))))
+        fleet.done(ops.Add(match(purpose)))
         fleet.run(7)
         assert fleet.holders()["evaluation"] == slots
 
@@ -125,6 +127,7 @@ def test_a_training_that_needs_a_whole_worker_stops_no_engine_of_another_at_any_
         fleet.join(node, capabilities=cpus[2])
     fleet.add_run("a", items=1, requirements=cpus[1], train={"requirements": cpus[2]})
     own, others = {name: fleet.claim_on("w0") for name in "ab"}, [fleet.claim_on("w1") for _ in range(2)]
+    fleet.done(ops.Tick(), WARM_UP_MS)
     own["a"] = fleet.report(own["a"])
     for step in steps:
         if step == "c":
@@ -188,7 +191,7 @@ def test_matches_wait_for_room_beside_an_engine_if_no_engine_could_use_it(cpus, 
     fleet.add_run("a", requirements=msgpack.packb({"cpus": 2}))
     engine = fleet.claim_on("w0")
     for _ in range(2):
-        fleet.done(ops.Add(new_item(work_type="evaluation", class_key="a_2p", requirements=msgpack.packb({"cpus": 1}))))
+        fleet.done(ops.Add(match(requirements=msgpack.packb({"cpus": 1}))))
     if cpus > 2 and slots > 1:
         assert fleet.claim_on("w0") is not None
     fleet.done(ops.Tick(), 2 * WARM_UP_MS)
@@ -245,7 +248,7 @@ def test_jobs_that_run_beside_the_engines_use_up_no_share_of_their_slots():
         fleet.done(ops.Add(new_item(work_type="job", requirements=msgpack.packb({"cpus": 1}))))
         assert fleet.claim_on("w0")
     fleet.done(ops.Add(new_item(work_type="job", requirements=gpus(1))))
-    assert [fleet.ask(lease, slots=16) for lease in playing] == ["stop", "next", "next", "next"]
+    assert Counter(fleet.ask(lease, slots=16) for lease in playing) == {"stop": 1, "next": 3}
 
 
 def test_an_engine_does_not_stop_to_make_room_for_one_like_it():
@@ -257,7 +260,7 @@ def test_an_engine_does_not_stop_to_make_room_for_one_like_it():
     engine = fleet.claim_on("w0")
     fleet.done(ops.Add(new_item(work_type="job", requirements=quarter)))
     fleet.claim_on("w0")
-    assert fleet.tables.reservations["w0"].shape.work_type == "selfplay" and fleet.ask(engine, slots=4) == "next"
+    assert fleet.ask(engine, slots=4) == "next"
 
 
 def test_an_item_has_one_successor_and_an_older_worker_gets_no_item():

@@ -45,10 +45,6 @@ def test_a_favoured_variant_with_short_items_gets_most_of_the_time(leader):
     wanted = weight_at(1) / (weight_at(1) + weight_at(0))
     assert time_of_first(leader, {"loop-1": 0.5, "loop-2": 4}) == pytest.approx(wanted, abs=0.02)
 
-    leader.done(ops.ControlLoop("loop-2", "cancel"))
-    leader.advance(0)
-    assert not leader.tables.lengths
-
 
 def test_two_experiments_of_a_variant_get_the_same_time(leader):
     leader.start_loop(9999, experiment="small")

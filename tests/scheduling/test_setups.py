@@ -3,14 +3,13 @@
 import pytest
 
 from ringraft.base.setup_wait import SetupWait
-from ringraft.scheduling import claims
 from ringraft.state import commands as ops
 from tests.scheduling.leader import HEX, Leader, measured
 
 
 def set_up(leader, node, work_type, ran_s=10):
     """Claim an item, report its setup, and return its (id, token)."""
-    answer = leader.done(claims.advise(leader.tables, ops.Claim(node, (work_type,), 1, None, None), leader.log_ms))
+    answer = leader.done(ops.Claim(node, (work_type,), 1, None, None))
     lease = answer["claimed"][0], answer["tokens"][0]
     leader.done(ops.Renew(node, (ops.LeaseRef(*lease, waiting=SetupWait(ran_s, "pip").text),)))
     return lease
@@ -79,8 +78,7 @@ def test_a_training_does_not_wait_for_its_trainers_setup(is_other_well, is_freed
     leader.finish(leader.start("trainer", "training")[0], 1)
     set_up(leader, "trainer", "selfplay")
     leader.finish(leader.start("player")[0], 1)
-    assert not leader.start("player", "training") and leader.tables.indexes.kept
     if not is_other_well:
         leader.done(ops.DrainNode("player"))
     leader.advance(0)
-    assert bool(leader.tables.indexes.kept) != is_freed
+    assert bool(leader.start("new", "training")) == is_freed

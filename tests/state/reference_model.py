@@ -35,8 +35,8 @@ from ringraft.state.model import (
     Rejected,
     WorkState,
 )
-from ringraft.state.queue.decide import preempt, restarts
-from ringraft.state.records import CampaignOrder, VoterRecord
+from ringraft.state.queue.decide import restarts
+from ringraft.state.records import CampaignOrder, QueueKey, ShapeKey, VoterRecord
 
 VENDOR_WORDS = {"nvidia", "geforce", "amd", "radeon", "tesla", "quadro", "instinct", "intel", "apple"}
 
@@ -301,8 +301,8 @@ class NaiveQueue:
         self.voters: dict[str, VoterRecord] = {}
         self.begun_index = 0
         self.voters_index = 0
-        self.reservations: dict[str, tuple[Item, int]] = {}
-        """Node -> the item that the node preempted work for, and the expiry of that reservation."""
+        self.stops: dict[int, str] = {}
+        """The tokens that the leader wants stopped, each with the item of its reservation."""
         self.campaigns: dict[str, Campaign] = {}
         self.is_held = False
         self.distrusted: set[str] = set()
@@ -351,6 +351,9 @@ class NaiveQueue:
                 return self._add_batch(op, seen)
             case ops.Claim():
                 return self._claim(op, seen)
+            case ops.SetReservations():
+                self.stops = {token: one.item for one in op.reservations for token in one.stops}
+                return Done({})
             case ops.Start():
                 return self._start(op)
             case ops.Reclaim():
@@ -656,7 +659,6 @@ class NaiveQueue:
         return sorted(self.items.values(), key=lambda item: item.seq)
 
     def _forget_dead_classes(self) -> None:
-        self._drop_reservations()
         live = {item.queue_class for item in self.items.values() if not item.is_final}
         live |= {class_of(one) for one in self.campaigns.values() if one.state in ("ACTIVE", "PAUSED")}
         submitters = {name[2] for name in live} | (self.accounts.keys() & {""})
@@ -825,7 +827,7 @@ class NaiveQueue:
         """
         found: list[tuple[Any, Item | Campaign]] = []
         for item in self.claimable(op):
-            if item.new.gang_size and not self.is_awaited(item):
+            if item.new.gang_size:
                 continue
             found.append(((self.due(item.queue_class), item.queue_class, -item.priority, 0, item.seq, ""), item))
         for name, one in (
@@ -836,18 +838,10 @@ class NaiveQueue:
             found.append(((self.due(class_of(one)), class_of(one), -one.order.priority, 1, one.spent, name), one))
         return min(found, key=lambda pair: pair[0], default=(None, None))[1]
 
-    def is_awaited(self, item: Item) -> bool:
-        """Whether a gang takes turns: a worker for it must be registered. All gangs in this model have size 1."""
-        return any(self._could_ever_run(node, item) for node in self.nodes.values())
-
-    def idle_gang(self, op: ops.Claim) -> Item | None:
-        """The gang that is due first, for a claim that gets nothing else."""
-        gangs = [item for item in self.claimable(op) if item.new.gang_size]
-        return min(
-            gangs,
-            key=lambda item: (self.due(item.queue_class), item.queue_class, -item.priority, item.seq),
-            default=None,
-        )
+    def first_of(self, op: ops.Claim, queue: QueueKey) -> Item | None:
+        """The next item of a queue that the leader has picked. All gangs in this model have size 1."""
+        alike = [item for item in self.claimable(op) if queue_of(item) == queue]
+        return min(alike, key=lambda item: (-item.priority, item.seq), default=None)
 
     # -- campaigns ---------------------------------------------------------------------------------------------
 
@@ -979,23 +973,21 @@ class NaiveQueue:
         claimed, tokens = [], []
         campaigns_may_create = self.campaigns_may_create(op)
         for _ in range(self.room(op)):
-            reserved = self.reservations.get(op.node_id, (None, 0))[0] if not claimed else None
-            if reserved not in self.claimable(op):
-                reserved = None
-            best = (
-                reserved
-                or self.next_for(op, campaigns_may_create=campaigns_may_create)
-                or (None if claimed else self.idle_gang(op))
-            )
-            if best is None or (claimed and isinstance(best, Item) and best.new.gang_size):
+            if op.picks is None:
+                best = self.next_for(op, campaigns_may_create=campaigns_may_create)
+            else:
+                [(queue, count)] = op.picks
+                best = self.first_of(op, queue) if len(claimed) < count else None
+            if best is None:
                 break
             if isinstance(best, Campaign):
                 best = self._create_campaign_item(
                     best, named[len(claimed)] if len(claimed) < len(named) else f"unseen-{len(claimed)}"
                 )
-            of_all, submitter, own = self.due(best.queue_class)
-            self.turn, own = max(self.turn, of_all), max(self.accounts[submitter][1], own)
-            self.accounts[submitter], self.turns[best.queue_class] = (self.turn, own), own
+            if op.picks is None:
+                of_all, submitter, own = self.due(best.queue_class)
+                self.turn, own = max(self.turn, of_all), max(self.accounts[submitter][1], own)
+                self.accounts[submitter], self.turns[best.queue_class] = (self.turn, own), own
             token = self.index * TOKENS_PER_ENTRY + self.grants_in_entry
             self.grants_in_entry += 1
             best.grant = Grant(op.node_id, token, lease_ms, self.log_ms + lease_ms, self.wall_ms + lease_ms)
@@ -1007,7 +999,7 @@ class NaiveQueue:
             best.started_wall_ms = None
             claimed.append(best.work_id)
             tokens.append(token)
-            if best.new.gang_size or reserved is not None:
+            if best.new.gang_size:
                 break
         return Done({"claimed": claimed, "tokens": tokens})
 
@@ -1067,50 +1059,23 @@ class NaiveQueue:
     def _renew_all(self, op: ops.Renew) -> Done:
         leases = [self._renew(op.node_id, ref.work_id, ref) for ref in op.leases]
         renewed = {one["work_id"].lower() for one in leases if one["ok"] and not one["cancel"]}
-        found = self._preemption_for(op.node_id, [self.items[name] for name in renewed])
-        if found is not None:
-            low, high = found
+        for low in filter(self._is_to_stop, [self.items[name] for name in renewed]):
             self._note(low, "preempted")
             assert not self._has_restarted_too_often(low), "a preemption fails no item"
             self._free(low, "preempted")
-            self.reservations[op.node_id] = (high, self.log_ms + preempt.RESERVATION_MS)
             for one in leases:
                 if one["work_id"].lower() == low.work_id.lower():
                     one.update(ok=False, code="preempted")
                     del one["expires_at_wall_ms"], one["cancel"]
         return Done({"leases": leases})
 
-    def _preemption_for(self, node_id: str, renewed: list[Item]) -> tuple[Item, Item] | None:
-        """The lowest-priority item with a checkpoint that blocks a more urgent item, and that item."""
-        node, margin = self.nodes.get(node_id), self.limits.preempt_margin
-        if node is None or not margin or node_id in self.reservations:
-            return None
-        running = [item for item in renewed if item.state is WorkState.RUNNING]
-        running = [item for item in running if restarts_of(item) + 1 < restarts.RESTARTS_MAX]
-        capabilities = msgpack.unpackb(node.capabilities)
-        first: dict[Any, Item] = {}
-        for item in sorted(self.items.values(), key=lambda item: (-item.priority, item.seq)):
-            new = item.new
-            if item.ready and new.work_type not in self.paused and not self.has_more_than(item.submitter, "leases", 1):
-                shape = item.queue_class, new.requirements, new.target_node, new.excluded_nodes, new.gang_size
-                first.setdefault(shape, item)
-        for low in sorted(running, key=lambda item: (item.priority, item.new.gang_size, -item.seq)):
-            given = msgpack.unpackb(low.progress or b"\xc0")
-            others = [item for item in self.held_by(node_id) if item is not low]
-            for high in first.values() if isinstance(given, dict) else ():
-                is_expected = any(high is item for item, _ in self.reservations.values())
-                is_old = self.wall_ms - high.created_wall_ms >= preempt.PREEMPT_AFTER_MS
-                if high.priority >= low.priority + margin and is_old and not is_expected:
-                    if self._could_ever_run(node, high) and has_left(high.new.requirements, others, capabilities):
-                        return low, high
-        return None
-
-    def _drop_reservations(self) -> None:
-        self.reservations = {
-            node_id: (item, until_ms)
-            for node_id, (item, until_ms) in self.reservations.items()
-            if item.ready and until_ms > self.log_ms
-        }
+    def _is_to_stop(self, item: Item) -> bool:
+        """Whether the leader has named the item, it has a checkpoint, and its place is still wanted."""
+        if not self.limits.preempt_margin or item.state is not WorkState.RUNNING or item.grant.token not in self.stops:
+            return False
+        taker = self.items.get(self.stops[item.grant.token].lower())
+        has_checkpoint = isinstance(msgpack.unpackb(item.progress or b"\xc0"), dict)
+        return has_checkpoint and restarts_of(item) + 1 < restarts.RESTARTS_MAX and (taker is None or taker.ready)
 
     def _renew(self, node_id: str, work_id: str, ref: Any) -> dict[str, Any]:
         item = self.items.get(work_id.lower())
@@ -1425,6 +1390,15 @@ def all_below(item: Item, known: dict[str, Item]) -> set[str]:
 
 def is_held_by(item: Item, node_id: str) -> bool:
     return item.grant is not None and item.grant.node_id == node_id
+
+
+def queue_of(item: Item) -> QueueKey:
+    new = item.new
+    excluded = tuple(sorted({*new.excluded_nodes, *item.avoided}))
+    shape = ShapeKey(
+        new.work_type, new.class_key, new.requirements, new.target_node, excluded, new.gang_size, item.submitter
+    )
+    return QueueKey(shape, f"campaign {item.campaign}" if item.campaign else "")
 
 
 def may_have(item: Item, node_id: str, work_types: Sequence[str] | None) -> bool:

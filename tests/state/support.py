@@ -12,7 +12,19 @@ from hypothesis import settings
 from ringraft.state import commands as ops
 from ringraft.state import invariants
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Key, Limits, NewItem, Outcome, Rejected
+from ringraft.state.model import (
+    COMMAND_VERSION,
+    Applied,
+    Command,
+    Done,
+    Entry,
+    Epoch,
+    Key,
+    Limits,
+    NewItem,
+    Outcome,
+    Rejected,
+)
 from ringraft.state.records import CampaignOrder, VoterRecord
 from ringraft.state.training import loops
 from ringraft.training.controller.run import decide
@@ -35,8 +47,8 @@ BASE = msgpack.packb({"board_type": "hex8"})
 class Queue:
     """A state machine with its log. The invariants are checked after every entry."""
 
-    def __init__(self, limits: Limits = LIMITS) -> None:
-        self.machine = newest()
+    def __init__(self, limits: Limits = LIMITS, version: int = COMMAND_VERSION) -> None:
+        self.machine = StateMachine(strict=True, version=version)
         self.entries: list[Entry] = []
         self.log_ms = 0
         self.applied: Applied | None = None
@@ -56,10 +68,13 @@ class Queue:
     def apply(self, commands: tuple[Command, ...], step_ms: int = 0) -> tuple[Outcome, ...]:
         self.log_ms += step_ms
         self.entries.append(Entry(self.log_ms, 1_800_000_000_000 + self.log_ms, Epoch(1, 1), commands))
-        applied = self.machine.apply(self.index, self.entries[-1])
-        invariants.check(self.machine)
+        self.applied = applied = self.machine.apply(self.index, self.entries[-1])
+        self.check_invariants()
         self.events += [(event.type, event.data) for event in applied.events]
         return applied.outcomes
+
+    def check_invariants(self) -> None:
+        invariants.check(self.machine)
 
     def done(self, op: Any, step_ms: int = 0, key: str | None = None) -> dict[str, Any]:
         outcome = self.do(op, step_ms, key)

@@ -5,20 +5,21 @@ from pathlib import Path
 import pytest
 
 from ringraft.state.machine import StateMachine
-from tests.state.newest import newest
+from ringraft.state.model import COMMAND_VERSION
 from tests.state.trace_language import run_file
 
-FILES = sorted((Path(__file__).parent.parent / "testdata" / "state").glob("*.txt"))
+FILES = sorted((Path(__file__).parent.parent / "testdata" / "state").rglob("*.txt"))
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_trace_output_matches_the_file(path: Path, request: pytest.FixtureRequest) -> None:
-    text, trace = run_file(path)
+    version = 12 if path.parent.name == "version_12" else COMMAND_VERSION
+    text, trace = run_file(path, version)
     if request.config.getoption("--rewrite"):
         path.write_text(text)
     assert text == path.read_text()
 
-    again = newest()
+    again = StateMachine(strict=True, version=version)
     for index, entry in trace.entries:
         again.apply(index, entry)
     assert again.digest() == trace.machine.digest()

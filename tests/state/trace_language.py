@@ -4,6 +4,7 @@ A block is one log entry: commands, ``----``, then the output. A block begins wi
 wall clock advances with it unless ``wall=`` sets it. Further lines of the block are further commands of the same entry.
 Tokens are written ``INDEX.POSITION``. The output has one line per outcome, then every item, voter and lock that the
 entry changed, then the events. In a change of the voters, ``basis=`` defaults to the entry that last changed them.
+In a claim, ``with=NODE/LEASE_SECONDS`` is the leader's pick of a gang of two, and names its other member.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import msgpack
 from ringraft.state import commands as ops
 from ringraft.state import invariants
 from ringraft.state.encoding.codec import decode_entry, encode_entry
+from ringraft.state.machine import StateMachine
 from ringraft.state.model import (
     TOKENS_PER_ENTRY,
     Command,
@@ -31,8 +33,7 @@ from ringraft.state.model import (
     Outcome,
     Rejected,
 )
-from ringraft.state.records import Item, LockRecord, VoterRecord
-from tests.state.newest import newest
+from ringraft.state.records import Item, LockRecord, QueueKey, ShapeKey, VoterRecord
 
 WALL_START_MS = 1_700_000_000_000
 
@@ -90,6 +91,12 @@ def new_item(words: list[str]) -> NewItem:
     return NewItem(**fields)
 
 
+def gang_pick(member: str) -> dict[str, Any]:
+    node_id, lease = member.split("/")
+    queue = QueueKey(ShapeKey("selfplay", "", b"", None, (), 2, ""))
+    return {"picks": ((queue, 1),), "members": ((node_id, milliseconds(lease)),)}
+
+
 def voter(word: str) -> VoterRecord:
     """``n1`` or ``n1=DATA_ID/INCARNATION/VERSION``."""
     name, _, given = word.partition("=")
@@ -124,6 +131,7 @@ def build(verb: str, words: list[str], basis: int) -> Any:
                 int(options.get("max", 1)),
                 milliseconds(options["lease"]) if "lease" in options else None,
                 packed(options["caps"]) if "caps" in options else None,
+                **(gang_pick(options["with"]) if "with" in options else {}),
             )
         case "start":
             return ops.Start(plain[0], token(plain[1]), options.get("holder"))
@@ -244,8 +252,8 @@ def split(words: list[str], mark: str) -> Iterator[list[str]]:
 class Trace:
     """Runs blocks against one machine and keeps the entries, so that they can be run again."""
 
-    def __init__(self) -> None:
-        self.machine = newest()
+    def __init__(self, version: int) -> None:
+        self.machine = StateMachine(strict=True, version=version)
         self.entries: list[tuple[int, Entry]] = []
         self._epoch = Epoch(1, 1)
 
@@ -379,9 +387,9 @@ def shown_voter(name: str, record: VoterRecord | None) -> str:
     return text
 
 
-def run_file(path: Path) -> tuple[str, Trace]:
+def run_file(path: Path, version: int) -> tuple[str, Trace]:
     """Run a trace file. Returns its text with the current output, and the trace."""
-    trace = Trace()
+    trace = Trace(version)
     written: list[str] = []
     commands: list[str] = []
     is_output = False

@@ -179,6 +179,7 @@ async def test_shares_and_quotas_apply_by_token_name(cluster: FakeCluster) -> No
         assert len(body["items"]) == 2
         _, body, _ = await admin.get("/work/shares?consistency=linearizable")
         own = {"submitter": "admin", "weight": 10, "items_max": None, "leases_max": None, "items": 1, "leases": 1}
+        assert [row.pop("cpu_share") for row in body["items"]] == [0.5, 0.5]
         assert body["items"] == [
             own,
             {"submitter": "submitter:alice", "weight": 20, "items_max": 3, "leases_max": 1, "items": 3, "leases": 1},

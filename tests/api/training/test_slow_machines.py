@@ -78,14 +78,12 @@ class Machines(Run):
         return body
 
     async def fill(self, node):
-        machine = self.api.node.replica.machine
         while free := self.machines[node][0] - sum(one.node == node for one in self.attempts):
             op = Claim(node, None, free, None, None)
-            if not machine.could_claim(op) and not copies.choose(self.tables, op, self.log_ms):
+            if not self.api.node.replica.could_claim(op, with_copies=True):
                 return
             items = (await self.post("/work/claim", node_id=node, max_items=free, lease_s=3600))["items"]
-            if not items:
-                return  # The claim has only made a training, which is kept for another node.
+            assert items, "a waiting claim was woken for nothing"
             for item in items:
                 await self.post("/work/start", work_id=item["work_id"], token=item["lease"]["token"])
                 self.attempts.append(Attempt(node, item, self.now_ms, self.now_ms + self.took_ms(item, node)))
@@ -99,7 +97,8 @@ class Machines(Run):
 
     async def step(self):
         await control(self.api.node)
-        for op in upkeep.decide(self.tables, self.log_ms):
+        scheduler = self.api.node.replica.scheduler
+        for op in (*upkeep.decide(self.tables, self.log_ms), *scheduler.run(self.tables, self.log_ms)):
             await self.api.node.replica.submit(Command(op), deadline_s=HANG_S)
         for node in self.claim_order():
             await self.fill(node)

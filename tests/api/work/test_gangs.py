@@ -50,7 +50,12 @@ async def test_a_waiting_gang_reports_its_reserved_workers() -> None:
         assert (body["items"], body["reasons"]) == ([], {"GangWait": 1})
         _, why, _ = await api.get("/work/why/d")
         assert [reason["code"] for reason in why["reasons"]] == ["NoMatchingWorker", "GangWait"]
-        assert "at once and has 1 (w1); the reservation times out in" in why["reasons"][1]["detail"]
+        assert "needs 2 workers at once" in why["reasons"][1]["detail"]
         assert (await api.get("/work/item/d"))[1]["gang"] == {"size": 2, "timeout_s": 60, "rank": None, "members": []}
+        for name in ("w1", "w2"):
+            await api.post("/nodes/register", {"node_id": name, "incarnation": 1, "roles": ["worker"]})
+        await api.post("/work/claim", {"node_id": "w1"})
+        [reason] = (await api.get("/work/why/d"))[1]["reasons"]
+        assert reason["code"] == "GangWait" and "w1, w2 are reserved for it" in reason["detail"]
         for bad in ({"size": 0}, {"size": 2, "timeout_s": 0}, {"timeout_s": 5}, {"size": 1000}):
             assert (await api.post("/work/add", {**GANG, "gang": bad}))[0] == 422

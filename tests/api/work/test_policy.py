@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import ANY
 
 import pytest
 
@@ -136,7 +137,7 @@ async def test_weights_are_cluster_wide_and_divide_the_leases(cluster: FakeClust
         _, body, _ = await follower.post("/work/claim", {"node_id": "w1", "max_items": 6})
         assert sorted(item["work_type"] for item in body["items"]) == ["evaluation"] * 4 + ["selfplay"] * 2
         await leader.post("/work/weights", {"types": {"evaluation": None}, "configs": {"hex8_2p": 10}})
-        assert (await follower.get("/work/weights"))[1] == {"types": {}, "configs": {}, "default": 10}
+        assert (await follower.get("/work/weights"))[1] == {"types": {}, "configs": {}, "default": 10, "in_force": ANY}
         for bad in ({"types": {"sync": 0}}, {"configs": {"sq8_2p": 101}}, {"types": {"a b": 1}}, {"types": 5}):
             status, body, _ = await leader.post("/work/weights", bad)
             assert (status, body["code"]) == (422, "invalid_field"), bad
@@ -179,3 +180,20 @@ async def test_a_config_in_quarantine_is_listed_and_lifted(cluster: FakeCluster)
         assert (await leader.post("/work/quarantine/lift", named))[0] == 404
         assert (await leader.get("/work/quarantine?consistency=linearizable"))[1] == {"items": []}
         assert (await leader.post("/work/claim", {"node_id": "w4"}))[1]["work"]["config"]["board_type"] == "hex8"
+
+
+async def test_weights_and_shares_show_the_time_that_each_got() -> None:
+    async with one_node() as node, ApiClient(node) as api:
+        await api.post("/work/weights", {"types": {"training": 30}})
+        for work_type in ("selfplay", "training") * 4:
+            await api.post("/work/add", {"work_type": work_type, "requirements": {"gpu": {"count": 1}}})
+        cards = {"gpus": [{"name": "H100", "vram_gb": 80}] * 4}
+        await api.post("/work/claim", {"node_id": "w1", "max_items": 4, "capabilities": cards})
+        node.clock.advance_ms(10_000)
+        own = {"submitter": "admin", "variant": ""}
+        assert (await api.get("/work/weights"))[1]["in_force"] == [
+            own | {"work_type": "selfplay", "weight": 10, "gpu_share": 0.25},
+            own | {"work_type": "training", "weight": 30, "gpu_share": 0.75},
+        ]
+        [row] = (await api.get("/work/shares"))[1]["items"]
+        assert row["gpu_share"] == 1 and "cpu_share" not in row

@@ -62,6 +62,19 @@ def test_weights_are_shown_and_changed(node: FakeNode, run: Any) -> None:
     assert run("weights", "--type", "training")[0] == 2
 
 
+def test_the_time_that_each_got_is_shown_after_the_released_columns(node: FakeNode, run: Any) -> None:
+    usual = {"weight": 10, "items_max": 9, "leases_max": 40}
+    got = {"submitter": "admin", "weight": 20, "gpu_share": 0.75}
+    in_force = [{**got, "work_type": "training", "variant": "nim_2p"}]
+    weights = {"types": {"training": 20}, "configs": {}, "default": 10, "in_force": in_force}
+    node.answers["GET", "/work/weights"] = (200, weights)
+    node.answers["GET", "/work/shares"] = (200, {"items": [usual | got | {"items": 7, "leases": 2}], "default": usual})
+    assert run("weights")[1].splitlines()[-1].split()[:5] == ["admin", "training", "nim_2p", "20", "75%"]
+    assert run("weights", "-o", "csv")[1].splitlines()[1:] == ["types,training,20"]
+    assert "75%" in run("shares")[1]
+    assert run("shares", "-o", "csv")[1].splitlines()[1].startswith("admin,20,7,9,2,40,")
+
+
 def test_limits_of_nodes_are_shown_and_changed(node: FakeNode, run: Any) -> None:
     held = {"node_id": None, "work_type": "selfplay", "limit": 4, "held": {"w1": 2, "w2": 0}}
     node.answers["GET", "/work/limits"] = (200, {"items": [held]})

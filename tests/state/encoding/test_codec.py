@@ -24,6 +24,7 @@ from ringraft.state.encoding.codec import (
 )
 from ringraft.state.encoding.versions import OPS
 from ringraft.state.fields import CodecError
+from ringraft.state.legacy import preemption
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import (
     BASELINE,
@@ -40,10 +41,10 @@ from ringraft.state.model import (
     Purpose,
     WorkState,
 )
-from ringraft.state.queue.decide import preempt
 from ringraft.state.queue.storage.item_codec import unpack_one
 from ringraft.state.records import (
     SEQS_PER_ENTRY,
+    AccountUsage,
     AgentName,
     BackOff,
     CampaignOrder,
@@ -55,11 +56,14 @@ from ringraft.state.records import (
     LeagueMember,
     MemberKind,
     PoolOrder,
+    QueueKey,
     Recovery,
+    Reservation,
     ResultSelection,
     ScheduleOrder,
     Selection,
     Setback,
+    ShapeKey,
     StopCause,
     Strength,
     VoterRecord,
@@ -278,7 +282,18 @@ EVERY_OP_SINCE_12 = (
     ops.GrantSuccessor("a", 4096, "w1", "b"),
 )
 """The commands that version 12 introduced or gave a new field."""
-EVERY_OP_SINCE_13 = (ops.SaveCheckpoint("a", 4096, 2, output_files=(bytes(32),), output_bytes=7),)
+QUEUE = QueueKey(ShapeKey("selfplay", "nim_2p", b"\x80", "w1", ("w3",), 2, "ada"), "loop-1", "loop-1.play", "a")
+RESERVATION = Reservation(QUEUE, "b", ("w1", "w2"), 5, 9, 3, (4096,), True, 12)
+OF_SCHEDULER = (
+    ops.SetReservations((RESERVATION,), timed_out=(Reservation(QueueKey(QUEUE.shape), "c", ("w1",), 5, 5),)),
+    ops.SetUsage((AccountUsage(("gpu", "ada"), -5, 9000, 4, 60_000),)),
+    ops.Claim("w1", None, 1, None, None, picks=((QUEUE, 1),), members=(("w2", 30_000),)),
+    ops.Claim("w1", None, 1, None, None, picks=()),
+)
+EVERY_OP_SINCE_13 = (
+    ops.SaveCheckpoint("a", 4096, 2, output_files=(bytes(32),), output_bytes=7),
+    *OF_SCHEDULER,
+)
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -498,7 +513,7 @@ def test_archived_items_of_version_4_are_read(request: pytest.FixtureRequest) ->
 
 
 def test_snapshot_and_archived_items_of_version_5_are_read_and_written(request, monkeypatch):
-    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
+    monkeypatch.setattr(preemption, "PREEMPT_AFTER_MS", 0)
     machine = every_record(5, LOG_SINCE_5)
     stored = golden("snapshot_v5.msgpack", b"".join(machine.snapshot()), request)
     restored = StateMachine.restore([stored])
@@ -510,7 +525,7 @@ def test_snapshot_and_archived_items_of_version_5_are_read_and_written(request, 
 
 
 def test_snapshot_and_archived_items_of_version_6_are_read_and_written(request, monkeypatch):
-    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
+    monkeypatch.setattr(preemption, "PREEMPT_AFTER_MS", 0)
     machine = every_record(6, LOG_SINCE_6)
     stored = golden("snapshot_v6.msgpack", b"".join(machine.snapshot()), request)
     restored = StateMachine.restore([stored])
@@ -567,7 +582,7 @@ def every_record_since_7(version: int) -> StateMachine:
 
 @pytest.mark.parametrize("version", [7, 8, 9, 10, 11, 12])
 def test_snapshot_and_archived_items_since_version_7_are_read_and_written(version, request, monkeypatch):
-    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
+    monkeypatch.setattr(preemption, "PREEMPT_AFTER_MS", 0)
     machine = every_record_since_7(version)
     stored = golden(f"snapshot_v{version}.msgpack", b"".join(machine.snapshot()), request)
     restored = StateMachine.restore([stored])
@@ -620,9 +635,26 @@ def play_with_a_copy(machine: StateMachine) -> None:
     machine.apply(index, Entry(machine.log_ms, machine.wall_ms, machine.epoch, tuple(map(Command, log))))
 
 
+def test_the_schedulers_commands_and_records_are_as_they_were_written(request):
+    entry, machine = every_entry(OF_SCHEDULER), StateMachine(strict=True, version=13)
+    machine.apply(1, entry)
+    now = [
+        encode_entry(entry),
+        pack_record(machine.tables.reservation_lists[""]),
+        pack_record(machine.tables.ledgers[""]),
+    ]
+    stored = msgpack.unpackb(golden("scheduler_v13.msgpack", msgpack.packb(now), request))
+    assert stored == now and decode_entry(stored[0]) == entry
+
+
 def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
-    machine = every_record_since_7(COMMAND_VERSION)
+    """The log begins in version 12. It skips the upgrade, which would remove the records that only 12 creates."""
+    monkeypatch.setattr(preemption, "PREEMPT_AFTER_MS", 0)
+    machine = every_record_since_7(12)
+    play_with_a_reservation(machine)
+    machine.tables.version = COMMAND_VERSION
+    commands = tuple(map(Command, OF_SCHEDULER))
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, commands))
     play_with_records(machine)
     loop = machine.tables.loops["loop-1"]
     pool = Command(ops.SetLeague("loop-1", revision_of(machine.tables, loop.key, loop), LEAGUE))
@@ -632,7 +664,6 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
         machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (Command(make()),)))
     of_files = (Command(ops.DeleteRuns((), outputs=("the group g",))), Command(ops.NoteUpload(bytes(32))))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, of_files))
-    play_with_a_reservation(machine)
     play_with_a_copy(machine)
     assert tables.pools["cheap"].ended
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks

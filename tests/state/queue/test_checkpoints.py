@@ -4,21 +4,23 @@ import msgpack
 import pytest
 
 from ringraft.problems.work import restarting_items
+from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
 from ringraft.state.queue.decide.checkpoint import SAVE_DELAY_MS
-from ringraft.state.queue.decide.preempt import PREEMPT_AFTER_MS, preemptible
+from ringraft.state.queue.decide.reservations import is_preemptible
 from ringraft.state.queue.decide.restarts import resume_point
 from ringraft.state.queue.storage.item_codec import item_from_list, pack_item
+from tests.scheduling.scheduled import Scheduled
 from tests.state.support import Queue, code, new_item
 from tests.wording import Naming
 
 CPU = msgpack.packb({"cpus": 1})
 
 
-def running(**fields):
-    queue = Queue(Limits(preempt_margin=10, retention_ms=10_000_000))
+def running(kind=Queue, **fields):
+    queue = kind(Limits(preempt_margin=10, retention_ms=10_000_000))
     queue.done(ops.RegisterNode("n1", 1, ("worker",), None, CPU, (), "1.0"))
     queue.done(ops.Add(new_item("a", requirements=CPU, **fields)))
     token = queue.claim()[0]["lease"]["token"]
@@ -80,12 +82,12 @@ def test_a_timed_out_item_is_held_until_its_worker_has_saved_or_is_gone():
 
 
 def test_a_stored_checkpoint_makes_an_item_preemptible():
-    queue, token = running()
+    queue, token = running(Scheduled)
     queue.done(ops.Add(new_item("high", priority=90, requirements=CPU)))
     renew = ops.Renew("n1", (ops.LeaseRef("a", token, None),))
     assert queue.done(renew, PREEMPT_AFTER_MS)["leases"][0]["ok"]
     queue.done(save(token))
-    assert queue.done(renew)["leases"][0]["code"] == "preempted"
+    assert queue.done(renew, 1000)["leases"][0]["code"] == "preempted"
     queue.done(ops.Cancel("high"))
     assert queue.claim() == []
     queue.done(save(token, 2, hold_ms=0))
@@ -112,7 +114,7 @@ def test_the_save_that_an_attempt_came_from_is_kept_beside_the_newest():
 
 
 def test_each_member_of_a_gang_saves_and_the_gang_waits_for_the_last():
-    queue = Queue(Limits(lease_default_ms=30_000))
+    queue = Scheduled(Limits(lease_default_ms=30_000))
     queue.done(ops.Add(new_item("a", gang_size=2, gang_timeout_ms=60_000)))
     for node_id in ("n1", "n2"):
         queue.done(ops.RegisterNode(node_id, 1, ("worker",), None, CPU, (), "1.0"))
@@ -182,7 +184,7 @@ def test_an_item_whose_next_release_could_fail_it_is_not_preempted():
     queue.done(save(token))
     for count in range(10):
         token = restart(queue, token, 0)
-        assert bool(preemptible([queue.machine.tables.item("a")])) == (count < 9)
+        assert is_preemptible(queue.machine.tables.item("a")) == (count < 9)
 
 
 def save_output(token, serial):

@@ -13,12 +13,13 @@ from ringraft.state.queue.decide.retries import CHECK_MS, GIVEN_BACK_MAX, WAIT_M
 from ringraft.state.queue.scheduling.suspension import explanation
 from ringraft.state.waiting import explain
 from tests.breadth import examples
-from tests.state.support import Queue, create, new_item, restored
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import create, new_item, restored
 
 HOUR_MS = 3_600_000
 
 
-class Fleet(Queue):
+class Fleet(Scheduled):
     """Workers that fail an item at once if they are broken or it has a bug, and else take ``run_ms`` for it."""
 
     def __init__(self, names, broken=(), run_ms=1000, slots=1, retryable=True):

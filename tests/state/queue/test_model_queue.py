@@ -36,13 +36,13 @@ from ringraft.state.model import (
     Rejected,
     WorkState,
 )
-from ringraft.state.queue.decide import failing_workers, preempt, restarts
+from ringraft.state.queue.decide import failing_workers, restarts
 from ringraft.state.queue.scheduling import suspension
-from ringraft.state.records import CampaignOrder, VoterRecord
+from ringraft.state.records import CampaignOrder, Reservation, VoterRecord
 from ringraft.state.waiting.explain import pending_by_reason
 from tests.breadth import examples
 from tests.state.newest import newest
-from tests.state.reference_model import Item, NaiveQueue
+from tests.state.reference_model import Item, NaiveQueue, queue_of
 
 settings.register_profile(
     "queue-ci",
@@ -179,7 +179,7 @@ odd_items = st.builds(
     strict=mostly(False, True),
 )
 gangs_of_one = plain_items.map(lambda new: dataclasses.replace(new, gang_size=1, gang_timeout_ms=1_000))
-"""Gangs of size 1, which a single claim grants. ``test_gangs.py`` covers larger gangs."""
+"""Gangs of size 1, which a single claim with a pick gets. ``test_gangs.py`` covers larger gangs."""
 new_items = plain_items | plain_items | plain_items | odd_items | gangs_of_one
 
 
@@ -412,6 +412,13 @@ class QueueBesideModel(RuleBasedStateMachine):
     def claim(self, key: Any, held_back: bool, step_ms: int, **fields: Any) -> None:
         self.send(ops.Claim(**fields), key, held_back, step_ms)
 
+    @precondition(lambda self: self.model.items)
+    @rule(node_id=node_ids, pick=few, count=st.integers(1, 3), key=keys, held_back=is_held_back, step_ms=steps_ms)
+    def claim_a_pick(self, node_id: str, pick: int, count: int, key: Any, held_back: bool, step_ms: int) -> None:
+        """Pick any item's queue, whether or not it has anything for this worker."""
+        queue = queue_of(self.model.items[self.known_item("", pick).lower()])
+        self.send(ops.Claim(node_id, None, 2, None, None, picks=((queue, count),)), key, held_back, step_ms)
+
     @precondition(lambda self: self.grants)
     @rule(pick=few, holder=holders, shift=token_shifts, held_back=is_held_back, step_ms=steps_ms)
     def start(self, pick: int, holder: Any, shift: int, held_back: bool, step_ms: int) -> None:
@@ -451,12 +458,16 @@ class QueueBesideModel(RuleBasedStateMachine):
 
     @rule(node_id=node_ids, new=plain_items, do_claim=st.booleans(), step_ms=steps_ms)
     def add_urgent_item(self, node_id: str, new: NewItem, do_claim: bool, step_ms: int) -> None:
-        """Add a high-priority item, then renew a worker's leases with checkpoints, which may cause a preemption."""
+        """Add a high-priority item, name up to two of a worker's leases as stops, and renew all with checkpoints."""
         if node_id not in self.model.nodes:
             self.send(ops.RegisterNode(node_id, 1, ("worker",), None, CAPABILITIES[-1], (), "1"))
         self.work(node_id, 3, True, step_ms)
         self.send(ops.Add(dataclasses.replace(new, priority=100, work_id=None, unique_key=None)))
         held = [grant for grant in self.grants if grant[2] == node_id and self.is_live(grant)]
+        stops = tuple(token for _, token, _ in held[:2])
+        for taker in self.model.oldest_first()[-1:]:
+            reservation = Reservation(queue_of(taker), taker.work_id, (), 0, 0, stops=stops)
+            self.send(ops.SetReservations((reservation,)))
         progress = msgpack.packb({"files": [f"{self.index}"]})
         self.send(ops.Renew(node_id, tuple(ops.LeaseRef(work_id, token, progress) for work_id, token, _ in held)))
         if do_claim:
@@ -742,7 +753,8 @@ class QueueBesideModel(RuleBasedStateMachine):
     def could_claim_is_the_same(self) -> None:
         for node_id in NODES:
             op = ops.Claim(node_id, None, 1, None, None)
-            could = self.model.room(op) and (self.model.claimable(op) or self.model.able(op))
+            singles = [item for item in self.model.claimable(op) if not item.new.gang_size]
+            could = self.model.room(op) and (singles or self.model.able(op))
             assert self.machine.could_claim(op) == bool(could)
 
     def campaigns_are_the_same(self) -> None:
@@ -839,12 +851,6 @@ class QueueBesideModel(RuleBasedStateMachine):
         """Replay the entries on a new machine, which must give the same outcomes, events and digest."""
         if self.entries:
             assert replay(self.entries, newest()).digest() == self.machine.digest()
-
-
-@pytest.fixture(autouse=True)
-def preempt_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let items preempt at once, because the leases in this test are shorter than ``PREEMPT_AFTER_MS``."""
-    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
 
 
 @pytest.fixture(autouse=True)

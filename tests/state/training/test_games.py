@@ -17,6 +17,7 @@ from ringraft.state.records import CampaignOrder, ScheduleOrder, VoterRecord, Vo
 from ringraft.state.training.datasets import newest_files, size_of
 from ringraft.training.planners import gauntlet
 from tests.breadth import by_tier
+from tests.scheduling.scheduled import Scheduled
 from tests.state.support import LIMITS, Queue, code, restored
 
 pack = msgpack.packb
@@ -218,7 +219,7 @@ ONE_GPU = pack({"cpus": 8, "gpus": [{"name": "A100", "vram_gb": 80}]})
 
 @pytest.mark.parametrize("gang", [{}, {"gang_size": 1, "gang_timeout_ms": 1000}])
 def test_items_added_before_their_game_count_against_the_worker_with_its_requirements(gang):
-    queue = Queue()
+    queue = Scheduled()
     queue.done(ops.RegisterNode("w", 1, ("worker",), STAGES, ONE_GPU, (), "", offer(allow_code=True)))
     for number in range(4):
         queue.done(ops.Add(item("nim", f"early-{number}", **gang)))

@@ -9,13 +9,14 @@ import msgpack
 import pytest
 
 from ringraft.state import commands as ops
-from ringraft.state.model import Limits
+from ringraft.state.model import Limits, Origin, Purpose
 from ringraft.state.records import EndlessOrder
 from ringraft.state.training.decide import loop as rules
 from ringraft.state.training.decide import loop_items
 from ringraft.state.training.loops import live_items
 from ringraft.training.controller.failures import FIRST_WAIT_MS, TRIES_MAX
-from tests.state.support import Queue, code, create, new_item, order, restored
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import code, create, new_item, order, restored
 
 LOOP, HEX = "loop-1", "hex8_2p"
 
@@ -27,7 +28,7 @@ def endless(loop=LOOP, variant=HEX, opening=None, gates_max=1, needs=(b"", b""))
 
 
 def started(limits=None, **fields):
-    queue = Queue(limits or Limits())
+    queue = Scheduled(limits or Limits())
     queue.done(ops.StartLoop(LOOP, b"\x80", endless(**fields)))
     return queue
 
@@ -57,6 +58,10 @@ def generation(queue):
     return model
 
 
+def gate_match():
+    return new_item(work_type="evaluation", class_key=HEX, group=LOOP, origin=Origin(LOOP, 1, Purpose.GATE))
+
+
 def ends(queue):
     return [(name, data) for name, data in queue.events if name in ("LOOP_FINISHED", "LOOP_FAILED")]
 
@@ -74,16 +79,16 @@ def test_selfplay_fills_every_slot_and_takes_the_model_of_the_moment():
     assert "simulations" not in item["config"]
 
 
-def test_no_training_or_match_waits_behind_the_selfplay_of_any_loop():
+def test_a_training_and_a_match_go_before_their_loops_selfplay_and_count_towards_its_share():
     queue = started()
     playing = queue.claim("n2", 2)
     queue.done(ops.StartLoop("loop-2", b"\x80", endless("loop-2", "nim_2p")))
     queue.done(ops.SetWeights(types=(("training", 1), ("evaluation", 1), ("selfplay", 100))))
     for item in playing:
         finish(queue, item, {"sha256": sha(queue), "games": 2})
-    queue.done(ops.Add(new_item("match", work_type="evaluation", class_key=HEX)))
-    assert sorted(queue.claim()[0]["work_type"] for _ in range(2)) == ["evaluation", "training"]
-    assert {item["group"] for item in queue.claim("n1", 2)} == {LOOP, "loop-2"}
+    queue.done(ops.Add(gate_match()))
+    items = [queue.claim()[0] for _ in range(6)]
+    assert [item["work_type"] for item in items if item["group"] == LOOP] == ["training", "evaluation", "selfplay"]
 
 
 def test_one_node_makes_room_for_a_training_that_needs_all_of_it():
@@ -93,7 +98,7 @@ def test_one_node_makes_room_for_a_training_that_needs_all_of_it():
     held = {node: queue.claim(node, 3) for node in ("a", "b")}
     for node in held:
         finish(queue, held[node].pop(), {"sha256": sha(queue), "games": 2})
-    assert queue.claim("a") == [] and not queue.machine.could_claim(ops.Claim("a", None, 1, None, None))
+    assert queue.claim("a") == [] and not queue.would_wake("a")
     assert queue.claim("b")[0]["work_type"] == "selfplay"
     for item in held["a"]:
         finish(queue, item, {"sha256": sha(queue), "games": 2})
@@ -107,8 +112,7 @@ def test_trainings_wait_while_too_many_models_are_judged(gates_max):
     for _ in range(gates_max):
         finish(queue, next_training(queue), {"model": sha(queue)})
         assert queue.claim() == [], "the slot stays free for the gate's games"
-        match = new_item(work_type="evaluation", class_key=HEX)
-        queue.take_step(HEX, spawn=(match,), then=new_item(work_type="plan", class_key=HEX))
+        queue.take_step(HEX, spawn=(gate_match(),), then=new_item(work_type="plan", class_key=HEX))
         assert queue.claim()[0]["work_type"] == "evaluation"
     for _ in range(5):
         [item] = queue.claim()
@@ -187,7 +191,7 @@ def test_one_broken_machine_does_not_fail_the_loop():
 
 
 def test_a_pause_holds_the_items_that_wait_and_those_that_come():
-    queue = Queue()
+    queue = Scheduled()
     queue.done(ops.Add(step()))
     [first] = queue.claim()
     queue.done(ops.ControlLoop(LOOP, "pause"))
@@ -218,7 +222,7 @@ def test_a_pause_holds_the_items_that_wait_and_those_that_come():
     ],
 )
 def test_every_end_of_a_loop_of_steps_has_one_event(end, event):
-    queue = Queue()
+    queue = Scheduled()
     queue.done(ops.Add(step()))
     end(queue, queue.claim()[0])
     assert [name for name, _ in ends(queue)] == [event]
@@ -229,7 +233,7 @@ def test_every_end_of_a_loop_of_steps_has_one_event(end, event):
 
 @pytest.mark.parametrize("is_paused", [False, True])
 def test_a_loop_from_before_the_upgrade_gets_its_record(is_paused):
-    queue = Queue()
+    queue = Scheduled()
     tables = queue.machine.tables
     newest, tables.version = tables.version, 6
     queue.done(ops.Add(step(f"{LOOP}.4")))
@@ -262,7 +266,7 @@ def test_ended_loops_and_campaigns_make_room_for_a_new_loop(monkeypatch):
 
 
 def test_without_a_judge_each_training_continues_from_the_one_before():
-    queue = Queue()
+    queue = Scheduled()
     create(queue, "play", item_units=2, priority=0)
     config = msgpack.packb({"judge": None})
     create(queue, "train", work_type="training", config=config, games=2, window=1, takes_best=True)
@@ -271,7 +275,7 @@ def test_without_a_judge_each_training_continues_from_the_one_before():
 
 
 def test_the_limit_of_a_group_does_not_end_a_long_loop():
-    queue = Queue(Limits(group_items_max=2))
+    queue = Scheduled(Limits(group_items_max=2))
     queue.done(ops.Add(step()))
     for number in range(1, 5):
         queue.take_step(HEX, {"state": "running"}, then=step(f"{LOOP}.{number}"))
@@ -280,7 +284,7 @@ def test_the_limit_of_a_group_does_not_end_a_long_loop():
 
 @pytest.mark.parametrize("is_endless", [True, False])
 def test_a_trainer_that_adds_its_own_gauntlet_is_judged_in_its_loop_or_experiment(is_endless):
-    queue = started() if is_endless else Queue()
+    queue = started() if is_endless else Scheduled()
     if not is_endless:
         create(queue, "play", item_units=2, experiment="a")
         create(queue, "train", work_type="training", games=2, window=1, experiment="a")

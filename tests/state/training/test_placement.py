@@ -7,12 +7,13 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from ringraft.scheduling.placement import IDLE_MS_MAX, WAIT_MS_MAX, free_trainings
+from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from ringraft.state.records import EndlessOrder
 from ringraft.state.training import placement
-from tests.state.support import Queue, new_item, order, played, restored
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import new_item, order, played, restored
 
 HEX, DAY_MS = "hex8_2p", 86_400_000
 TWO_GPUS = msgpack.packb({"gpus": [{"name": "a", "vram_gb": 24}] * 2})
@@ -23,7 +24,7 @@ def gpus(count):
 
 
 def workers():
-    queue = Queue(Limits(lease_default_ms=DAY_MS, lease_max_ms=DAY_MS))
+    queue = Scheduled(Limits(lease_default_ms=DAY_MS, lease_max_ms=DAY_MS))
     for name in ("W1", "w2"):
         queue.done(ops.RegisterNode(name, 1, ("worker",), None, TWO_GPUS, (), "0.4"))
     return queue
@@ -47,8 +48,6 @@ def claimed(queue, node, count=1):
 
 def wait(queue, wait_ms):
     queue.done(ops.Tick(), wait_ms)
-    for op in list(free_trainings(queue.machine.tables, queue.log_ms)):
-        queue.done(op)
 
 
 @pytest.fixture
@@ -67,9 +66,9 @@ def test_a_training_is_kept_for_the_last_trainer_which_gets_it_before_older_work
     train(queue, "t")
     restored(queue)
     assert claimed(queue, "w2") == ["a"]
-    why = queue.machine.why("t")
-    assert why["rejections"] == {"w2": "kept"} and "kept for w1" in why["reasons"][0]["detail"]
-    assert claimed(queue, "W1", 2) == ["t"] and claimed(queue, "W1") == ["b"]
+    why = queue.why("t")
+    assert why["rejections"] == {"w2": "kept"} and "kept for W1" in why["reasons"][0]["detail"]
+    assert claimed(queue, "W1") == ["t"] and claimed(queue, "W1") == ["b"]
 
 
 def test_before_the_voters_agree_on_the_rule_any_worker_gets_the_training(monkeypatch):
@@ -87,9 +86,9 @@ def test_a_trainer_full_of_self_play_makes_room_for_its_training(queue):
         play(queue, name, requirements=gpus(1))
     running = queue.claim("W1", 2)
     train(queue, "t", requirements=gpus(2))
-    wait(queue, 2 * IDLE_MS_MAX)
+    wait(queue, 2 * UNREADY_MS_MAX)
     finish(queue, running[0])
-    assert not queue.machine.could_claim(ops.Claim("W1", None, 1, None, None)) and claimed(queue, "W1") == []
+    assert not queue.would_wake("W1") and claimed(queue, "W1") == []
     assert claimed(queue, "w2", 2) == ["c"]
     finish(queue, running[1])
     assert claimed(queue, "W1") == ["t"]
@@ -126,8 +125,8 @@ def test_after_a_failure_the_retry_and_the_next_training_run_elsewhere(queue):
 @pytest.mark.parametrize(
     ("held", "wait_ms"),
     [
-        (None, IDLE_MS_MAX),
-        ({"work_type": "run"}, IDLE_MS_MAX),
+        (None, UNREADY_MS_MAX),
+        ({"work_type": "run"}, UNREADY_MS_MAX),
         ({"class_key": HEX}, WAIT_MS_MAX),
     ],
 )
@@ -145,7 +144,7 @@ def test_the_wait_for_a_trainer_that_does_not_claim_is_bounded(queue, held, wait
 def test_trainings_that_can_run_side_by_side_do_not_wait_for_one_machine(queue):
     for name in ("t1", "t2", "t3"):
         train(queue, name)
-    assert claimed(queue, "w2", 3) == ["t2", "t3"]
+    assert claimed(queue, "w2", 3) == ["t1", "t2", "t3"]
 
 
 def test_an_endless_loop_trains_on_one_machine_while_the_other_goes_on_playing():

@@ -11,7 +11,8 @@ from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.records import CampaignOrder
 from tests.breadth import by_tier
-from tests.state.support import LIMITS, Queue, code, restored
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import LIMITS, code, restored
 
 pack = msgpack.packb
 NIM = ops.AddGame("nim", bytes(32), ("random",), (), b"\x80", has_state=True)
@@ -39,7 +40,7 @@ def state_of(queue, key="nim_2p"):
 
 
 def with_trainings(*names):
-    queue = Queue()
+    queue = Scheduled()
     queue.done(NIM)
     for name in names:
         queue.done(training(name))
@@ -77,7 +78,7 @@ def test_a_campaign_and_a_single_item_share_the_state():
 
 
 def test_trainings_that_waited_for_their_game_run_one_at_a_time_too():
-    queue = Queue()
+    queue = Scheduled()
     for name in "ab":
         queue.done(training(name))
     queue.done(NIM)
@@ -142,14 +143,14 @@ def test_no_model_keeps_the_state_and_promotes_no_stray_file():
 
 
 def test_only_a_training_with_a_state_may_leave_one():
-    queue = Queue()
+    queue = Scheduled()
     queue.done(training("a"))
     assert complete(queue, "a", claim(queue)["a"], 1) == "invalid_field"
 
 
 @pytest.mark.parametrize("feature", ["has_state", "has_new_fields", "directory", None])
 def test_a_worker_of_an_earlier_release_gets_no_item_that_it_would_run_wrongly(feature):
-    queue, offer = Queue(), pack({"code": True, "types": {"selfplay": [], "training": []}})
+    queue, offer = Scheduled(), pack({"code": True, "types": {"selfplay": [], "training": []}})
     queue.done(replace(NIM, has_state=feature == "has_state", has_new_fields=feature == "has_new_fields"))
     queue.done(ops.RegisterNode("old", 1, ("worker",), None, b"", (), "0.2.0", offer))
     queue.done(training("a"))

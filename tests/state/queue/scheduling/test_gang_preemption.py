@@ -6,12 +6,13 @@ import msgpack
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
-from ringraft.state.queue.decide.preempt import PREEMPT_AFTER_MS
 from tests.breadth import examples
-from tests.state.support import PROFILE, Queue, new_item
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import PROFILE, new_item
 
 NODES = ("n1", "n2", "n3")
 GPU = msgpack.packb({"gpu": {}})
@@ -20,7 +21,7 @@ CHECKPOINT = msgpack.packb({"files": ["ab"]})
 RENEWAL_MS = 10_000
 
 
-class Cluster(Queue):
+class Cluster(Scheduled):
     """Workers with one GPU and one slot, which claim when idle. ``runs`` has each worker's (work id, token)."""
 
     def __init__(self) -> None:
@@ -56,7 +57,7 @@ class Cluster(Queue):
             if self.runs[node_id] is not None:
                 [answer] = self.done(ops.Renew(node_id, (ops.LeaseRef(*self.held(node_id), progress),)))["leases"]
                 if not answer["ok"]:
-                    lost[answer["work_id"]] = answer["code"]
+                    lost.setdefault(answer["work_id"], answer["code"])
                     self.runs[node_id] = None
         for node_id in NODES:
             if self.runs[node_id] is None:
@@ -68,10 +69,9 @@ def test_a_gang_preempts_once_all_its_workers_are_available() -> None:
     cluster = Cluster()
     cluster.begin("a", "b", "c", priority=30)
     cluster.done(ops.Add(new_item("g", gang_size=3, gang_timeout_ms=60_000, priority=50, requirements=GPU)))
-    assert cluster.run_round(PREEMPT_AFTER_MS) == {"c": "preempted"}, "the last worker to renew completes the plan"
-    answer = cluster.machine.why("g")
-    assert answer is not None and "2 would preempt lower-priority work for it" in answer["reasons"][-1]["detail"]
-    assert cluster.run_round() == {"a": "preempted", "b": "preempted"}
+    cluster.done(ops.Tick(), PREEMPT_AFTER_MS)
+    assert "takes the place of a, b, c" in cluster.why("g")["reasons"][0]["detail"]
+    assert cluster.run_round(0) == dict.fromkeys("abc", "preempted")
     assert cluster.run_round() == {}
     assert {run and run[0] for run in cluster.runs.values()} == {"g"}
     assert [cluster.item(name)["attempt"] for name in "abc"] == [0, 0, 0]
@@ -90,14 +90,16 @@ def test_nothing_is_preempted_for_a_gang_that_cannot_form() -> None:
     assert cluster.held("n3")[0] == "long"
 
 
-def test_a_gang_that_cannot_preempt_enough_does_not_block_one_that_can() -> None:
+def test_a_gang_that_cannot_preempt_enough_does_not_block_a_more_urgent_one() -> None:
     cluster = Cluster()
     cluster.begin("a", "b", "c", has_checkpoints=False, priority=30)
     for node_id in ("n2", "n3"):
         cluster.done(ops.Renew(node_id, (ops.LeaseRef(*cluster.held(node_id), CHECKPOINT),)))
-    for name, size in (("never", 3), ("g", 2)):
-        cluster.done(ops.Add(new_item(name, gang_size=size, gang_timeout_ms=60_000, priority=50, requirements=GPU)))
-    for _ in range(20):
+    for name, size, priority in (("large", 3, 50), ("younger", 2, 50), ("g", 2, 51)):
+        gang = new_item(name, gang_size=size, gang_timeout_ms=60_000, priority=priority, requirements=GPU)
+        cluster.done(ops.Add(gang))
+        assert bool(cluster.run_round()) == (name == "g"), "an equal gang would delay the older one"
+    for _ in range(2):
         cluster.run_round()
     assert {name: cluster.held(name)[0] for name in NODES} == {"n1": "a", "n2": "g", "n3": "g"}
 
@@ -110,7 +112,7 @@ def test_a_gang_is_preempted_as_a_whole_and_resumes_from_its_checkpoint() -> Non
     cluster.done(ops.Renew("n1", (ops.LeaseRef(*cluster.held("n1"), CHECKPOINT),)))
     cluster.done(ops.Add(new_item("high", priority=50, requirements=GPU, target_node="n2")))
     assert cluster.run_round(PREEMPT_AFTER_MS) == {"g": "preempted"}
-    assert cluster.item("g")["state"] == "PENDING" and cluster.item("g")["attempt"] == 0
+    assert cluster.item("g")["history"][-1]["outcome"] == "preempted" and cluster.item("g")["attempt"] == 0
     cluster.run_round()
     assert cluster.held("n2")[0] == "high"
     cluster.run_round()
@@ -130,16 +132,11 @@ def test_a_preempted_gang_does_not_take_back_the_freed_worker() -> None:
 
 
 def starved_items(cluster: Cluster) -> list[str]:
-    """The waiting items that could preempt enough lower-priority work.
-
-    Gangs count only if none is reserving workers.
-    """
+    """The waiting items that could preempt enough lower-priority work."""
     tables = cluster.machine.tables
     items = [item for item in tables.items.values() if not item.is_final]
     running = [item.priority for item in items for _ in item.holders()]
-    waiting = [
-        item for item in items if not item.is_leased and not (tables.gang_reservations and item.spec.new.gang_size)
-    ]
+    waiting = [item for item in items if not item.is_leased]
     return [
         item.spec.id
         for item in waiting

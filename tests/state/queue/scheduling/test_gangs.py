@@ -12,11 +12,10 @@ from hypothesis import strategies as st
 from ringraft.state import commands as ops
 from ringraft.state import invariants
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import BASELINE, TOKENS_PER_ENTRY, Limits
-from ringraft.state.queue.decide.gang import RESERVATION_TIMEOUT_MS_MAX
-from ringraft.state.queue.scheduling.policy import cooldown_until
+from ringraft.state.model import BASELINE, COMMAND_VERSION, TOKENS_PER_ENTRY, Limits
 from tests.breadth import by_tier, sampled
-from tests.state.support import PROFILE, Queue, new_item
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import PROFILE, new_item
 
 NODES = ("n1", "n2", "n3", "n4")
 TIMEOUT_MS = 10_000
@@ -27,17 +26,21 @@ def gang(name: str, size: int, **more: Any) -> Any:
     return new_item(name, gang_size=size, gang_timeout_ms=TIMEOUT_MS, **more)
 
 
-class GangCluster(Queue):
+class GangCluster(Scheduled):
     """A queue, and each worker's current (work_id, token) or None. ``most`` is each submitter's lease quota."""
 
-    def __init__(self, most: int | None = None) -> None:
-        super().__init__(LIMITS)
+    def __init__(self, most: int | None = None, version: int = COMMAND_VERSION) -> None:
+        super().__init__(LIMITS, version)
         self.most = most
         if most is not None:
             self.done(ops.SetShares((("*", "leases", most),)))
         for name in NODES:
             self.do(ops.RegisterNode(name, 1, ("worker",), None, b"\x80", (), "1.0"))
         self.runs: dict[str, tuple[str, int] | None] = dict.fromkeys(NODES)
+
+    @property
+    def checks_every(self) -> int:
+        return 1 if len(self.tables.items) < 10 else 47
 
     def claim_on(self, node_id: str, step_ms: int = 0, lease_ms: int | None = None) -> None:
         answer = self.done(ops.Claim(node_id, None, 1, lease_ms, None), step_ms)
@@ -60,12 +63,6 @@ class GangCluster(Queue):
 
     def check(self) -> None:
         tables = self.machine.tables
-        assert len(tables.gang_reservations) <= 1
-        # A cooldown of up to the longest reservation timeout may precede the reservation.
-        assert all(
-            one.until_log_ms <= self.log_ms + 2 * RESERVATION_TIMEOUT_MS_MAX
-            for one in tables.gang_reservations.values()
-        )
         leases = max(tables.indexes.leased_of.values(), default=0)
         assert self.most is None or leases <= self.most, "the lease quota is exceeded"
         for item in tables.items.values():
@@ -178,8 +175,7 @@ def test_gangs_that_never_form_waste_at_most_half_of_the_time(gangs: int) -> Non
     cluster, spent_ms, lasts_ms, step_ms, now_ms = GangCluster(), 0, 2_000, 1_000, 0
     cluster.done(ops.AddBatch(tuple(gang(f"g{n}", 4, work_type="training", class_key=f"{n}") for n in range(gangs))))
     ends_ms = dict.fromkeys(NODES[:3], 0)
-    # Each timeout is followed by a cooldown of the same length.
-    while cluster.count("GANG_TIMED_OUT") < gangs + 2 or cluster.log_ms < cooldown_until(cluster.machine.tables):
+    while now_ms < 4 * TIMEOUT_MS:
         cluster.do(ops.Add(new_item(f"a{now_ms}")), step_ms)
         cluster.do(ops.Add(new_item(f"b{now_ms}")))
         for node_id in ends_ms:

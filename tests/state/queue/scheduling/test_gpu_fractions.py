@@ -19,7 +19,8 @@ from ringraft.state.model import Command, Rejected
 from ringraft.state.records import VoterTable
 from ringraft.worker.machine.gpus import Gpus
 from tests.breadth import examples
-from tests.state.support import Queue, new_item, restored, row
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import new_item, restored, row
 
 H100 = {"name": "NVIDIA H100 80GB HBM3", "vram_gb": 80}
 RTX = {"name": "NVIDIA GeForce RTX 4090", "vram_gb": 24}
@@ -29,7 +30,7 @@ def needing(count, **more):
     return new_item(requirements=msgpack.packb({"gpu": {"count": count}}), **more)
 
 
-class Cluster(Queue):
+class Cluster(Scheduled):
     """A queue whose workers all have the same cards."""
 
     def __init__(self, cards, workers=("w1",)):

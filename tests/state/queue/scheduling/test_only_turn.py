@@ -5,6 +5,7 @@ import random
 import pytest
 
 from ringraft.state.commands import Add, Claim, Complete, Release
+from ringraft.state.legacy import claims as legacy_claims
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Entry, Epoch, NewItem
 from ringraft.state.queue.decide import claim
@@ -32,11 +33,11 @@ def history(version):
     return seen
 
 
-@pytest.mark.parametrize("version", [BASELINE, COMMAND_VERSION])
+@pytest.mark.parametrize("version", [BASELINE, 12, COMMAND_VERSION])
 def test_the_only_turn_is_what_the_fair_queue_would_grant(monkeypatch, version):
-    turns = []
-    monkeypatch.setattr(claim, "only_turn", lambda *asked: turns.append(only_turn(*asked)) or turns[-1])
+    module, turns = claim if version == COMMAND_VERSION else legacy_claims, []
+    monkeypatch.setattr(module, "only_turn", lambda *asked: turns.append(only_turn(*asked)) or turns[-1])
     quick = history(version)
-    monkeypatch.setattr(claim, "only_turn", lambda *_: None)
+    monkeypatch.setattr(module, "only_turn", lambda *_: None)
     assert quick == history(version)
     assert None in turns and any(turns) == (version > BASELINE)

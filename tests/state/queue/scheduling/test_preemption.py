@@ -6,19 +6,21 @@ import msgpack
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from ringraft.scheduling.plan import CLAIM_MS_MAX
+from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
-from ringraft.state.queue.decide.preempt import PREEMPT_AFTER_MS, RESERVATION_MS
 from tests.breadth import examples
-from tests.state.support import PROFILE, Queue, new_item
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import PROFILE, new_item
 
 NODES = ("n1", "n2")
 GPU = msgpack.packb({"gpu": {}})
 CAPABILITIES = msgpack.packb({"gpus": [{"name": "a"}]})
 
 
-class GpuCluster(Queue):
+class GpuCluster(Scheduled):
     """Workers with one GPU each. ``runs`` maps the items that each still runs to their tokens, even without a lease."""
 
     def __init__(self, margin: int) -> None:
@@ -58,7 +60,8 @@ def test_preemption_is_off_by_default() -> None:
     cluster = GpuCluster(0)
     cluster.done(ops.Add(new_item("low", priority=0, requirements=GPU)))
     cluster.claim_and_start("n1")
-    cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU)))
+    cluster.renew("n1")
+    cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU, target_node="n1")))
     assert cluster.renew("n1", PREEMPT_AFTER_MS) == {}
 
 
@@ -67,7 +70,8 @@ def test_an_item_whose_program_has_exited_is_not_preempted() -> None:
     cluster.done(ops.Add(new_item("low", priority=0, requirements=GPU)))
     cluster.claim_and_start("n1")
     cluster.done(ops.Renew("n1", (ops.LeaseRef("low", cluster.runs["n1"]["low"], has_exited=True),)))
-    cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU)))
+    cluster.renew("n1")
+    cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU, target_node="n1")))
     assert cluster.renew("n1", PREEMPT_AFTER_MS) == {}
     assert cluster.claim_and_start("n1") == ["high"]
 
@@ -76,12 +80,13 @@ def test_an_item_preempts_again_only_after_its_reservation_expires() -> None:
     cluster = GpuCluster(10)
     cluster.done(ops.AddBatch(tuple(new_item(name, requirements=GPU) for name in ("a", "b"))))
     assert cluster.claim_and_start("n1") + cluster.claim_and_start("n2") == ["a", "b"]
+    assert cluster.renew("n1") == cluster.renew("n2") == {}
     cluster.done(ops.Add(new_item("high", priority=60, requirements=GPU, work_type="training")))
     assert cluster.renew("n1", PREEMPT_AFTER_MS) == {"a": "preempted"}
     assert cluster.renew("n2") == {}, "one preemption is enough"
-    assert cluster.renew("n2", RESERVATION_MS // 4) == {}
+    assert cluster.renew("n2", CLAIM_MS_MAX // 4) == {}
     for _ in range(3):
-        cluster.renew("n2", RESERVATION_MS // 4)
+        cluster.renew("n2", CLAIM_MS_MAX // 4)
     assert not cluster.runs["n2"], "the reservation of n1 has expired"
     assert cluster.claim_and_start("n2") == ["high"]
 
@@ -91,6 +96,7 @@ def test_a_preempted_item_can_complete_until_it_is_granted_again() -> None:
     cluster.done(ops.AddBatch(tuple(new_item(name, requirements=GPU) for name in ("a", "b"))))
     cluster.claim_and_start("n1")
     cluster.claim_and_start("n2")
+    assert cluster.renew("n1") == {}
     tokens = {**cluster.runs["n1"], **cluster.runs["n2"]}
     cluster.done(ops.AddBatch(tuple(new_item(name, priority=60, requirements=GPU) for name in ("c", "d"))))
     assert cluster.renew("n1", PREEMPT_AFTER_MS) | cluster.renew("n2") == {"a": "preempted"}

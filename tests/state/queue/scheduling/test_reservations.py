@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from chaos.sim.mixed_fleet import MixedFleet, load_of
+from ringraft.scheduling.plan import STAY_MS_MIN
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
-from tests.breadth import by_tier
-from tests.state.support import Queue, create, new_item, restored
+from tests.scheduling.scheduled import Scheduled
+from tests.state.support import create, new_item
 
 CARD = {"name": "A100", "vram_gb": 80}
 
@@ -18,8 +18,10 @@ def needs(gpus):
     return msgpack.packb({"gpu": {"count": gpus}} if gpus else {"cpus": 1})
 
 
-class Fleet(Queue):
+class Fleet(Scheduled):
     """Workers with four GPUs, which zoe's items have filled. In a tie, bob has his turn before her."""
+
+    checks_every = 7
 
     def __init__(self, *workers, small=1):
         super().__init__(Limits(lease_default_ms=600_000))
@@ -28,7 +30,9 @@ class Fleet(Queue):
             self.add(f"small-{number}", small, priority=0)
         for name in workers:
             self.done(
-                ops.RegisterNode(name, 1, ("worker",), None, msgpack.packb({"gpus": [CARD] * 4, "cpus": 8}), (), "1")
+                ops.RegisterNode(
+                    name, 1, ("worker",), None, msgpack.packb({"gpus": [CARD] * 4, "cpus": 8}), (), "1", slots=16
+                )
             )
             self.running[name] = []
             self.take(name)
@@ -38,6 +42,8 @@ class Fleet(Queue):
 
     def take(self, node_id):
         claimed = self.claim(node_id, 16, step_ms=10)
+        for item in claimed:
+            self.done(ops.Start(item["work_id"], item["lease"]["token"]))
         self.running[node_id] += claimed
         return [item["work_id"] for item in claimed]
 
@@ -47,9 +53,6 @@ class Fleet(Queue):
         self.done(ops.Complete(item["work_id"], item["lease"]["token"]))
         return self.take(node_id)
 
-    def why(self, work_id):
-        return self.machine.why(work_id)
-
 
 @pytest.mark.parametrize("by", ["zoe", "bob"])
 @pytest.mark.parametrize("small", [1, 0.5])
@@ -58,14 +61,14 @@ def test_an_item_for_all_gpus_starts_when_the_running_ones_have_ended(by, small)
     fleet.add("large", 4, by, priority=100)
     got = [fleet.refill("w1") for _ in range(len(fleet.running["w1"]))]
     assert got[-1] == ["large"] and not any(got[:-1])
-    assert not fleet.machine.tables.reservations and len(fleet.refill("w1")) == 4 / small
+    assert not fleet.reserved() and len(fleet.refill("w1")) == 4 / small
 
 
 def test_one_worker_is_reserved_and_why_names_it():
     fleet = Fleet("w1", "w2")
     fleet.add("large", 4, priority=100)
-    assert fleet.refill("w2") == [] and not fleet.machine.could_claim(ops.Claim("w2", None, 1, None, None))
-    restored(fleet)
+    assert fleet.refill("w2") == [] and not fleet.would_wake("w2")
+    fleet.change_leader()
     assert fleet.refill("w1") == ["small-8"]
     assert fleet.why("large")["reasons"][0]["detail"].startswith("w2 is reserved for it")
     assert fleet.why("small-9")["rejections"] == {"w1": "busy", "w2": "reserved"}
@@ -76,7 +79,7 @@ def test_one_worker_is_reserved_and_why_names_it():
 def test_no_worker_is_reserved_for_an_item_that_could_not_start_or_is_not_next(fields):
     fleet = Fleet("w1")
     fleet.add("large", **{"gpus": 4, "priority": 100} | fields)
-    assert fleet.refill("w1") == ["small-4"] and not fleet.machine.tables.reservations
+    assert fleet.refill("w1") == ["small-4"] and not fleet.reserved()
 
 
 @pytest.mark.parametrize("op", [ops.Cancel("large"), ops.SetShares((("bob", "leases", 0),))])
@@ -85,7 +88,7 @@ def test_a_reservation_ends_when_its_item_can_no_longer_start(op):
     fleet.add("large", 4, "bob")
     assert fleet.refill("w1") == []
     fleet.done(op)
-    assert fleet.take("w1") == ["small-4"] and not fleet.machine.tables.reservations
+    assert fleet.take("w1") == ["small-4"] and not fleet.reserved()
 
 
 def test_a_reserved_worker_takes_what_fits_beside_and_what_has_a_higher_priority():
@@ -102,7 +105,9 @@ def test_a_reservation_leaves_a_worker_whose_item_does_not_end():
     fleet = Fleet("w1", "w2")
     fleet.add("large", 4, priority=100)
     assert [fleet.refill("w1") for _ in range(3)] == [[], [], []]
+    fleet.done(ops.Tick(), STAY_MS_MIN)
     assert [len(fleet.refill("w2")) for _ in range(4)] == [1, 1, 1, 0]
+    assert fleet.reserved() == ["w2"]
     assert len(fleet.take("w1")) == 3
     assert [fleet.refill("w2") for _ in range(3)] == [[], [], ["large"]]
 
@@ -112,7 +117,7 @@ def test_a_reservation_leaves_a_drained_worker():
     fleet.add("large", 4, priority=100)
     assert fleet.refill("w1") == []
     fleet.done(ops.DrainNode("w1"))
-    assert fleet.refill("w2") == [] and list(fleet.machine.tables.reservations) == ["w2"]
+    assert fleet.refill("w2") == [] and fleet.reserved() == ["w2"]
 
 
 def test_a_campaign_with_large_items_gets_its_turns():
@@ -122,13 +127,3 @@ def test_a_campaign_with_large_items_gets_its_turns():
         if fleet.refill("w1") and fleet.running["w1"][0]["work_type"] == "selfplay":
             break
     assert [item["work_type"] for item in fleet.running["w1"]] == ["selfplay"]
-
-
-@pytest.mark.parametrize("seed", range(by_tier(2, long=40)))
-def test_no_large_job_waits_for_ever_on_a_mixed_fleet(seed):
-    outcome = MixedFleet(load_of(seed), seed).run()
-    assert outcome.violation is None and outcome.waits_ms
-
-
-def test_the_simulator_finds_that_large_jobs_starved_in_version_11():
-    assert "has waited" in MixedFleet(load_of(1), 1, version=11).run().violation
