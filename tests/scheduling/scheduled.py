@@ -4,7 +4,7 @@ from ringraft.scheduling.reasons import standing_of
 from ringraft.scheduling.scheduler import Scheduler
 from ringraft.state import commands as ops
 from ringraft.state.encoding.versions import fit_to_version
-from ringraft.state.model import COMMAND_VERSION, Command
+from ringraft.state.model import Command
 from tests.state.support import LIMITS, Queue, restored
 
 
@@ -14,7 +14,7 @@ class Scheduled(Queue):
     checks_every = 1
     """Checking the invariants reads every item, so tests with long logs check only some of their entries."""
 
-    def __init__(self, limits=LIMITS, version=COMMAND_VERSION):
+    def __init__(self, limits=LIMITS, version=None):
         self.scheduler = Scheduler()
         super().__init__(limits, version)
 

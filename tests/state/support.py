@@ -12,19 +12,7 @@ from hypothesis import settings
 from ringraft.state import commands as ops
 from ringraft.state import invariants
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import (
-    COMMAND_VERSION,
-    Applied,
-    Command,
-    Done,
-    Entry,
-    Epoch,
-    Key,
-    Limits,
-    NewItem,
-    Outcome,
-    Rejected,
-)
+from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Key, Limits, NewItem, Outcome, Rejected
 from ringraft.state.records import CampaignOrder, VoterRecord
 from ringraft.state.training import loops
 from ringraft.training.controller.run import decide
@@ -47,8 +35,8 @@ BASE = msgpack.packb({"board_type": "hex8"})
 class Queue:
     """A state machine with its log. The invariants are checked after every entry."""
 
-    def __init__(self, limits: Limits = LIMITS, version: int = COMMAND_VERSION) -> None:
-        self.machine = StateMachine(strict=True, version=version)
+    def __init__(self, limits: Limits = LIMITS, version: int | None = None) -> None:
+        self.machine = newest() if version is None else StateMachine(strict=True, version=version)
         self.entries: list[Entry] = []
         self.log_ms = 0
         self.applied: Applied | None = None

@@ -70,11 +70,16 @@ class Toy:
             await self.play_matches()
             await self.read_ratings()
             await self.play_matches()
-            if generations.newest(self.run.tables, KEY) >= generation or not await self.work("training", "selfplay"):
+            if generations.newest(self.run.tables, KEY) >= generation or not await self.train_or_play():
                 break
         machine = node.replica.machine
         invariants.check(machine)
         assert StateMachine.restore(list(machine.snapshot())).digest() == machine.digest()
+
+    async def train_or_play(self):
+        """A loop with an end judges a model only after the games that run beside its training, so those go first."""
+        played = await self.work("selfplay") if self.loop.order is None else None
+        return played or await self.work("training", "selfplay")
 
     async def read_ratings(self):
         node = self.run.api.node
