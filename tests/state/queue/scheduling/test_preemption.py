@@ -6,7 +6,7 @@ import msgpack
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.scheduling.plan import CLAIM_MS_MAX
+from ringraft.scheduling.plan import SAVE_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
@@ -84,9 +84,9 @@ def test_an_item_preempts_again_only_after_its_reservation_expires() -> None:
     cluster.done(ops.Add(new_item("high", priority=60, requirements=GPU, work_type="training")))
     assert cluster.renew("n1", PREEMPT_AFTER_MS) == {"a": "preempted"}
     assert cluster.renew("n2") == {}, "one preemption is enough"
-    assert cluster.renew("n2", CLAIM_MS_MAX // 4) == {}
-    for _ in range(3):
-        cluster.renew("n2", CLAIM_MS_MAX // 4)
+    for _ in range(SAVE_MS_MAX // 20_000 - 1):
+        assert cluster.renew("n2", 20_000) == {}, "the first job may still be saving"
+    cluster.renew("n2", 20_000)
     assert not cluster.runs["n2"], "the reservation of n1 has expired"
     assert cluster.claim_and_start("n2") == ["high"]
 
