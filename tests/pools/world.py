@@ -20,6 +20,7 @@ from ringraft.pools import document
 from ringraft.pools.demand import RunTimes
 from ringraft.pools.providers.base import Phase
 from ringraft.rescue.generation import start_generation
+from ringraft.scheduling.scheduler import Scheduler
 from ringraft.state import commands as ops
 from ringraft.state import invariants
 from ringraft.state.machine import StateMachine
@@ -108,6 +109,7 @@ class World:
         self.capabilities, self.work_types = {"cpus": 4, "memory_gb": 32, "gpus": [RTX]}, None
         self.workers, self.due_ms, self.gpu_faults = {}, {}, {}
         self.each_second = lambda: None
+        self.scheduler = Scheduler()
         if machine is None:
             self.done(ops.Begin("v1"))
             self.done(ops.Configure(Limits(lease_default_ms=30_000)))
@@ -121,6 +123,7 @@ class World:
         epoch = self.machine.epoch if self.machine.index else Epoch(1, 1)
         entry = Entry(self.clock.monotonic_ms(), self.clock.wall_ms(), epoch, (Command(op),))
         applied = self.machine.apply(self.machine.index + 1, entry)
+        self.scheduler.applied(entry, applied)
         self.runs.applied(self.tables, applied)
         if self.leader is not None:
             self.leader.duty.applied(applied)
@@ -252,4 +255,7 @@ class World:
             elif item.grant.expires_log_ms - self.tables.log_ms < 20_000:
                 self.do(ops.Renew(name, (ops.LeaseRef(work_id, token),)))
         if self.claims and name not in self.unwell and name not in self.tables.indexes.leases:
-            self.do(ops.Claim(name, self.work_types, 1, None, None))
+            claim = ops.Claim(name, self.work_types, 1, None, None)
+            if self.tables.indexes.gangs:
+                claim = self.scheduler.choose(self.tables, claim, self.clock.monotonic_ms())
+            self.do(claim)
