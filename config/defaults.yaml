@@ -192,6 +192,7 @@ worker:
   executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments, inputs, collect, warm
   allow_code: false        # run code that admins and developers upload (bundles), as worker.user; needs a cluster secret
   secrets: {}              # NAME: file. `ringraft run --secret NAME` sets the variable NAME to the text of that file
+  allow_secrets: []        # names from `ringraft secret set` that this worker may get, or "*" for all; outside a pool it needs a trusted token
   trial: null              # set only by `ringraft pool try`: the hash of the trial that its machine may run
   setup_timeout_s: 3600    # timeout of a bundle's setup command; enough to install PyTorch over a slow link
   bundle_cache_gb: 20      # cache of bundles and their setup output; above this size the least recently used idle ones are removed

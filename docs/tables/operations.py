@@ -11,16 +11,15 @@ from itertools import pairwise
 from docs.tables.render import fields, limits, size, table
 from ringraft.api.server.bodies import item_object
 from ringraft.api.work import compare
-from ringraft.base import bundle, credentials, packed_directory, rows, run_config
+from ringraft.base import bundle, credentials, packed_directory, rows, run_config, secret_values
 from ringraft.base.item_fields import REQUIREMENTS
 from ringraft.client import runs
 from ringraft.config import load_settings
 from ringraft.data import catalog, output
 from ringraft.data.comparison import table as comparison
 from ringraft.pools.document import POOL
-from ringraft.run import secrets
 from ringraft.settings.tree import NodeEntry
-from ringraft.state.cluster.decide import credential, enrolment
+from ringraft.state.cluster.decide import credential, enrolment, secret
 from ringraft.state.pools import decide as pools
 from ringraft.state.training.decide.promotion import FORMER_MAX
 from ringraft.worker.bundles.cache import BUNDLES_MAX
@@ -55,7 +54,8 @@ _JOBS = {
     "One item's command and values": size(runs.CONFIG_BYTES_MAX),
     "A file of rows": f"{size(rows.FILE_BYTES_MAX)} and {rows.ROWS_MAX:,} rows",
     "Entries of an input directory": f"{packed_directory.ENTRIES_MAX:,}",
-    "A secret of `worker.secrets`": size(secrets.BYTES_MAX),
+    "A secret": size(secret_values.BYTES_MAX),
+    "Stored secrets": f"{secret.STORED_MAX}",
     "Files of a checkpoint": f"{checkpoint_files.ENTRIES_MAX:,}",
     "Files in `{out}`, over all attempts of a job": f"{output_packs.FILES_MAX:,}",
     "Kept output of an attempt": f"the first {size(output.HEAD_BYTES)} and the last {size(output.TAIL_BYTES)}",

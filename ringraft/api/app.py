@@ -80,6 +80,7 @@ from ringraft.api.work import (
     policy,
     schedules,
     search,
+    secrets,
 )
 from ringraft.api.work import routes as work
 from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
@@ -143,12 +144,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *result_exclusions.routes(),
         *result_imports.routes(),
         *agent_names.routes(),
-        *admin.routes(),
-        *config.routes(),
-        *tokens.routes(),
-        *notify.routes(),
-        *audit.routes(),
-        *backup.routes(),
+        *_admin_routes(),
         *data.routes(),
         *sync.routes(),
         *file_check.routes(),
@@ -156,6 +152,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *relay.routes(),
         *metrics.routes(),
         *search.routes(),
+        *secrets.routes(),
         *machines.routes(),
         *pools.routes(),
         *progress.routes(),
@@ -173,6 +170,10 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
     summary = "Get the OpenAPI document"
     table.append(Route("GET", "/openapi.json", serve, (Role.READER,), summary, "health", [described], is_local=True))
     return table
+
+
+def _admin_routes() -> list[Route]:
+    return [*admin.routes(), *config.routes(), *tokens.routes(), *notify.routes(), *audit.routes(), *backup.routes()]
 
 
 def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.Application:

@@ -162,6 +162,11 @@ ENROL: Final = Effect(
     "enrol a worker",
     undo="`token revoke`",
 )  # fmt: skip
+SET_SECRET: Final = Effect(
+    "set_secret", Area.ACCESS, Role.DEVELOPER,
+    "set, replace or remove a stored secret, which every developer's programs can use",
+    undo="`secret set`",
+)  # fmt: skip
 LOCK_FLEET: Final = Effect(
     "lock_fleet", Area.ACCESS, Role.ADMIN,
     "take, renew or release the lock of fleet updates",
@@ -182,6 +187,11 @@ REPORT: Final = Effect(
     "report", Area.ROUTINE, Role.WORKER,
     "claim items and report on them",
     undo="`node ban`",
+)  # fmt: skip
+READ_SECRET: Final = Effect(
+    "read_secret", Area.ROUTINE, Role.WORKER,
+    "get a stored secret that its running item names, if its pool or its owner allows that",
+    undo="Revoke the key where it was issued",
 )  # fmt: skip
 
 TABLE: Final = tuple(value for value in list(globals().values()) if isinstance(value, Effect))

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from ringraft.base import gitignore, mac_files
+from ringraft.base import gitignore, mac_files, secret_values
 
 BUNDLE_BYTES_MAX: Final = 512 << 20
 """The size is limited because every worker downloads every version. Models and data sets belong in input files."""
@@ -84,7 +84,9 @@ def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files
                     archive.addfile(member)
         with to.open("rb") as file:
             sha256 = hashlib.file_digest(file, "sha256").hexdigest()
-        return Bundle(sha256, to.stat().st_size, sum(not one.isdir() for one in members), _warnings(walk, members))
+        files = [member.name for member in members if not member.isdir()]
+        warnings = (*_warnings(walk, members), *secret_values.file_warnings(files, "list it in .ringraftignore"))
+        return Bundle(sha256, to.stat().st_size, len(files), warnings)
     except OSError as error:
         raise BundleError(f"cannot pack {directory}: {error}") from error
 

@@ -80,6 +80,11 @@ class Kind(StrEnum):
         Area.NODES,
         "A receiver of [notifications](../notifications.md#delivery) gets no messages.",
     )
+    SECRET_UNREADABLE = (
+        "secret_unreadable",
+        Area.NODES,
+        "A [stored secret](../security.md#stored-secrets) cannot be decrypted.",
+    )
     CHECK_FAILED = "check_failed", Area.NODES, "One of the leader's checks has a bug, so its problems are not listed."
 
     NO_WORKER = "no_worker", Area.WORK, "[Items wait](../failures.md#work-waits) that no worker can run."

@@ -26,6 +26,9 @@ VARIABLE: Final = String(
     r"^(?!RINGRAFT_)[A-Za-z_][A-Za-z0-9_]*$",
     "a variable name of letters, digits and _ that does not start with RINGRAFT_",
 )
+ALLOWED_SECRETS: Final = Array(
+    String(128, 1, r"^(\*|[A-Za-z_][A-Za-z0-9_]*)$", "a secret's name, or * for all"), MEMBERS_MAX
+)
 FILE_NAME: Final = String(255, 1, r"^(?!\.\.?$)[^/\x00]+$", "a file name without a directory")
 SETUP_FILES: Final = Array(
     String(4096, 1, r"^(?!/)(?!(.*/)?\.\.(/|$))[^\x00]+$", "a relative path inside the uploaded directory"),
@@ -46,7 +49,7 @@ CONFIG: Final = Object(
         "directories": Field(Array(FILE_NAME, MEMBERS_MAX), "The names of the inputs that are packed directories."),
         "executable": Field(Array(FILE_NAME, MEMBERS_MAX), "The names of the input files that are made executable."),
         "env": Field(Map(TEXT, MEMBERS_MAX, VARIABLE), "Environment variables."),
-        "secrets": Field(Array(VARIABLE, SECRETS_MAX), "Environment variables to set from `worker.secrets`."),
+        "secrets": Field(Array(VARIABLE, SECRETS_MAX), "The secrets that it gets as variables."),
         "index": Field(Integer(), "The item's index in its job array."),
         "values": Field(Map(TEXT, MEMBERS_MAX, String(128, 1)), "The value of each `{NAME}` in `command` and `env`."),
     }

@@ -62,6 +62,7 @@ SECTIONS = {
     },
     "Security and recovery": {
         "token": ("admin.token:token", "Create, list and revoke API tokens."),
+        "secret": ("admin.secret:secret", "Store API keys for jobs and games."),
         "tls": ("admin.tls:tls", "Create and inspect TLS certificates."),
         "audit": ("admin.audit:audit", "Read or annotate the audit log."),
         "backup": ("admin.backup:backup", "Back up and restore the cluster's state."),

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from ringraft.client.ratings import Ratings
     from ringraft.client.records import Added, Event, Job, Lease, WorkItem
     from ringraft.client.router import Router
+    from ringraft.client.secrets import Secrets
     from ringraft.client.stream import Stream
     from ringraft.client.training import Datasets, Games, Models
     from ringraft.client.work import LeaseGone, Work
@@ -36,13 +37,35 @@ if TYPE_CHECKING:
 __all__ = [
     "Added", "Answer", "ApiError", "Campaigns", "Client", "ClientError", "CmaesRuns", "Datasets", "Event", "Files",
     "Games", "Gauntlets", "Job", "Lease", "LeaseGone", "Lock", "LockLost", "Loops", "Models", "Nodes", "Notifications",
-    "Pools", "Queue", "Ratings", "Router", "Schedules", "Stream", "SyncQueue", "Tournaments", "TransferError",
+    "Pools", "Queue", "Ratings", "Router", "Schedules", "Secrets", "Stream", "SyncQueue", "Tournaments",
+    "TransferError",
     "Unreachable", "Work", "WorkItem", "Worker", "base_url",
 ]  # fmt: skip
 
-_MODULES = ("errors", "records", "automation", "files", "nodes", "notifications", "plans", "pools", "ratings",
-            "training", "cluster", "transfer", "artifacts", "work", "queue", "stream", "lock", "router", "subtasks",
-            "worker", "blocking")  # fmt: skip
+_MODULES = (
+    "errors",
+    "records",
+    "automation",
+    "files",
+    "nodes",
+    "notifications",
+    "plans",
+    "pools",
+    "ratings",
+    "secrets",
+    "training",
+    "cluster",
+    "transfer",
+    "artifacts",
+    "work",
+    "queue",
+    "stream",
+    "lock",
+    "router",
+    "subtasks",
+    "worker",
+    "blocking",
+)
 """The modules that are searched for a name in ``__all__``, those with the cheapest imports first."""
 
 if not TYPE_CHECKING:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.base import run_config
+from ringraft.base import run_config, secret_values
 from ringraft.base.schema import ID_CHARS_MAX
 from ringraft.client import runs
 from ringraft.client.artifacts import group_items
@@ -238,6 +238,7 @@ async def _configs(
         return configs, []
     await runs.check_may_upload_code(client, "running a command")
     warnings = runs.placeholder_warnings(_placeholders(commands[0]), commands[0]) if changes.command else []
+    warnings += secret_values.variable_warnings({name: commands[0]["env"][name] for name in changes.env})
     # A setup needs a bundle, which is empty without a working directory.
     bundled = [config for config in commands if changes.workdir or ("setup" in config and "bundle" not in config)]
     submission = runs.Submission(bundled or [{}], changes.workdir, inputs, warnings)

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgpack
 
-from ringraft.base import approval, packed_directory, run_config
+from ringraft.base import approval, packed_directory, run_config, secret_values
 from ringraft.base.bundle import BundleError, pack
 from ringraft.base.byte_sizes import format_bytes
 from ringraft.base.rows import Commas, Rows, as_argument, read_rows
@@ -95,6 +95,7 @@ class Submission:
             found.configs = _configs_of_rows(common, rows, used, found.inputs)
             found.warnings += rows.warnings
         found.warnings += placeholder_warnings(used, found.configs[0]) + found._file_warnings(common["command"])
+        found.warnings += secret_values.variable_warnings(common.get("env", {}))
         if not setup:  # A setup may fetch the script.
             found.warnings += found._script_warnings(common["command"])
         return found
@@ -365,6 +366,8 @@ async def upload(client: Client, submission: Submission, report: StepProgress) -
     Return their hashes as the config fields ``bundle`` and ``inputs``.
     """
     uploads = await _check_inputs(client, submission.inputs)
+    paths = _input_paths(submission.inputs)
+    submission.warnings += await asyncio.to_thread(secret_values.file_warnings, paths, "leave it out of --input")
     files: dict[str, Any] = {}
     if submission.workdir is not None or "setup" in submission.configs[0]:
         with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
@@ -385,6 +388,14 @@ async def upload(client: Client, submission: Submission, report: StepProgress) -
         with _input_errors(measured.path):
             files.setdefault("inputs", {})[name] = await measured.put(client, partial(report, f"input {name}"))
     return files
+
+
+def _input_paths(inputs: Mapping[str, Path]) -> Iterator[str]:
+    for name, path in inputs.items():
+        if path.is_file():
+            yield name
+        for directory, _, files in os.walk(path):
+            yield from (f"{directory}/{file}" for file in files)
 
 
 async def _check_inputs(client: Client, inputs: Mapping[str, Path]) -> dict[str, Upload]:

@@ -115,6 +115,11 @@ STAGE_FIELDS: Final = {
         Anything(), "The program and its arguments, as a list or a string.", required=True, fix=_COMMAND_FIX
     ),
     "env": _ENV,
+    "secrets": Field(
+        Array(VARIABLE, SECRETS_MAX),
+        "The secrets that the command gets as variables. `game check` takes them from your environment.",
+        fix="write a list of names such as [WANDB_API_KEY]",
+    ),
     "requirements": Field(
         REQUIREMENTS,
         "`gpu`, `cpus`, `memory_gb` and `labels`, as for any item. A stage that asks for no GPU sees none.",
@@ -218,9 +223,9 @@ GAME: Final = Object(
         ),
         "setup_secrets": Field(
             Array(VARIABLE, SECRETS_MAX),
-            "Names in `worker.secrets` that only the setup gets, as variables. It fails on a worker that lacks one. "
+            "The secrets that only the setup gets, as variables. Only workers that have them get the game's items. "
             "`game check` takes them from your environment.",
-            fix="write a list of names in worker.secrets",
+            fix="write a list of names such as [PIP_INDEX_URL]",
         ),
         "env": _ENV,
         "params": Field(
@@ -295,6 +300,7 @@ class Stage:
     continuous: bool = False
     """For ``selfplay``: whether the command plays until it is stopped."""
     report_s: float = REPORT_S_DEFAULT
+    secrets: tuple[str, ...] = ()
 
     @property
     def asks_for_gpu(self) -> bool:
@@ -345,6 +351,11 @@ class Manifest:
     def board_type(self) -> str:
         """The name that items give, such as ``discs.hex7``."""
         return RunKey.join_board(self.name, self.board)
+
+    @property
+    def secrets(self) -> list[str]:
+        """The secrets of the setup and of all stages."""
+        return sorted({*self.setup_secrets, *(name for stage in self.stages.values() for name in stage.secrets)})
 
     @property
     def board_params(self) -> frozenset[str]:
@@ -538,6 +549,7 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         placeholders=frozenset(placeholders),
         warm=fields.get("warm", False),
         env=fields.get("env", {}),
+        secrets=tuple(fields.get("secrets", ())),
         requirements=needs or None,
         timeout_s=fields.get("timeout_s"),
         grace_s=fields.get("grace_s"),
@@ -626,6 +638,9 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             yield "selfplay.data", f'{shown(pattern)} {fault}; write a pattern relative to {{out}}, such as "**/*.npz"'
     for name in PLACEHOLDERS:
         stage = _map_at(game, name)
+        for variable in (*_map_at(game, "env"), *_map_at(stage, "env")):
+            if isinstance(stage.get("secrets"), list) and variable in stage["secrets"]:
+                yield f"{name}.secrets", f"{variable} is also under env, which would replace it; remove it there"
         gpu = _map_at(stage, "requirements").get("gpu")
         if isinstance(gpu, str):
             # Read as a name, "gpu: 1" would wait forever for a GPU model called "1".

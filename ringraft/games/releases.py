@@ -37,6 +37,7 @@ ADDED_IN: Final = {
     ),
     7: ("selfplay.parallel_games", "match.parallel_games", "points", "match.deals_per_round", "train.stable_names"),
     8: ("selfplay.continuous", "selfplay.report_s", "selfplay.{models_dir}"),
+    9: ("selfplay.secrets", "train.secrets", "match.secrets", "tune.secrets"),
 }
 """The fields and placeholders that each release added. The settings under ``loop`` declare their own ``since``."""
 _RELEASE_OF: Final = {

@@ -20,6 +20,7 @@ from ringraft.api.training.outcomes import outcome_of
 from ringraft.archive.store import Archive
 from ringraft.archive.usage import SAMPLE_S as USAGE_SAMPLE_S
 from ringraft.archive.usage import Usage
+from ringraft.auth.sealing import secrets_cipher
 from ringraft.base.address import split_address
 from ringraft.base.clock import SystemClock
 from ringraft.base.cluster_id import full_id, propose_base_id
@@ -40,6 +41,7 @@ from ringraft.data.traffic import LAST_REPORT_S
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.duties.pools import Pools
+from ringraft.duties.secrets import RESEAL_S, Resealer
 from ringraft.duties.store_upkeep import StoreUpkeep
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import Member, Report
@@ -510,6 +512,8 @@ class Node:
                 self.loops,
                 lambda notice: outcome_of(self, notice),
             )
+            resealer = Resealer(self.voter.duty_context, secrets_cipher(self.settings.auth.keys()))
+            self.loops.every("secrets", RESEAL_S, resealer.run)
             start_sealer(self.voter, self.transfers, self.objects, self.settings, self.loops)
             if self.objects is not None:
                 assert self._directory is not None

@@ -16,6 +16,7 @@ from ringraft.base import schema
 from ringraft.base.as_typed import coerce
 from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
 from ringraft.base.providers import KUBERNETES, PAID, PROVIDERS, WITH_IMAGE
+from ringraft.base.run_config import ALLOWED_SECRETS
 from ringraft.base.schema import Fault, Field, escape
 from ringraft.pools.images import image_warnings
 from ringraft.pools.providers.pod_overlay import chooses_nodes
@@ -148,7 +149,9 @@ def faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
             yield Fault(f"/worker/{escape(name)}", f"is not a setting of workers{hint}")
             continue
         try:
-            settings.convert(f"worker.{name}", value, text=False)
+            converted = settings.convert(f"worker.{name}", value, text=False)
+            if name == "allow_secrets":
+                yield from schema.Checker(ALLOWED_SECRETS).faults(list(converted), f"/worker/{name}")
         except settings.Fault as fault:
             yield Fault(f"/worker/{name}", str(fault))
 
@@ -172,6 +175,11 @@ def warnings(pool: Mapping[str, Any]) -> Iterator[str]:
         yield f"there is no budget, so the pool may spend up to {dollars(most)} a day without end"
     if provider not in PAID and "budget" in pool:
         yield f"budget has no effect, because the machines of {provider} have no price"
+    if provider in PAID and pool.get("worker", {}).get("secrets"):
+        yield (
+            "worker.secrets names files, which a rented machine has only if its image does; "
+            "use ringraft secret set and worker.allow_secrets instead"
+        )
 
 
 def order_of(pool: Mapping[str, Any]) -> PoolOrder:

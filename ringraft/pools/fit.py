@@ -15,6 +15,7 @@ import msgpack
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.pools.document import Pool
 from ringraft.pools.providers.base import Offer
+from ringraft.state.cluster.decide.secret import ALLOWED, with_stored_secrets
 from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
 from ringraft.state.model import RUN_TYPE
 from ringraft.state.queue.scheduling.offers import NO_CODE
@@ -31,7 +32,7 @@ BUILT_IN_TYPES: Final = frozenset({*STAGE_TYPES, *WORK_TYPE_ALIASES, "plan", "sy
 FIXES: Final = {
     "work_type": "give its workers an executor for that work type (worker.executors, worker.work_types, or the image)",
     NO_CODE: "set worker: {allow_code: true}",
-    "secret": "name the secret in worker.secrets",
+    "secret": "store the secret with ringraft secret set, and set worker: {allow_secrets: [NAME]}",
     "game": "use an image that has the game, or register the game",
     "node_limit": "raise the limit for all nodes on that work type",
     "gpu": "change gpu or gpu_count",
@@ -51,6 +52,7 @@ def software_refusal(tables: Tables, record: PoolRecord, pool: Pool, shape: Shap
     work_types, games = _predicted(tables, pool, shape) if record.sample is None else record.sample[:2]
     if work_types is not None and work_type not in work_types:
         return NO_CODE if is_run_shape(shape) and not pool.setting("allow_code") else "work_type"
+    games = with_stored_secrets(tables, games)
     if is_run_shape(shape):
         return run_refusal(shape.requirements, games)
     return game_refusal(tables, shape, games) if games else None
@@ -66,6 +68,7 @@ def _predicted(tables: Tables, pool: Pool, shape: ShapeKey) -> tuple[Collection[
         "code": allows_code,
         "types": {work_type: []} if is_shipped and work_type not in executors else {},
         "secrets": list(pool.setting("secrets") or ()),
+        ALLOWED: list(pool.setting("allow_secrets") or ()),
     }
     return offered.intersection(pool.setting("work_types") or offered), msgpack.packb(games)
 

@@ -190,6 +190,8 @@ class Registered(TypedDict):
     status: Literal["registered"]
     freed: int
     hop_key: NotRequired[str]
+    allow_secrets: NotRequired[list[str]]
+    """Those of the request that the node may get."""
     knows_games: NotRequired[bool]
     knows_price: NotRequired[bool]
 

@@ -134,6 +134,8 @@ class WorkItem(TypedDict):
     author: NotRequired[str]
     """The token that has added it, or its parent, schedule or campaign. The cluster secret's own items have none."""
     added_by: NotRequired[str]
+    secrets: NotRequired[list[str]]
+    """The names of the secrets that its game's stage and setup need."""
     runs_code: NotRequired[bool]
     waiting: NotRequired[str]
     copy_lease: NotRequired[Lease]

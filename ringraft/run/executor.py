@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import Any
 from ringraft.base import approval, pool_trial, run_config
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.run import program, secrets
-from ringraft.worker.executors import Executor, Executors, SecretMissing, Setup
+from ringraft.worker.executors import Executor, Executors, Setup
 from ringraft.worker.inherited import for_installers
 
 
@@ -33,9 +33,9 @@ def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir
         isolates_gpus=True,
         refusal=None if approved_dir is None else partial(_unapproved, approved_dir),
         secrets=partial(_read_secrets, files),
-        bind=partial(_with_bundle, files),
+        bind=_with_bundle,
     )
-    games = {name: _with_setup_secrets(each, files) for name, each in executors.bundled.items()}
+    games = {name: replace(each, secrets=executor.secrets) for name, each in executors.bundled.items()}
     return replace(executors, bundled={**games, RUN_TYPE: executor}, secrets=tuple(sorted(files)))
 
 
@@ -62,19 +62,7 @@ def _not_of_trial(digest: str, item: Mapping[str, Any]) -> str | None:
     return None if is_harmless or pool_trial.digest(config) == digest else "this machine was rented for another trial"
 
 
-def _with_setup_secrets(executor: Executor, files: Mapping[str, Path]) -> Executor:
-    """Return the executor with a ``setup`` that also reads the setup's secrets, and so may raise SecretMissing."""
-    if (read := executor.setup) is None:
-        return executor
-
-    def with_secrets(directory: Path) -> Setup | None:
-        setup = read(directory)
-        return setup and replace(setup, secret_values=_read_secrets(files, {"secrets": setup.secrets}))
-
-    return replace(executor, setup=with_secrets)
-
-
-def _with_bundle(files: Mapping[str, Path], executor: Executor, config: Mapping[str, Any]) -> Executor:
+def _with_bundle(executor: Executor, config: Mapping[str, Any]) -> Executor:
     """Return the executor for one item, with the item's bundle (its uploaded working directory) and setup command.
 
     The worker caches a bundle after its setup, so each combination of bundle and setup gets its own cache key.
@@ -93,16 +81,12 @@ def _with_bundle(files: Mapping[str, Path], executor: Executor, config: Mapping[
     described = [config["setup"], shared, depends_on, sorted(names)]
     variant = hashlib.sha256(json.dumps(described, sort_keys=True).encode()).hexdigest()
     # Keep the key short. It is part of the paths in a virtual environment's #! lines, whose length is limited.
-    bound = replace(executor, bundle=f"{config['bundle']}-{variant[:20]}", setup=lambda _: setup)
-    return _with_setup_secrets(bound, files)
+    return replace(executor, bundle=f"{config['bundle']}-{variant[:20]}", setup=lambda _: setup)
 
 
-def _read_secrets(files: Mapping[str, Path], config: Mapping[str, Any]) -> dict[str, str]:
-    """Read the secrets that the item asks for. They are read for each attempt, so a changed file needs no restart."""
-    names = config.get("secrets", ())
-    if missing := [name for name in names if name not in files]:
-        raise SecretMissing(f"this worker has no {', '.join(missing)} in worker.secrets")
-    return {name: secrets.read(name, files[name]) for name in names}
+def _read_secrets(files: Mapping[str, Path], names: Sequence[str]) -> dict[str, str]:
+    """Read the named secrets that have a file. They are read for each attempt, so a changed file needs no restart."""
+    return {name: secrets.read(name, files[name]) for name in names if name in files}
 
 
 def _unapproved(directory: Path, item: Mapping[str, Any]) -> str | None:

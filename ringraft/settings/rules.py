@@ -157,6 +157,8 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
     for name in settings.worker.secrets:
         if not Checker(run_config.VARIABLE).accepts(name):
             yield f"worker.secrets: {name!r} must be {run_config.VARIABLE.what}; write NAME: FILE"
+    for fault in Checker(run_config.ALLOWED_SECRETS).faults(list(settings.worker.allow_secrets)):
+        yield f"worker.allow_secrets: {fault.message}"
     if len(settings.worker.secrets) > run_config.MEMBERS_MAX:
         yield f"worker.secrets has {len(settings.worker.secrets)} entries; the limit is {run_config.MEMBERS_MAX}"
     is_open = not (settings.knows_callers or has_join_token)

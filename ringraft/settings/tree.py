@@ -453,6 +453,7 @@ class WorkerSettings:
     executors: Mapping[str, Mapping[str, Any]]
     allow_code: bool
     secrets: Mapping[str, str]
+    allow_secrets: tuple[str, ...]
     trial: str | None
     setup_timeout_s: Annotated[float, Range(0.1, DAY_S)]
     bundle_cache_gb: Annotated[float, Range(0, 1_000_000)]

@@ -16,6 +16,7 @@ from ringraft.state.cluster.decide import (
     enrolment,
     limits,
     node,
+    secret,
     store_folder,
     voter,
 )
@@ -72,7 +73,7 @@ Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
 _MODULES = (
     *(add, cancel, checkpoint, claim, control, copies, finish, lock, node_limit, quarantine, reclaim),
     *(reservations, share, time, unarchive),
-    *(audit, credential, distrust, drain, enrolment, limits, node, store_folder, voter),
+    *(audit, credential, distrust, drain, enrolment, limits, node, secret, store_folder, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
     *(agent_name, controller, league, protection, result_exclusion, pool, schedule, notice, traffic, volume),
     *(deletion, successor),

@@ -68,7 +68,7 @@ def _table_names() -> dict[str, str]:
 
 _TABLE_NAMES = _table_names()
 
-MATCHED_KINDS = ("drained", "game", "outlier")
+MATCHED_KINDS = ("drained", "game", "outlier", "secret")
 """The records besides nodes that decide which workers can run an item. A change clears the cached matches."""
 
 

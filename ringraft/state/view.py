@@ -158,6 +158,8 @@ def _add_optional_fields(shown: WorkItem, one: Item) -> None:
         shown["requirements"], shown["runs_code"] = requirements_view(new.requirements), True
     if new.game is not None:
         shown["game"] = {"name": new.game[0], "version": new.game[1], "bundle": new.game[2].hex()}
+        if "secrets" in shown["requirements"]:
+            shown["secrets"] = shown["requirements"].pop("secrets")
     if new.experiment or new.span is not None or new.has_state:
         shown["game_dataset"] = _dataset(new)
     if new.grace_ms is not None:

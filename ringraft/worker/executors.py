@@ -145,8 +145,10 @@ class Executor:
     """If True, the program is in the bundle of the item's game."""
     bind: Callable[[Executor, Mapping[str, Any]], Executor] | None = None
     """Returns a copy of the executor that is specialised for one item's config."""
-    secrets: Callable[[Mapping[str, Any]], dict[str, str]] | None = None
-    """Reads the secret variables that a config asks for. Blocks on the disk. Raises SecretMissing."""
+    secrets: Callable[[Sequence[str]], dict[str, str]] | None = None
+    """Reads those of the named secrets that the worker has as files. Blocks on the disk. Raises SecretMissing."""
+    stage_secrets: Callable[[Path], Sequence[str]] | None = None
+    """For a game's stage: reads from the bundle's directory which of the item's secrets its command gets."""
     roles: Callable[[Mapping[str, Any]], Mapping[str, Sequence[str]]] | None = None
     """For a game's stage: returns the inputs that the item with this config must open, by their role."""
     warm: bool | Callable[[Path], bool] = False

@@ -100,6 +100,8 @@ class WorkerConfig(HealthConfig, CardsConfig, GroupConfig, Protocol):
     @property
     def allow_code(self) -> bool: ...
     @property
+    def allow_secrets(self) -> tuple[str, ...]: ...
+    @property
     def setup_timeout_s(self) -> float: ...
     @property
     def bundle_cache_gb(self) -> float: ...
@@ -168,6 +170,7 @@ class Worker:
             next_incarnation=incarnation if callable(incarnation) else lambda: incarnation,
             addresses=addresses,
             declared=config.capabilities,
+            allow_secrets=config.allow_secrets if config.allow_code else (),
             executors=executors,
             health=health,
             cards=Cards(config, health, self._services.gpus, self._services.processes, clock),

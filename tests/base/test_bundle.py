@@ -198,7 +198,8 @@ def test_files_that_git_ignores_from_outside_are_uploaded_with_a_warning(tmp_pat
     source = write(tmp_path / "repo/game", dict.fromkeys(names, ""))
     git("add", "-f", "game/net.pt")
     assert bundled(source, tmp_path) == names
-    warnings = pack(source, tmp_path / "b.tar").warnings
+    *warnings, of_credentials = pack(source, tmp_path / "b.tar").warnings
+    assert of_credentials.startswith(".env, a.key may")
     assert {one.partition("them: ")[2].partition(". To")[0] for one in warnings} == {".env, runs/", "notes", "a.key"}
     assert all(f"{source}/.ringraftignore" in one for one in warnings)
     write(source, {".ringraftignore": ".env\nruns\n!notes\n*.key\n"})

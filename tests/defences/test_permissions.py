@@ -358,6 +358,7 @@ WAYS = {
     # A real pool would call its provider. The request is audited although there is no such pool.
     effects.RENT: [*by_route("missing pool", ADMINS, lambda stage: ("/pools/none/resume", None))],
     effects.BAN: [*by_route("unban", DEVELOPERS, lambda stage: ("/admin/trust", {"node_id": "w1"}))],
+    effects.SET_SECRET: [*by_route("secret", DEVELOPERS, lambda stage: ("/secrets/set", {"name": "K", "secret": "v"}))],
     effects.LOCK_FLEET: [*by_route("lock", ADMINS, fleet_lock)],
     effects.ADMINISTER: [
         *by_route("token", ADMINS, lambda stage: ("/admin/tokens", {"role": "reader"})),

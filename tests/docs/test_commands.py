@@ -39,6 +39,7 @@ TESTED_ELSEWHERE = {
     "docs/how-to/roll-back.md": "tests/docs/test_training_pages.py",
     "docs/tutorials/sweep.md": "tests/run/test_dev.py",
     "docs/how-to/run-a-program.md": "tests/run/test_dev.py",
+    "docs/how-to/secrets.md": "tests/run/test_dev.py",
     "docs/how-to/sweeps.md": "tests/run/test_dev.py",
     "docs/how-to/checkpoints.md": "tests/run/test_dev.py",
     "docs/how-to/several-machines.md": "tests/run/test_dev.py",

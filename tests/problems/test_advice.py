@@ -76,7 +76,7 @@ def machine(node_id="w1", state=MemberState.ALIVE, **resources):
 
 @example(
     "voter_down", "voter_unhealthy", "overloaded", "limit_reached", "clock_jumped", "states_differ", "check_failed",
-    "join_refused", "release_not_packed", "archive_large", "output_large", "receiver_failing",
+    "join_refused", "release_not_packed", "archive_large", "output_large", "receiver_failing", "secret_unreadable",
 )  # fmt: skip
 async def voters(run):
     node, limits = run.api.node, run.tables.limits
@@ -99,6 +99,8 @@ async def voters(run):
     for changes in ({"error": "the connection was refused"}, {"is_paused": True}):
         put(run, "receiver", receiver.receiver_id, replace(receiver, **changes))
         yield listed(run, "receiver_failing")
+    put(run, "secret", "KEY", records.SecretRecord("KEY", (bytes(40),), "admin", 0))
+    yield listed(run, "secret_unreadable")
     node.service.problems.include(broken=lambda tables: tables.items["none"])
     yield listed(run, "check_failed")
 

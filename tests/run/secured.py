@@ -5,6 +5,7 @@ import yaml
 from tests import forking
 from tests.integration.cluster import Cluster
 from tests.node.processes import ROOT
+from tests.waiting import eventually
 
 SECRET = "s" * 32
 
@@ -20,10 +21,10 @@ class SecuredCluster(Cluster):
             self.tokens[role] = self.post("n1", "/admin/tokens", {"role": role, **fields}).ok()["token"]
         return self.tokens[role]
 
-    def start_worker(self, name, **settings):
-        token = private(self.directory / f"{name}.token", self.token("worker", node_id=name))
+    def start_worker(self, name, *flags, trusted=False, **settings):
+        token = private(self.directory / f"{name}.token", self.token("worker", node_id=name, trusted=trusted))
         (self.directory / f"{name}.yaml").write_text(yaml.safe_dump({"worker": {"slots": 2, "lease_s": 6, **settings}}))
-        self.worker(name, "--token-file", str(token), "--config", f"{self.directory / name}.yaml")
+        self.worker(name, "--token-file", str(token), "--config", f"{self.directory / name}.yaml", *flags)
 
     def environment(self, role="developer"):
         return forking.clean_environment() | {
@@ -34,6 +35,10 @@ class SecuredCluster(Cluster):
         done = forking.run("ringraft", *map(str, words), environment=self.environment(role))
         assert done.returncode == code, (done.stdout, done.stderr)
         return done
+
+    def output(self, work_id, text):
+        """Wait until an item's output has ``text``, and return it."""
+        return eventually(lambda: text in (log := self.get("n1", f"/work/item/{work_id}/output").ok()["text"]) and log)
 
     def post_as(self, role, path, body, node="n1"):
         return self.post(node, path, body, headers={"Authorization": f"Bearer {self.token(role)}"})

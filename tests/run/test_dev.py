@@ -178,3 +178,9 @@ def test_the_training_of_the_page_resumes_after_its_worker_is_killed(dev):
     dev.type(kill.replace("w1", item["lease"]["node_id"]))
     starts = re.findall(r"starting after step (\d+)", dev.type(logs).stdout)
     assert int(starts[-1]) > 0
+
+
+@pytest.mark.long
+def test_the_page_on_secrets(dev):
+    *_, used = [dev.type(line).stdout for line in how_to("secrets")]
+    assert used == "the key is ***\n"

@@ -44,6 +44,7 @@ class Config:
     item_cpus: float | None = None
     pass_environment: tuple[str, ...] = ()
     allow_code: bool = False
+    allow_secrets: tuple[str, ...] = ()
     setup_timeout_s: float = 3600.0
     bundle_cache_gb: float = 1.0
     cache_gb: float | None = None

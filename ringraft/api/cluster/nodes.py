@@ -7,9 +7,9 @@ from typing import cast
 
 from ringraft.api.server.bodies import REGISTRATION
 from ringraft.api.server.context import founding_id_of
-from ringraft.api.server.leader import commit, commit_verb
+from ringraft.api.server.leader import at_leader, commit, commit_verb
 from ringraft.api.server.route import Answer, Call, Route
-from ringraft.api.server.trust import vouched
+from ringraft.api.server.trust import vouched, vouched_secrets
 from ringraft.api.server.verbs import Body, Verb, capabilities, games_offer
 from ringraft.api.server.voters import voter_addresses
 from ringraft.auth.principals import Principal, Role
@@ -109,6 +109,10 @@ async def register(call: Call) -> Registered:
     call.principal.check_node(body["node_id"])
     _check_roles(call)
     types = body.get("work_types")
+    asked, allowed = body.get("allow_secrets") or [], []
+    if asked:
+        await at_leader(call)  # A follower may not know the node's machine yet.
+        allowed = vouched_secrets(call.node.replica.machine.tables, call.principal, body["node_id"], asked)
     op = RegisterNode(
         node_id=body["node_id"],
         incarnation=body["incarnation"],
@@ -118,12 +122,17 @@ async def register(call: Call) -> Registered:
         addresses=tuple(body.get("addresses") or ()),
         version=body.get("version") or "",
         games=games_offer(
-            body.get("games"), allow_code=bool(body.get("allow_code")), secrets=body.get("secrets") or ()
+            body.get("games"),
+            allow_code=bool(body.get("allow_code")),
+            secrets=body.get("secrets") or (),
+            allow_secrets=allowed,
         ),
         price=None if body.get("cost_per_hour") is None else round(body["cost_per_hour"] * 1_000_000),
         slots=body.get("slots") or 0,
     )
     registered: Registered = await commit(call, Command(op))
+    if asked:
+        registered = {**registered, "allow_secrets": allowed}
     return {**registered, "hop_key": _hop_key(call)} if call.principal.role is Role.WORKER else registered
 
 

@@ -16,6 +16,7 @@ from ringraft.api.server.service import Service
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth import problems as errors
 from ringraft.auth.principals import Role
+from ringraft.auth.sealing import secrets_cipher
 from ringraft.base.clock import STEADY
 from ringraft.base.schema import Field, String
 from ringraft.membership.machines import Machine, machines
@@ -27,6 +28,7 @@ from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
 from ringraft.problems.problem import Problem, some_of_each_kind
 from ringraft.problems.receivers import failing_receivers
+from ringraft.problems.secrets import unreadable_secrets
 from ringraft.problems.short_lives import of_short_lives
 from ringraft.problems.strength import of_ratings, of_strength, still_open
 from ringraft.problems.training import of_leagues, of_training
@@ -114,6 +116,7 @@ def include_sources(service: Service) -> None:
         loops=lambda tables: of_loops(service, tables),
         work=lambda tables: of_work(service, tables),
         receivers=failing_receivers,
+        secrets=lambda tables: unreadable_secrets(tables, secrets_cipher(node.settings.auth.keys())),
     )
 
 

@@ -320,6 +320,7 @@ REGISTRATION = Object(
             "The games that the node plays, by work type. An absent type means any game.",
         ),
         "allow_code": Field(Nullable(Boolean()), "Whether the node runs the uploaded code of registered games."),
+        "allow_secrets": Field(run_config.ALLOWED_SECRETS, "The stored secrets that the node takes."),
         "secrets": Field(
             Nullable(Array(run_config.VARIABLE, run_config.MEMBERS_MAX)), "The names of the node's secrets."
         ),

@@ -44,7 +44,9 @@ HEARTBEATS: Final = Lane("heartbeats", 4, 0.5, 1, _posts("/nodes/heartbeat"), is
 SOFT_STATE: Final = Lane("soft state", 1, 0.5, 5, _posts("/gossip", "/data/announce", "/nodes/traffic", "/work/output"))
 FILES: Final = Lane("files", 4, 20.0, 1, (b"GET /data/", b"PUT /data/", b"POST /data/"))
 """A transfer has few requests in flight, so waiting slows it down. A refusal would make it give up this node."""
-CLAIMS: Final = Lane("claims", 4, 1.0, 2, (b"POST /work/claim", b"GET /work/claim"), waits_for_log=True)
+CLAIMS: Final = Lane(
+    "claims", 4, 1.0, 2, (b"POST /work/claim", b"GET /work/claim", b"POST /work/secrets"), waits_for_log=True
+)
 ADDS: Final = Lane("adds", 2, 1.0, 5, _posts("/work/add"), waits_for_log=True)
 """New work yields to the work that is already queued. It comes back late, because refusals take time too."""
 JOINS: Final = Lane(

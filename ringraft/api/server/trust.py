@@ -5,11 +5,14 @@ A *stranger* is a worker whose token was made without ``trusted``. A node with t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
+from ringraft.pools.document import Pool, pool_of
 from ringraft.state.cluster.decide.enrolment import token_of, tokens_naming
+from ringraft.state.cluster.decide.secret import allowed_of
 from ringraft.state.matching import unpack_map
 from ringraft.state.tables import Tables
 
@@ -63,3 +66,22 @@ def registered_with_trust(tables: Tables | None, node_id: str) -> dict[str, Any]
     """A node's registered capabilities if they may have the label, which an earlier token or release let it set."""
     node = None if tables is None else tables.nodes.get(node_id.lower())
     return unpack_map(node.capabilities) if node is not None and TRUST_LABEL.encode() in node.capabilities else None
+
+
+def pool_of_node(tables: Tables, node_id: str) -> Pool | None:
+    """Return the pool that has rented a node, if one has."""
+    machine = tables.machines.get(node_id.lower())
+    if machine is None or machine.pool not in tables.pools:
+        return None
+    return pool_of(tables.pools[machine.pool].order)
+
+
+def vouched_secrets(tables: Tables, principal: Principal, node_id: str, asked: Sequence[str]) -> list[str]:
+    """Return those of the stored secrets that a worker asks for which it may get.
+
+    A machine's host can send any ``worker.allow_secrets``. So pool.yaml decides for a pool's machine, and any other
+    stranger gets none.
+    """
+    if (pool := pool_of_node(tables, node_id)) is not None:
+        return allowed_of(asked, pool.setting("allow_secrets") or ())
+    return [] if is_stranger(tables, principal) else list(asked)

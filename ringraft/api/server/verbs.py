@@ -27,6 +27,7 @@ from ringraft.gpu_models import with_memory
 from ringraft.responses.parts import Items
 from ringraft.responses.work import Added, Claimed, Failed, Renewal, Renewed, WorkItem
 from ringraft.run_key import RunKey
+from ringraft.state.cluster.decide.secret import ALLOWED
 from ringraft.state.commands import (
     Add,
     AddBatch,
@@ -468,13 +469,19 @@ def capabilities(offered: Body) -> bytes:
 
 
 def games_offer(
-    by_type: Mapping[str, list[str]] | None, *, allow_code: bool = False, secrets: Iterable[str] = ()
+    by_type: Mapping[str, list[str]] | None,
+    *,
+    allow_code: bool = False,
+    secrets: Iterable[str] = (),
+    allow_secrets: Iterable[str] = (),
 ) -> bytes:
     """Encode a worker's supported games in the log's format (``queue.scheduling.offers``). The result may be empty."""
     if by_type is None and not allow_code:
         return b""
     types = {WORK_TYPE_ALIASES.get(name, name): sorted(set(games)) for name, games in (by_type or {}).items()}
     names = {"secrets": sorted(set(secrets))} if secrets else {}
+    if allow_secrets:
+        names[ALLOWED] = sorted(set(allow_secrets))
     return strictjson.pack({"code": allow_code, **names, "types": dict(sorted(types.items()))})
 
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, cast
 
 from ringraft.api.games import game_catalog, variants
+from ringraft.api.server import strictjson
 from ringraft.api.server.leader import at_leader, commit, commit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
@@ -18,6 +19,7 @@ from ringraft.base import approval
 from ringraft.base.bundle import BundleError, read_member
 from ringraft.base.item_fields import packed_requirements
 from ringraft.base.schema import ID, Boolean, Checker, Field, Integer, Object, shown
+from ringraft.base.secret_values import variable_warnings
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.games import manifest
@@ -29,9 +31,10 @@ from ringraft.problems.training import trainings
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestored, GameVersion
 from ringraft.run_key import RunKey
+from ringraft.state.cluster.decide.secret import SECRETS_SINCE
 from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
 from ringraft.state.encoding.versions import fit_to_version
-from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Rejected
+from ringraft.state.model import ATTEMPTS_DEFAULT, COMMAND_VERSION, NewItem, Rejected
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import FAILED, GameRecord, ItemSpec
 from ringraft.state.schedules.decide import page as page_of
@@ -40,7 +43,7 @@ from ringraft.state.training import declaration
 from ringraft.state.training.boards import game_named, registered_name
 from ringraft.state.training.datasets import has_games
 from ringraft.state.training.decide.game import VERSIONS_KEPT, as_record, restoring
-from ringraft.state.training.games import loops_of, versions_of, with_game
+from ringraft.state.training.games import loops_of, merged, versions_of, with_game
 from ringraft.state.view import rfc3339
 from ringraft.training import catalog
 from ringraft.training.controller.versions import check as check_version
@@ -79,7 +82,7 @@ async def add(call: Call) -> GameAdded:
     game = await _manifest(call, sha256)
     replaced = call.node.replica.machine.tables.games.get(game.name)
     is_new = replaced is None
-    op = registration(game, sha256, call.principal)
+    op = registration(game, sha256, call.principal, call.node.replica.machine.tables.version)
     returning = _taken_back(call.node.replica.machine.tables, op)
     of_boards = _board_warnings(call.node.replica.machine.tables, game)
     of_work = _check_work(call.node.replica.machine.tables, as_record(op, version=0, wall_ms=0))
@@ -89,6 +92,8 @@ async def add(call: Call) -> GameAdded:
     newest = (one.loop for one in trainings(tables) if one.loop and registered_name(tables, one.key) == game.name)
     loops, failed = loops_of(tables, game.name), [one.loop_id for one in newest if one.state == FAILED]
     warnings += await _rounds_warnings(call, replaced)
+    for env in (game.env, *(stage.env for stage in game.stages.values())):
+        warnings += variable_warnings(env, f"{manifest.FILE_NAME}: env")
     return {**added, "bundle": sha256, "loops": loops, "failed_loops": failed, "warnings": warnings}
 
 
@@ -156,11 +161,12 @@ def _require_upgraded_voters(call: Call, op: AddGame) -> None:
         raise problem_from_rejection(supported)
 
 
-def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> AddGame:
+def registration(game: manifest.Manifest, sha256: str, principal: Principal, version: int = COMMAND_VERSION) -> AddGame:
+    """Return the command that registers a game with voters of this command version. Raises Problem."""
     stages = tuple(
         (
             work_type,
-            packed_requirements(_ordered(stage.requirements or {})),
+            _requirements(game, stage, version),
             None if stage.timeout_s is None else max(1, round(stage.timeout_s * 1000)),
             stage.max_attempts or ATTEMPTS_DEFAULT,
         )
@@ -187,6 +193,17 @@ def registration(game: manifest.Manifest, sha256: str, principal: Principal) -> 
         is_continuous=game.is_continuous,
     )
     return op.needing(game.oldest_release)
+
+
+def _requirements(game: manifest.Manifest, stage: manifest.Stage, version: int) -> bytes:
+    """Return a stage's packed requirements with its secrets and the setup's, which older voters would not match."""
+    requirements = packed_requirements(_ordered(stage.requirements or {}))
+    names = sorted({*game.setup_secrets, *stage.secrets})
+    if names and version >= SECRETS_SINCE:
+        return merged(requirements, strictjson.pack({"secrets": names}))
+    if stage.secrets:
+        raise Problem("upgrading", "a stage's secrets work once every voter is upgraded; see `ringraft node members`")
+    return requirements
 
 
 def _variants(name: str, boards: Iterable[str], players: tuple[int, ...]) -> list[str]:

@@ -132,7 +132,7 @@ class Trial:
             "games": game.games,
             "params": dict(game.params),
             "play_s": game.play_s,
-            "secrets": list(declared.setup_secrets),
+            "secrets": declared.secrets,
             "worker": worker | {"capabilities": self._pool.worker["capabilities"]},
         }
 

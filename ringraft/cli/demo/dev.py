@@ -209,7 +209,7 @@ async def _run(
     except OSError as error:
         raise CommandFailed(ExitCode.USAGE, f"--data-dir {directory} cannot be used: {error.strerror}") from None
     settings = {"auth.approved_bundles_dir": str(directory / APPROVED), **settings}
-    of_workers = {"worker.slots": slots, "worker.allow_code": "true", **settings}
+    of_workers = {"worker.slots": slots, "worker.allow_code": "true", "worker.allow_secrets": '["*"]', **settings}
     cluster = LocalCluster(directory, voters, workers, port, settings, of_workers, is_isolated=False)
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):

@@ -40,7 +40,7 @@ program_options = options(
             "secrets",
             multiple=True,
             metavar="NAME",
-            help="Set the variable NAME from worker.secrets, also for the setup. Repeatable.",
+            help="Set the variable NAME to that secret, also for the setup; see ringraft secret. Repeatable.",
         ),
     )
 )

@@ -285,3 +285,28 @@ class SetStoreFolder(Op):
     folder: str
     stamps: tuple[str, ...]
     shared_folder: str
+
+
+@command("set_secret", since=13, is_keyed=True)
+class SetSecret(Op):
+    """Store a secret, or replace its value. Result: ``{status: added|replaced, name}``."""
+
+    name: str
+    sealed: tuple[bytes, ...]
+    by: str = ""
+
+
+@command("remove_secret", since=13, is_keyed=True)
+class RemoveSecret(Op):
+    """Remove a stored secret. Result: ``{status: removed, name}``."""
+
+    name: str
+
+
+@command("reseal_secret", since=13)
+class ResealSecret(Op):
+    """Replace a secret's encrypted value ``basis`` after the cluster secret changed. Result: ``{}``."""
+
+    name: str
+    basis: tuple[bytes, ...]
+    sealed: tuple[bytes, ...]

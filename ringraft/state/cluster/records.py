@@ -131,10 +131,22 @@ class StoreFolderRecord(Stored):
     """The index of the entry that wrote this record."""
 
 
+@stored("secret", key=lambda secret: secret.name, since=13)
+class SecretRecord(Stored):
+    """A credential for users' programs."""
+
+    name: str
+    sealed: tuple[bytes, ...]
+    """Its value, encrypted once for each accepted cluster secret. The state machine does not read it."""
+    by: str
+    set_wall_ms: int
+
+
 class ClusterTables(QueueTables):
     voters: dict[str, VoterRecord]
     """Voters and learners; empty until the cluster is formed."""
     tokens: dict[str, TokenRecord]
+    secrets: dict[str, SecretRecord]
     traffic: dict[str, TrafficRecord]
     audit: dict[int, AuditRecord]
     """The audit trail, oldest first."""

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ringraft.run_key import RunKey
+from ringraft.state.cluster.decide.secret import names_in
 from ringraft.state.legacy import campaigns as legacy_campaigns
 from ringraft.state.legacy import completion as legacy_completion
 from ringraft.state.legacy import ids
@@ -16,6 +17,7 @@ from ringraft.state.queue.records import Item, ShapeKey
 from ringraft.state.queue.scheduling.kept import freed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
+from ringraft.state.queue.scheduling.run_items import NO_SECRET
 from ringraft.state.training import timings
 from ringraft.state.training.books import without_number
 from ringraft.state.training.campaign_claim import CampaignItemFactory, could_create_item
@@ -89,6 +91,10 @@ class Answers(TrainingTables):
         if NO_CODE in reasons and reasons.keys() <= {NO_CODE, NO_GAME, "work_type"}:
             message = f"none of the {workers} registered workers runs the code of game {game}"
             return f"{message} (worker.allow_code is off)"
+        if NO_SECRET in reasons and reasons.keys() <= {NO_SECRET, NO_CODE, NO_GAME, "work_type"}:
+            if game_of(self, shape.work_type, shape.variant) is not None:
+                names = " and ".join(names_in(requirements_of(self, shape)))
+                return f"no registered worker that allows code has {names} in worker.secrets or from the cluster"
         if NO_GAME in reasons and reasons.keys() <= {NO_GAME, "work_type"} and shape.variant:
             return f"none of the {workers} registered workers offers {shape.work_type} for game {game}"
         return None

@@ -14,10 +14,12 @@ from functools import lru_cache
 import msgpack
 
 from ringraft.run_key import RunKey
+from ringraft.state.cluster.decide.secret import names_in, with_stored_secrets
 from ringraft.state.matching import requirements_fault, unpack_map
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
 from ringraft.state.queue.records import Item, NodeRecord, ShapeKey, StateKey, needs_code, overlap, state_needed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, UNNAMED_GAMES_RELEASES, offer_of
+from ringraft.state.queue.scheduling.run_items import NO_SECRET
 from ringraft.state.training.boards import game_named, game_of_variant, registered_name
 from ringraft.state.training.datasets import without_window
 from ringraft.state.training.loops import loop_of, version_of
@@ -44,12 +46,12 @@ FOLLOWS_VERSIONS_SINCE = 11
 
 
 def registered_offer(tables: TrainingTables, node: NodeRecord) -> bytes:
-    """The packed games that a node offers, with a default for an old ringraft worker that lists none.
+    """The packed games and secrets that a node offers, with a default for an old ringraft worker that lists none.
 
     Only ringraft's own workers run ``plan`` or ``sync`` items, and newer ones always list their games.
     """
     if node.games or not node.version.startswith(UNNAMED_GAMES_RELEASES) or tables.version < GAMES_SINCE:
-        return node.games
+        return with_stored_secrets(tables, node.games) if tables.secrets else node.games
     return FIRST_RELEASE_OFFER if any(name in (node.work_types or ()) for name in ("plan", "sync")) else b""
 
 
@@ -86,6 +88,8 @@ def game_refusal(tables: TrainingTables, shape: ShapeKey, packed: bytes) -> str 
     """The reason why a worker that offers the games in ``packed`` cannot play such an item's game, or None."""
     work_type, name = shape.work_type, RunKey.of(shape.variant).board_type
     offer = offer_of(packed)
+    if offer.allows_code and not offer.secrets.issuperset(names_in(requirements_of(tables, shape))):
+        return NO_SECRET
     names = offer.names(work_type)
     if (names is None and not offer.is_first_release) or name in (names or ()):
         return None

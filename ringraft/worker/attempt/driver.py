@@ -31,6 +31,7 @@ from ringraft.worker.attempt.given import Given
 from ringraft.worker.attempt.input_checks import InputChecks
 from ringraft.worker.attempt.progress import Progress
 from ringraft.worker.attempt.reclaiming import reclaim
+from ringraft.worker.attempt.secrets import read_secrets, setup_with_secrets, stage_secrets
 from ringraft.worker.attempt.states import (
     NO_REPORT,
     PASSED_ON,
@@ -60,7 +61,7 @@ from ringraft.worker.files.directories import Directories, Spares
 from ringraft.worker.files.item_directories import ItemDirectories
 from ringraft.worker.files.job_output import JobOutput, is_job, keep_with_earlier
 from ringraft.worker.files.partial_artifacts import keep_partial
-from ringraft.worker.files.scratch import has_entries, remove_tree
+from ringraft.worker.files.scratch import has_entries, in_thread, remove_tree
 from ringraft.worker.files.shared_inputs import SharedInputs
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
 from ringraft.worker.files.suspects import suspect_in
@@ -329,11 +330,14 @@ class Attempt:
         if fault := executor.fault(config):
             return self._refuse(why_empty(item) or fault)
         self._executor = executor
-        if executor.secrets is not None and config.get("secrets"):
-            try:
-                secrets = await asyncio.to_thread(executor.secrets, config)
-            except SecretMissing as error:
-                return _failure(error, retryable=True)
+        try:
+            self._secrets = secrets = await read_secrets(item, executor, self._services.cluster)
+        except SecretMissing as error:
+            return _failure(error, retryable=True)
+        except ClientError as error:
+            logger.warning("cannot get an item's secrets action=no_secrets work_id=%s error=%s", self.work_id, error)
+            return RELEASED
+        if secrets:
             self._context, self._redactor = replace(self._context, variables=secrets), Redactor(secrets.values())
         return None
 
@@ -366,10 +370,10 @@ class Attempt:
             log.note(f"ringraft: warning: this worker cannot enforce {self._context.unenforced_limits}")
         if self._bundle is None:
             return None
-        assert self._executor.setup is not None
+        read_setup = partial(setup_with_secrets, self._executor, self._secrets)
         try:
             with self._reporting_setup(self._bundle):
-                bundle = await services.bundles.prepare(self._bundle, self._executor.setup, self.work_id, log)
+                bundle = await services.bundles.prepare(self._bundle, read_setup, self.work_id, log)
         except SetupFailed as error:
             if await services.failover.should_release(self._item):
                 return self._pass_on()
@@ -378,6 +382,12 @@ class Attempt:
             log.note(str(error))
             return _failure(str(error)[:ERROR_CHARS_MAX], retryable=isinstance(error, TransferFailed))
         self._context = replace(self._context, bundle=bundle)
+        if self._secrets and self._executor.stage_secrets is not None:
+            try:
+                variables = await in_thread(stage_secrets, self._executor, self._secrets, self._context)
+            except SecretMissing as error:
+                return _failure(error, retryable=True)
+            self._context = replace(self._context, variables=variables)
         await services.bundles.evict()
         return None
 

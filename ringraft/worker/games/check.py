@@ -352,12 +352,7 @@ class _Trial:
         setup = stage.setup_of(self._bundle)
         if setup is None:
             return True
-        own = inherited_environment()
-        setup = replace(setup, secret_values={name: own[name] for name in setup.secrets if name in own})
-        for name in (name for name in setup.secrets if name not in own):
-            self._report.warnings.append(
-                f"the setup runs without its secret {name}; set the variable {name} to give it"
-            )
+        setup = replace(setup, secret_values=self._own_secrets(setup.secrets, "the setup"))
         unpacked = set(workdir.list_tree(self._bundle))
         self._options.on_step("setup")
         started = time.monotonic()
@@ -368,6 +363,18 @@ class _Trial:
             self._prepared = workdir.survey(self._bundle, unpacked)
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
         return step.state == "ok"
+
+    def _own_secrets(self, names: Sequence[str], user: str) -> dict[str, str]:
+        """Return the secrets that this process has as variables, and warn once of each other one."""
+        variables = inherited_environment()
+        for name in names:
+            warning = f"{user} runs without its secret {name}; set the variable {name} to give it"
+            if name not in variables and warning not in self._report.warnings:
+                self._report.warnings.append(warning)
+        return {name: variables[name] for name in names if name in variables}
+
+    def _stage_context(self, name: str) -> RunContext:
+        return replace(self._context(), variables=self._own_secrets(self._game.stages[name].secrets, name))
 
     def stages(self, game: Manifest, players: int, *, is_first: bool) -> None:
         """Run every stage of one variant, in the order of a training loop. Only the first is timed."""
@@ -480,7 +487,7 @@ class _Trial:
         variant = {"board_type": self._game.board_type, "num_players": self._players}
         config = {**config, **variant, "params": self._overrides(declared)}
         timeout_s = min(filter(math.isfinite, (limit_s, declared.timeout_s or math.inf)), default=None)
-        contexts = [self._context() for _ in slots]
+        contexts = [self._stage_context("selfplay") for _ in slots]
 
         async def play(slot: Slot, context: RunContext) -> Finished | AttemptFailure:
             item = {"work_id": f"load-{context.run.name}", "work_type": "selfplay", "config": dict(config)}
@@ -687,7 +694,8 @@ class _Trial:
 
     def _run(self, name: str, work_type: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:
         """Run one item and add a step to the report. Return the item's result, or None if it failed."""
-        name, context, stage_name = self._named(name), self._context(), STAGE_NAMES[work_type]
+        name, stage_name = self._named(name), STAGE_NAMES[work_type]
+        context = self._stage_context(stage_name)
         # A trainer with a state need not open games that it has had.
         files = frozenset(config.get("files", ()))
         context = replace(context, checks_inputs="state" not in config or not files <= self._trained)
@@ -743,7 +751,7 @@ class _Trial:
         directory = context.run.with_suffix(".again")
         try:
             directory.mkdir()
-            if launch := write_scripts(directory, context, context.recording, originals, ()):
+            if launch := write_scripts(directory, context, context.recording, originals, context.variables):
                 self.launches[name] = launch
         except OSError as error:
             self._report.warnings.append(f"the command of {name} could not be written down: {error}")

@@ -76,6 +76,11 @@ def is_warm(work_type: str, directory: Path) -> bool:
     return (stage := stage_in(work_type, directory)) is not None and stage.warm
 
 
+def _secrets_of(work_type: str, directory: Path) -> tuple[str, ...]:
+    stage = stage_in(work_type, directory)
+    return () if stage is None else stage.secrets
+
+
 def _is_continuous(directory: Path) -> bool:
     return (stage := stage_in("selfplay", directory)) is not None and stage.continuous
 
@@ -91,6 +96,7 @@ def with_stage(executor: Executor) -> Executor:
     warm = functools.partial(is_warm, executor.work_type)
     roles = functools.partial(unread.roles, executor.work_type)
     executor = replace(executor, continuous=_is_continuous if executor.work_type == "selfplay" else None)
+    executor = replace(executor, stage_secrets=functools.partial(_secrets_of, executor.work_type))
     return replace(executor, entry_point=None, plan=plan, collect=True, setup=setup_of, warm=warm, roles=roles)
 
 

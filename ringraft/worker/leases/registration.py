@@ -55,6 +55,7 @@ class Registration:
     """Returns the interval to which a large cluster stretches the renewals."""
     price: Mapping[str, float] = field(default_factory=dict)
     """``cost_per_hour`` and ``slots``, if the machine has a price."""
+    allow_secrets: Sequence[str] = ()
     incarnation: int | None = None
     """The registered incarnation. Registering a different one would revoke the leases of the running items."""
     capabilities: dict[str, Any] = field(default_factory=dict)
@@ -106,7 +107,10 @@ class Registration:
         offer = {"games": self.executors.games(), "allow_code": bool(self.executors.bundled)}
         if self.executors.secrets:
             offer["secrets"] = list(self.executors.secrets)
-        for more in (*([{**offer, **self.price}] if self.price else ()), offer, {}):
+        forms = [*([{**offer, **self.price}] if self.price else ()), offer, {}]
+        if self.allow_secrets:
+            forms.insert(0, {**forms[0], "allow_secrets": list(self.allow_secrets)})
+        for more in forms:
             try:
                 answer = await self.cluster.post("/nodes/register", body | more)
                 break
@@ -115,6 +119,11 @@ class Registration:
                     raise
         known = answer if isinstance(answer, dict) else {}
         self._is_partly_known = not known.get("knows_games") or bool(self.price and not known.get("knows_price"))
+        if self.allow_secrets and "allow_secrets" not in known:
+            self._is_partly_known = True
+        elif refused := [name for name in self.allow_secrets if name not in known["allow_secrets"]]:
+            message = "worker.allow_secrets needs a trusted token, or a pool that lists %s action=secrets_refused"
+            logger.warning(message, ", ".join(refused))
         return answer
 
     async def announce_games(self) -> None:

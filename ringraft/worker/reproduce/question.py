@@ -39,7 +39,7 @@ def about_game(item: Mapping[str, Any], game: Manifest) -> str:
             "the item's parameters": json.dumps(params) if params else "",
         },
         {**game.env, **(stage.env if stage else {})},
-        game.setup_secrets,
+        game.secrets,
     )
 
 

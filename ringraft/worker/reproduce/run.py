@@ -20,6 +20,7 @@ from ringraft.config import inherited_environment
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.games import manifest
+from ringraft.worker.attempt.secrets import named_secrets
 from ringraft.worker.bundles.cache import run_setup
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files import checkpoint_files, workdir
@@ -75,7 +76,7 @@ class Reproduction:
         self._staging = Staging(self._files)
         self._recording = Recording()
         self._originals: dict[Path, Path] = {}
-        self._secret_names: Sequence[str] = original.item["config"].get("secrets", ()) if executor.secrets else ()
+        self._secret_names: Sequence[str] = () if executor.stage_secrets else named_secrets(original.item, executor)
         run = self.root / "run"
         self._context = RunContext(run, run / COLLECTED_DIRECTORY, self._staging.root)
         self.launch: Launch | None = None
@@ -99,6 +100,8 @@ class Reproduction:
             if self._options.code is not None:
                 await asyncio.to_thread(self._pack, self._options.code)
             item = await self._stage()
+            if self._executor.stage_secrets is not None and self._context.bundle is not None:
+                self._secret_names = self._executor.stage_secrets(self._context.bundle.directory)
             secrets = self._read_secrets(self._secret_names)
             if warning:
                 self._options.on_note(f"warning: the item {warning}")

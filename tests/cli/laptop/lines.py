@@ -173,6 +173,9 @@ WITH_A_CLUSTER = """
     4: notify test nobody
     4: notify resume nobody
     4: notify remove nobody
+    secret set KEY --from-file data/rows.csv
+    secret list
+    secret remove KEY
     pool list
     2: pool add empty.yaml
     2: pool offers empty.yaml

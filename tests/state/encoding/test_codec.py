@@ -294,6 +294,7 @@ EVERY_OP_SINCE_13 = (
     ops.SaveCheckpoint("a", 4096, 2, output_files=(bytes(32),), output_bytes=7),
     *OF_SCHEDULER,
 )
+EVERY_OP_SINCE_13 += (ops.SetSecret("K", (b"a",), "me"), ops.ResealSecret("K", (b"a",), (b"b",)), ops.RemoveSecret("K"))
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -664,6 +665,8 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
         machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (Command(make()),)))
     of_files = (Command(ops.DeleteRuns((), outputs=("the group g",))), Command(ops.NoteUpload(bytes(32))))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, of_files))
+    secret = Command(ops.SetSecret("KEY", (b"sealed",)))
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (secret,)))
     play_with_a_copy(machine)
     assert tables.pools["cheap"].ended
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks

@@ -138,7 +138,16 @@ FULLEST_GAME = Game(
 )
 """Its game.yaml has every field that is drawn."""
 IRRELEVANT_GAME_FIELDS = {
-    "only the worker reads it": ("setup", "setup_files", "setup_secrets", "env", "warm", "data", "simulations"),
+    "only the worker reads it": (
+        "setup",
+        "setup_files",
+        "setup_secrets",
+        "secrets",
+        "env",
+        "warm",
+        "data",
+        "simulations",
+    ),
     "it only names the files that the worker gives a trainer": ("stable_names",),
     "it is how a warm stage writes {opponent}": ("opponent",),
     "it only says how a program is stopped": ("grace_s",),

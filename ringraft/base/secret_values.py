@@ -1,0 +1,82 @@
+"""Reads the value of a program's secret, and warns of credentials that are about to be sent in the open."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Final
+
+BYTES_MAX: Final = 64 << 10
+VALUE_CHARS_MIN: Final = 8
+"""A shorter value of a variable such as ``SORT_KEY`` is taken for a setting."""
+FILES_SHOWN: Final = 5
+
+_VARIABLE: Final = re.compile(r"(^|_)(API_?KEY|KEY|TOKEN|SECRET)$|PASS(WORD|WD)$", re.IGNORECASE)
+_SETTING: Final = re.compile(r"[a-z]+([_/][a-z]+)+|[<{].*[>}]")
+"""Such as ``val_loss`` or ``<|endoftext|>``."""
+_VALUE: Final = re.compile(r"://[^/\s:@]*:[^/\s@]+@|PRIVATE KEY-----|\b(hf_|ghp_|github_pat_|sk-|AKIA|rrt_)[\w-]{16}")
+_FILE: Final = re.compile(
+    r".*\.env(\.(?!example|sample|template)\w+)?|[._]netrc|\.pypirc|\.git-credentials|id_(rsa|ecdsa|ed25519)"
+    r"|credentials|(credentials|kaggle|secrets?|service[-_]account)\.(json|ya?ml|toml)|.*\.(key|token|p12)|.*key\.pem",
+    re.IGNORECASE,
+)
+
+
+def read(path: Path) -> str:
+    """Return the value in a file. Raises ValueError, as ``parse`` does."""
+    try:
+        with path.open("rb") as file:
+            return parse(file.read(BYTES_MAX + 1))
+    except OSError as error:
+        raise ValueError(f"cannot be read: {error.strerror}") from None
+
+
+def parse(data: bytes) -> str:
+    """Return the text without a byte order mark and surrounding whitespace. Raises ValueError, without the value.
+
+    Unlike a token file, a secret has no comments and may have several lines, as a PEM key or a JSON credential does.
+    """
+    if len(data) > BYTES_MAX:
+        raise ValueError(f"is larger than {BYTES_MAX} bytes, the limit of a secret")
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        value = data.decode("utf-16" if is_utf16 else "utf-8-sig").replace("\r\n", "\n").strip()
+    except UnicodeDecodeError:
+        value = "\0"
+    if "\0" in value:
+        raise ValueError("is not text; save it as UTF-8, or encode a binary secret with base64")
+    if not value:
+        raise ValueError("is empty; write the secret into it")
+    return value
+
+
+def variable_warnings(variables: Mapping[str, str], source: str = "--env") -> list[str]:
+    """Return a warning for each variable that looks like a credential."""
+    return [
+        f"{source} {name} looks like a credential, and every reader and worker of the cluster can see it; "
+        f"if it is one, revoke it, and store a new one with: ringraft secret set {name}"
+        for name, value in variables.items()
+        if _looks_secret(name, value)
+    ]
+
+
+def _looks_secret(name: str, value: str) -> bool:
+    if _VALUE.search(value):
+        return True
+    return bool(_VARIABLE.search(name)) and len(value) >= VALUE_CHARS_MIN and not _SETTING.fullmatch(value)
+
+
+def file_warnings(paths: Iterable[str], fix: str) -> list[str]:
+    """Return one warning if any of the uploaded files is named like one with credentials."""
+    suspects = [path for path in paths if _FILE.fullmatch(path.rpartition("/")[2])]
+    if not suspects:
+        return []
+    names = ", ".join(suspects[:FILES_SHOWN])
+    if len(suspects) > FILES_SHOWN:
+        names += f" and {len(suspects) - FILES_SHOWN} more"
+    return [
+        f"{names} may hold a credential, and every reader and worker of the cluster can read uploaded files; "
+        f"{fix}, and use ringraft secret set"
+    ]
