@@ -191,6 +191,7 @@ worker:
   isolate_gpus: false      # true: no item sees a GPU unless it asks for one; false: items of worker.executors that ask for none see all GPUs
   executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments, inputs, collect, warm
   allow_code: false        # run code that admins and developers upload (bundles), as worker.user; needs a cluster secret
+  allow_exec: true         # with allow_code, an item's submitter and admins may run commands beside it with `ringraft work exec`; never on a voter
   secrets: {}              # NAME: file. `ringraft run --secret NAME` sets the variable NAME to the text of that file
   allow_secrets: []        # names from `ringraft secret set` that this worker may get, or "*" for all; outside a pool it needs a trusted token
   trial: null              # set only by `ringraft pool try`: the hash of the trial that its machine may run

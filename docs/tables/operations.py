@@ -11,7 +11,7 @@ from itertools import pairwise
 from docs.tables.render import fields, limits, size, table
 from ringraft.api.server.bodies import item_object
 from ringraft.api.work import compare
-from ringraft.base import bundle, credentials, packed_directory, rows, run_config, secret_values
+from ringraft.base import bundle, credentials, exec_session, packed_directory, rows, run_config, secret_values
 from ringraft.base.item_fields import REQUIREMENTS
 from ringraft.client import runs
 from ringraft.config import load_settings
@@ -56,6 +56,10 @@ _JOBS = {
     "Entries of an input directory": f"{packed_directory.ENTRIES_MAX:,}",
     "A secret": size(secret_values.BYTES_MAX),
     "Stored secrets": f"{secret.STORED_MAX}",
+    "Sessions of `work exec` on a worker": f"{exec_session.SESSIONS_MAX}",
+    "A session without input or output": f"{exec_session.IDLE_S / 60:g} minutes",
+    "A session without its client": f"{exec_session.ABANDONED_S:g} s",
+    "A session's output": f"{size(exec_session.OUTPUT_BYTES_PER_S)} a second",
     "Files of a checkpoint": f"{checkpoint_files.ENTRIES_MAX:,}",
     "Files in `{out}`, over all attempts of a job": f"{output_packs.FILES_MAX:,}",
     "Kept output of an attempt": f"the first {size(output.HEAD_BYTES)} and the last {size(output.TAIL_BYTES)}",

@@ -72,6 +72,7 @@ from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SY
 from ringraft.api.work import (
     campaigns,
     compare,
+    exec_sessions,
     groups,
     locks,
     offline,
@@ -111,6 +112,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *problems.routes(),
         *work.routes(submission),
         *output.routes(),
+        *exec_sessions.routes(),
         *output_sync.routes(),
         *archive_sync.routes(),
         *groups.routes(),
@@ -192,6 +194,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     table = route_table(service.submission, timeout_s_max=node.settings.http.request_timeout_max_s)
     app[ROUTES] = table
     app[SERVICE] = service
+    app[exec_sessions.SESSIONS] = {}
     app[RELAY] = Relay(service, table)
     app[REVIEW] = Review(service, Steps(service))
     app[DISPATCHER] = Dispatcher(service, app[REVIEW])

@@ -68,6 +68,16 @@ RUN_COMMAND: Final = Effect(
     "run a command on workers, also by a schedule or a campaign",
     undo="`work cancel`",
 )  # fmt: skip
+EXEC: Final = Effect(
+    "exec", Area.CODE, Role.DEVELOPER,
+    "run a command or a shell beside a running item of their own, with work exec",
+    undo="It ends with the attempt",
+)  # fmt: skip
+EXEC_ANY: Final = Effect(
+    "exec_any", Area.CODE, Role.ADMIN,
+    "run a command or a shell beside anybody's running item",
+    undo="It ends with the attempt", advice="use the token that added the item",
+)  # fmt: skip
 SHIP_CODE: Final = Effect(
     "ship_code", Area.CODE, Role.DEVELOPER,
     "add, restore or remove a game",

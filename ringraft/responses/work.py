@@ -447,3 +447,23 @@ class Failures(TypedDict):
     items: list[FailureGroup]
     errors: int
     failed: int
+
+
+class ExecChanged(TypedDict):
+    status: Literal["started", "closed"]
+
+
+class ExecInput(TypedDict):
+    is_taken: bool
+    """If False, the command has not read the input before. Send this one again."""
+
+
+class ExecOutput(TypedDict):
+    stdout: str
+    """In base64, like ``stderr``."""
+    stderr: str
+    is_last: bool
+    exit_code: int | None
+    """Negative for a signal. None while the command runs, and if the worker has ended it."""
+    why_ended: str | None
+    """Why the worker has ended it."""

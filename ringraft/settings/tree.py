@@ -452,6 +452,7 @@ class WorkerSettings:
     isolate_gpus: bool
     executors: Mapping[str, Mapping[str, Any]]
     allow_code: bool
+    allow_exec: bool
     secrets: Mapping[str, str]
     allow_secrets: tuple[str, ...]
     trial: str | None

@@ -21,7 +21,7 @@ from ringraft.client import ClientError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.membership.pace import Advice
-from ringraft.worker.attempt.driver import Services
+from ringraft.worker.attempt.driver import Attempt, Services
 from ringraft.worker.attempt.input_checks import InputChecks
 from ringraft.worker.attempt.leftovers import end_leftovers
 from ringraft.worker.bundles.cache import Bundles
@@ -315,6 +315,16 @@ class Worker:
         self._disk.shutdown()
         self._phase = "stopped"
         logger.info("the worker has stopped action=worker_stopped spooled=%d", len(self._reports))
+
+    @property
+    def runs_code(self) -> bool:
+        """Whether it runs any code that developers send."""
+        return bool(self._node.executors.bundled)
+
+    def attempt_of(self, work_id: str) -> Attempt | None:
+        """The item's newest attempt that is under way here."""
+        attempts = (attempt for attempt in self._slots.attempts.values() if attempt.work_id.lower() == work_id.lower())
+        return max(attempts, key=lambda attempt: attempt.token, default=None)
 
     def log_path(self, work_id: str) -> Path | None:
         """The output of the latest attempt of an item that ran here."""

@@ -368,7 +368,8 @@ WAYS = {
 
 
 def test_no_audited_effect_is_left_untried():
-    assert {*WAYS, effects.ENROL} == {effect for effect in effects.TABLE if effect.is_audited}
+    need_a_program = {effects.EXEC, effects.EXEC_ANY}  # tests/run/test_exec.py tries each role on these.
+    assert {*WAYS, effects.ENROL, *need_a_program} == {effect for effect in effects.TABLE if effect.is_audited}
 
 
 @pytest.mark.parametrize("effect", WAYS, ids=lambda effect: effect.name)

@@ -184,3 +184,12 @@ def test_the_training_of_the_page_resumes_after_its_worker_is_killed(dev):
 def test_the_page_on_secrets(dev):
     *_, used = [dev.type(line).stdout for line in how_to("secrets")]
     assert used == "the key is ***\n"
+
+
+@pytest.mark.long
+def test_only_the_user_who_started_the_cluster_uses_exec(dev, tmp_path):
+    dev.type("ringraft run --id entered -- sh -c 'echo ready; sleep 3600'")
+    eventually(lambda: call(dev.url, "GET", "/work/item/entered/output").ok()["text"])
+    assert dev.type("ringraft work exec entered -- printenv RINGRAFT_WORK_ID").stdout == "entered\n"
+    assert "only the user who started it" in dev.type("ringraft work exec entered true", 7, TMPDIR=str(tmp_path)).stderr
+    dev.type("ringraft work cancel entered")

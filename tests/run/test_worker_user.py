@@ -1,5 +1,6 @@
 """With ``worker.user``, the worker places and reads a command's files with that user's permissions, not with root's."""
 
+import asyncio
 import json
 import os
 import tempfile
@@ -14,8 +15,9 @@ from ringraft.data.store import Store
 from ringraft.run.executor import with_run
 from ringraft.training.stages.executors import built_in_executors
 from ringraft.worker.files.staging import Staging
+from ringraft.worker.process.exec_session import ExecSession
 from ringraft.worker.runtime import Worker
-from tests.waiting import until
+from tests.waiting import HANG_S, until
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import Config
 
@@ -58,6 +60,7 @@ async def run():
             return (await until(lambda: cluster.reports["complete"] + cluster.reports["fail"]))[0]
 
         one.bundle, one.tool = (store.keep(top / name).sha256 for name in ("bundle.tar", "tool"))
+        one.worker = worker
         one.private = top / "private"
         one.private.mkdir(0o700)
         (one.private / "file").write_text('{"result": {"of": "root"}}')
@@ -88,3 +91,13 @@ async def test_no_directory_is_created_through_a_link(run):
     pair = {"candidate": "random", "opponent": "random", "num_games": 2}
     report = await run("evaluation", {"board_type": "g", "params": {"script": script}, **pair})
     assert "Permission denied" in report["error"] and os.listdir(run.private) == ["file"]
+
+
+async def test_a_command_of_work_exec_runs_as_the_programs_user(run):
+    report = asyncio.create_task(run(RUN_TYPE, {"command": ["sh", "-c", "until [ -e go ]; do sleep 0.1; done"]}))
+    await until(lambda: (attempt := run.worker.attempt_of("a")) and attempt.has_program)
+    session = ExecSession("me", lambda: None)
+    await run.worker.attempt_of("a").run_beside(session, ["sh", "-c", "id -un > /dev/stdout; touch go"], None)
+    assert (await session.read(0, HANG_S)).stdout == b"nobody\n"
+    await report
+    session.close()

@@ -30,7 +30,7 @@ LOCAL_S = 1.0
 Stopping a node and starting an election must work without a leader, so they proceed without the entry.
 """
 
-HIDDEN = frozenset({"token", "secret", "sha256", "url", "receiver"})
+HIDDEN = frozenset({"token", "secret", "session", "sha256", "url", "receiver"})
 _SCHEME = re.compile(r"[a-z][a-z0-9]{0,15}://")
 
 
@@ -54,7 +54,7 @@ async def audit_request(call: Call, route: Route, path: str, body: Any, node_id:
         "node_id": node_id,
     }
     now_s = asyncio.get_running_loop().time()
-    needs_log = route.writes and not route.is_local and not route.path.startswith("/election/")
+    needs_log = route.needs_audit or (route.writes and not route.is_local and not route.path.startswith("/election/"))
     end_s = call.end_s if needs_log else min(call.end_s, now_s + LOCAL_S)
     # This node writes the entry in the caller's name, so the leader must accept it for a developer too.
     writer = replace(call.principal, role=Role.ADMIN)

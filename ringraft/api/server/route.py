@@ -105,6 +105,8 @@ class Route:
     doc: str = ""
     audit_fields: Callable[[Call], Awaitable[Body]] | None = None
     """Returns what the request's audit entry shows besides its body, if that only refers to its subject."""
+    needs_audit: bool = False
+    """Although the route needs no leader, a request is refused if its audit entry cannot be written."""
     audits_itself: bool = False
     """Although the route is privileged, its entry comes with its command, and not before each request."""
 

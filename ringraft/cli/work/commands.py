@@ -44,6 +44,7 @@ from ringraft.cli.support.watch import watchable
 from ringraft.cli.work import arrays, policy
 from ringraft.cli.work.add import add
 from ringraft.cli.work.compare import compare, render_outcomes
+from ringraft.cli.work.exec_command import exec_command
 from ringraft.cli.work.metrics import metrics
 from ringraft.cli.work.output import logs
 from ringraft.cli.work.program import READ_S, program_fields, with_program
@@ -61,7 +62,7 @@ READY_CODES = frozenset({"Ready", "LowerPriority", "FairShare"})
 
 
 SECTIONS = {
-    "Items": ("add", "list", "show", "logs", "metrics", "compare", "why", "wait", "watch", "download",
+    "Items": ("add", "list", "show", "logs", "exec", "metrics", "compare", "why", "wait", "watch", "download",
               "reproduce", "cancel", "retry", "rerun", "priority"),
     "Queue": ("pause", "resume", "weights", "limits", "shares", "quarantine", "unquarantine", "local", "reset"),
 }  # fmt: skip
@@ -82,6 +83,7 @@ def work() -> None:
 
 work.add_command(add)
 work.add_command(logs)
+work.add_command(exec_command)
 work.add_command(metrics)
 work.add_command(reproduce)
 work.add_command(rerun)

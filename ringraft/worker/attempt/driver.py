@@ -70,6 +70,7 @@ from ringraft.worker.files.window import Windows, why_empty, with_window
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.continuous import ContinuousProgram, is_continuous
 from ringraft.worker.process.engine import Engine
+from ringraft.worker.process.exec_session import ExecSession, Terminal
 from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import (
     Finished,
@@ -190,6 +191,7 @@ class Attempt:
         self._trainer_state: Restored | None = None
         self._output: JobOutput | None = None
         self._given = Given()
+        self._exec_sessions: list[ExecSession] = []
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
         """They end the files, timers and tasks that last until the outcome is known."""
         self._slot, self._engine = slot, engine
@@ -214,6 +216,22 @@ class Attempt:
             "since_s": round(self._loop.time() - self._claimed_s, 3),
             "progress": self._progress.last_sent,
         }
+
+    @property
+    def author(self) -> str | None:
+        return self._item.get("author")
+
+    @property
+    def has_program(self) -> bool:
+        """Whether its program runs, and has not been told to stop."""
+        is_running = self.state.phase is Phase.RUNNING and self.state.stop is None
+        return is_running and self._process is not None and self._process.pid is not None
+
+    async def run_beside(self, session: ExecSession, command: Sequence[str], terminal: Terminal | None) -> None:
+        """Start a command of ``work exec``, which ends with the program. Needs ``has_program``. Raises OSError."""
+        assert self._process is not None and self._process.session is not None
+        self._exec_sessions = [*(other for other in self._exec_sessions if other.is_running), session]
+        await session.start(self._process.session, command, terminal, self._secrets.values())
 
     def renewal(self, progress: Any) -> dict[str, Any]:
         """The attempt's entry in a renewal request, given the program's latest progress."""
@@ -616,6 +634,8 @@ class Attempt:
             raise
         finally:
             self._stopper.detach()
+            for session in self._exec_sessions:
+                session.end("the item's attempt has ended")
         self._services.gpus.end_loan(self.token)
         checkpoints.cancel_periodic()
         self._log.flush()

@@ -30,6 +30,7 @@ from ringraft.worker.process.announcements import fill_item
 from ringraft.worker.process.engine import Engine
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.run_files import Finished, checked_result, make_directories, prepare_item
+from ringraft.worker.process.session import Session
 from ringraft.worker.process.stopping import Stopper
 from ringraft.worker.process.supervisor import LAST_LINE_CHARS_MAX, Program, check_exit
 from ringraft.worker.process.warm import WarmPool
@@ -137,6 +138,10 @@ class ContinuousProgram(Program):
     @property
     def pid(self) -> int | None:
         return None if self._engine is None else self._engine.pid
+
+    @property
+    def session(self) -> Session | None:
+        return None if self._engine is None else self._engine.session
 
     def terminate(self) -> None:
         self._is_signalled = True

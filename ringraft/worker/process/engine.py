@@ -90,6 +90,10 @@ class Engine:
         return None if self._session is None or self._session.child.code is not None else self._session.child.pid
 
     @property
+    def session(self) -> Session | None:
+        return self._session
+
+    @property
     def games(self) -> int:
         return sum(file.games for file in self.files)
 

@@ -20,6 +20,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
+import fcntl
 import functools
 import json
 import os
@@ -30,6 +31,7 @@ import signal
 import socket
 import struct
 import sys
+import termios
 from typing import Any, Final, NoReturn
 
 ITEM_FILE: Final = "item.json"
@@ -46,6 +48,7 @@ CANNOT_START: Final = "cannot start "
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_CHILD_SUBREAPER: Final = 36
 PR_SET_NO_NEW_PRIVS: Final = 38
+PR_SET_PTRACER: Final = 0x59616D61
 NICE: Final = 5
 """Programs run at a lower priority than the worker, so that a busy machine still renews its leases."""
 
@@ -113,19 +116,19 @@ def _fork_parent(channel: socket.socket, unneeded: tuple[int, ...]) -> list[int]
         os.dup2(channel.fileno(), 0)
         for descriptor in (channel.detach(), *unneeded):
             os.close(descriptor)
-        _run_programs(socket.socket(fileno=0))
+        _run_programs(socket.socket(fileno=0), launcher_pid)
     finally:
         os._exit(0)
 
 
-def _run_programs(channel: socket.socket) -> None:
+def _run_programs(channel: socket.socket, launcher_pid: int) -> None:
     """Run the requested programs in turn, until one leaves a trace. Raises EOFError when the worker is gone."""
     own_pid, niceness = os.getpid(), os.getpriority(os.PRIO_PROCESS, 0)
     while True:
         request, descriptors = _next_request(channel)
         try:
             if not (pid := os.fork()):
-                _become_program(channel, request, descriptors, own_pid)
+                _become_program(channel, request, descriptors, own_pid, launcher_pid)
         except OSError as error:
             return _refuse(channel, request, descriptors, error)
         for descriptor in descriptors:
@@ -162,7 +165,7 @@ def _refuse(channel: socket.socket, request: dict[str, Any], descriptors: list[i
 
 
 def _become_program(
-    channel: socket.socket, request: dict[str, Any], descriptors: list[int], parent_pid: int
+    channel: socket.socket, request: dict[str, Any], descriptors: list[int], parent_pid: int, launcher_pid: int
 ) -> NoReturn:
     """Execute the program in the forked child. It does as little as possible, because touched pages are copied."""
     command, errors = request["command"], descriptors[2]
@@ -175,12 +178,17 @@ def _become_program(
             os.dup2(descriptor, target)
             os.close(descriptor)
         errors = 2
+        if request["has_terminal"]:
+            fcntl.ioctl(0, termios.TIOCSCTTY, 0)
         for group in request["groups"]:
             with open(f"{group}/{PROCESSES_FILE}", "w") as file:
                 file.write("0")
         if request["user"]:
             become(request["user"])
         set_death_signal(parent_pid)
+        if _prctl is not None:
+            # Yama would keep a debugger of ``work exec`` from attaching. Without Yama the call fails, harmlessly.
+            _prctl(PR_SET_PTRACER, launcher_pid, 0, 0, 0)
         os.chdir(request["directory"])
         _unblock_signals()
         _execute(command, request["variables"], may_use_shell=not request["is_of_plan"])

@@ -231,6 +231,7 @@ class Launcher:
         user: str | None = None,
         groups: Sequence[Path] = (),
         is_of_plan: bool = False,
+        has_terminal: bool = False,
     ) -> Child:
         """Start ``command`` with ``descriptors`` as its standard streams. The caller closes them. Raises OSError.
 
@@ -238,7 +239,7 @@ class Launcher:
         ``is_of_plan``, it leads its session, and a script without a ``#!`` line is given to ``sh``, as a shell does.
         """
         request = {"command": command, "variables": variables, "directory": directory, "user": user, "groups": groups}
-        body = json.dumps(request | {"is_of_plan": is_of_plan}, default=str).encode()
+        body = json.dumps(request | {"is_of_plan": is_of_plan, "has_terminal": has_terminal}, default=str).encode()
         child = Child(leads_session=not is_of_plan)
         # Reading notices a process that has just died.
         if self._channel is not None:

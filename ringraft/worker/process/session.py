@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -59,6 +59,7 @@ class Session:
     """A process in its own session. A warm one has a pipe as its standard input, and answers each line."""
 
     child: Child
+    variables: Mapping[str, str]
 
     def __init__(self, context: RunContext, log: Log, listener: Listener | None = None, *, is_warm: bool) -> None:
         self.log: Log | None = log
@@ -117,9 +118,10 @@ class Session:
                 if (recording := context.recording) is not None:
                     recording.arguments, recording.directory = arguments, context.scratch
                     recording.variables = variables(context, None)  # The short link ends with the process.
+                session.variables = variables(context, session._link)
                 session.child = await context.launcher.spawn(
                     arguments,
-                    variables(context, session._link),
+                    session.variables,
                     context.scratch,
                     streams,
                     user=user,
@@ -134,6 +136,25 @@ class Session:
         session.child.on_exit = session._exited
         session._recording = asyncio.get_running_loop().call_later(RECORD_AFTER_S, session._record)
         return session
+
+    async def start_beside(self, command: Sequence[str], streams: Sequence[int], terminal_type: str | None) -> Child:
+        """Start a command with this process's directory, user, variables and control group. Raises OSError."""
+        context, user = self._context, self._context.user
+        variables = {**self.variables, "RINGRAFT_PID": str(self.child.pid)}
+        if terminal_type is not None:
+            variables["TERM"] = terminal_type
+        if user is not None:
+            for descriptor in streams:
+                os.fchown(descriptor, user.uid, user.gid)
+        return await context.launcher.spawn(
+            command,
+            variables,
+            context.scratch,
+            streams,
+            user=None if user is None else user.name,
+            groups=self._group.paths if self._group else (),
+            has_terminal=terminal_type is not None,
+        )
 
     @property
     def is_idle(self) -> bool:

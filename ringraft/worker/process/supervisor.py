@@ -127,6 +127,11 @@ class Program:
         """The process id. None while no process runs."""
         return None if self._session is None or self._session.child.code is not None else self._session.child.pid
 
+    @property
+    def session(self) -> Session | None:
+        """The process of the current command."""
+        return self._session
+
     async def wait(self) -> int:
         """Wait for the outcome. Returns the last command's exit code: for a warm answer, 0, or 1 if it is an error."""
         code = 0

@@ -56,6 +56,7 @@ WITH_A_CLUSTER = """
     work watch first
     work show first
     work logs first
+    1: work exec first true
     work metrics first
     work compare first
     work download first --to results

@@ -1,0 +1,74 @@
+"""The client's side of a session of ``ringraft work exec``."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import itertools
+import secrets
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from typing import Any, Final
+
+from ringraft.base import approval
+from ringraft.base.exec_session import ABANDONED_S, POLL_S, approval_digest
+from ringraft.client.cluster import Client
+from ringraft.client.dev_cluster import approval_directory
+from ringraft.client.errors import ApiError, ClientError
+from ringraft.client.subject import given
+from ringraft.responses.work import ExecOutput
+
+CLOSE_S: Final = 3.0
+
+
+class RemoteCommand:
+    """A command beside an item on one worker. The methods raise ClientError."""
+
+    def __init__(self, client: Client, node_id: str) -> None:
+        self._client, self._node_id = client, node_id
+        self._session = secrets.token_hex(16)
+        self._inputs = itertools.count()
+        self._writing = asyncio.Lock()
+
+    async def start(self, work_id: str, command: Sequence[str], terminal: Mapping[str, Any] | None) -> None:
+        with ExitStack() as approved:
+            if (directory := await asyncio.to_thread(approval_directory, self._client.addresses)) is not None:
+                digest = approval_digest(work_id, self._session, command)
+                approval.approve(directory, digest)
+                approved.callback((directory / digest).unlink)
+            try:
+                await self._post(f"item/{work_id}/exec", given(command=list(command), terminal=terminal))
+            except ApiError as error:
+                if not error.detail.startswith("unknown path"):
+                    raise
+                detail = f"work exec needs release 0.9 on the voters and on {self._node_id}; upgrade them"
+                raise ApiError(error.status, error.problem | {"code": "upgrading", "detail": detail}) from None
+
+    async def write(self, data: bytes, *, is_last: bool = False, terminal: Mapping[str, Any] | None = None) -> None:
+        """Send input, or the terminal's new size. Waits while the command reads none."""
+        async with self._writing:
+            encoded = base64.b64encode(data).decode()
+            body = given(number=next(self._inputs), data=encoded, is_last=is_last, terminal=terminal)
+            while not (await self._poll("exec/input", body))["is_taken"]:
+                pass
+
+    async def output(self) -> AsyncIterator[ExecOutput]:
+        """Yield the output until the command has ended."""
+        for number in itertools.count():
+            piece: ExecOutput = await self._poll("exec/output", {"number": number})
+            yield piece
+            if piece["is_last"]:
+                return
+
+    async def close(self) -> None:
+        """End the command. If that fails, the worker soon does it."""
+        with suppress(ClientError):
+            await self._post("exec/close", {}, deadline_s=CLOSE_S)
+
+    async def _poll(self, path: str, body: Mapping[str, Any]) -> Any:
+        return await self._post(path, body, params={"wait_s": POLL_S}, wait_s=POLL_S, deadline_s=ABANDONED_S)
+
+    async def _post(self, path: str, body: Mapping[str, Any], **options: Any) -> Any:
+        # Every request can be repeated, which the client does if it has an idempotency key.
+        target = f"/relay/to/{self._node_id}/work/{path}"
+        return await self._client.post(target, {"session": self._session, **body}, key="exec", **options)
