@@ -100,7 +100,7 @@ def _bracket(body: str) -> str | None:
 
 def tracked(directory: Path) -> set[str]:
     """The files below ``directory`` that git tracks, and therefore ships even if a pattern matches them."""
-    return set(filter(None, _git(directory, "ls-files", "-z", "--recurse-submodules").split("\0")))
+    return set(filter(None, run_git(directory, "ls-files", "-z", "--recurse-submodules").split("\0")))
 
 
 def outer_files(directory: Path) -> list[tuple[Path, str]]:
@@ -110,8 +110,8 @@ def outer_files(directory: Path) -> list[tuple[Path, str]]:
     """
     if (top := _repository(directory)) is None:
         return []
-    own = _git(directory, "config", "--path", "--default", "~/.config/git/ignore", "core.excludesFile").strip("\n")
-    exclude = _git(top, "rev-parse", "--git-path", "info/exclude").strip("\n") or ".git/info/exclude"
+    own = run_git(directory, "config", "--path", "--default", "~/.config/git/ignore", "core.excludesFile").strip("\n")
+    exclude = run_git(top, "rev-parse", "--git-path", "info/exclude").strip("\n") or ".git/info/exclude"
     found = [(top / name, top) for name in (own, exclude) if name]
     found += [(above / ".gitignore", above) for above in reversed(directory.parents) if above.is_relative_to(top)]
     return [
@@ -123,7 +123,7 @@ def _repository(directory: Path) -> Path | None:
     return next((one for one in (directory, *directory.parents) if os.path.exists(one / ".git")), None)
 
 
-def _git(directory: Path, *arguments: str) -> str:
+def run_git(directory: Path, *arguments: str) -> str:
     """The output of git. It is empty outside a repository, and if git is missing or fails."""
     if _repository(directory) is None:
         return ""

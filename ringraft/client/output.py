@@ -32,6 +32,11 @@ async def read_log(client: Client, work_id: str, attempt: int | None = None, ran
     return answer.content.decode(errors="replace")
 
 
+async def read_resources(client: Client, work_id: str) -> dict[str, Any]:
+    """Return the newest attempt's use of CPUs, memory and GPUs."""
+    return dict(await client.get(f"/work/item/{work_id}/resources"))
+
+
 async def read_invocation(
     client: Client, work_id: str, attempts: Sequence[Mapping[str, Any]]
 ) -> tuple[Mapping[str, Any], Invocation] | None:

@@ -110,6 +110,7 @@ async def rerun(
         raise ApiError(409, {"code": "upgrading", "detail": detail, "outcome": "not_applied"})
     for item in earlier if resume else ():
         await _check_checkpoint(client, item)
+    new_git = await runs.commit_of(client, changes.workdir)
     configs, warnings = await _configs(client, earlier, changes, progress)
     by_id = await _related(client, earlier)
     new_ids = _new_ids(earlier, by_id, changes.fields.get("work_id"))
@@ -126,6 +127,8 @@ async def rerun(
         # A completed dependency holds nothing back, and the queue refuses one that has moved to the archive.
         dependencies = [name for name in dependencies if by_id.get(name.lower(), {}).get("state") != "COMPLETED"]
         own = {"work_id": work_id, "config": config, "rerun_of": {"work_id": item["work_id"], "resume": resume}}
+        if git := new_git if changes.workdir else item.get("workdir_git"):
+            own["workdir_git"] = git
         requests.append({"depends_on": dependencies, **_fields(item, changes.fields), **own})
     await asyncio.to_thread(runs.approve, client, [request for request in requests if _is_command(request)])
     answers = await add_items(client, requests, lambda done, total: progress(runs.SUBMIT_STEP, done, total))

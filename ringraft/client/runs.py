@@ -23,6 +23,7 @@ import msgpack
 from ringraft.base import approval, packed_directory, run_config, secret_values
 from ringraft.base.bundle import BundleError, pack
 from ringraft.base.byte_sizes import format_bytes
+from ringraft.base.git_commit import GIT_SINCE, read_commit
 from ringraft.base.rows import Commas, Rows, as_argument, read_rows
 from ringraft.base.schema import ID, Checker, nearest, shown
 from ringraft.client.batches import add_items
@@ -322,6 +323,12 @@ async def voters_before(client: Client, command_version: int) -> list[str]:
     ]
 
 
+async def commit_of(client: Client, directory: Path | None) -> dict[str, Any] | None:
+    """Return the git commit of a directory, if it has one and the voters can record it."""
+    git = None if directory is None else await asyncio.to_thread(read_commit, directory)
+    return git if git and not await voters_before(client, GIT_SINCE) else None
+
+
 async def submit(client: Client, submission: Submission, fields: dict[str, Any], progress: StepProgress | None) -> Job:
     """Upload the files once and add the items. ``fields`` are those of ``POST /work/add``."""
     report = progress or (lambda step, done, total: None)
@@ -331,6 +338,8 @@ async def submit(client: Client, submission: Submission, fields: dict[str, Any],
     if faults := Checker(ID).faults(name + max(suffixes, key=len)):
         raise ValueError(f"--id: {faults[0].message}")
     await check_may_upload_code(client, "running a command")
+    if git := await commit_of(client, submission.workdir):
+        fields = fields | {"workdir_git": git}
     files = await upload(client, submission, report)
     items = [
         fields

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from ringraft.client.subject import Subject, given, part, since_release
+from ringraft.client.subject import Json, Subject, given, part, since_release
 
 if TYPE_CHECKING:
     from ringraft.responses import play, training
@@ -28,9 +28,11 @@ class _Deleting(Subject):
 class Games(_Deleting):
     """The registered and the built-in games."""
 
-    async def add(self, bundle: str, *, key: str | None = None) -> training.GameAdded:
+    async def add(self, bundle: str, *, git: Json | None = None, key: str | None = None) -> training.GameAdded:
         """Register the game in an uploaded archive. ``bundle`` is its SHA-256."""
-        return await self._write("/games", {"bundle": bundle}, key, deadline_s=max(REGISTER_S, self.client.timeout_s))
+        return await self._write(
+            "/games", given(bundle=bundle, git=git), key, deadline_s=max(REGISTER_S, self.client.timeout_s)
+        )
 
     async def all(self) -> list[training.Game]:
         return await self._all("/games")

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.clock import wall_s
+from ringraft.data import resource_use
 from ringraft.data.curve import Peaks
 from ringraft.data.output import (
     HEAD_BYTES,
@@ -72,11 +73,13 @@ CREATE TABLE IF NOT EXISTS cursors (node_id TEXT PRIMARY KEY, store_id TEXT NOT 
 OWN: Final = ""
 """The key of the row in ``cursors`` that holds this store's own id and its change counter."""
 COLUMNS: Final = "id, work_id, created_at, token, node_id, rank, size, points, is_closed, strides, updated_s, seq"
+IS_RESOURCES: Final = f"instr(text, '{resource_use.KEY}') = 3"
+"""Selects the points that are samples of resources: their JSON begins with that key."""
 LAST_POINTS: Final = f"""
 WITH series (n) AS (VALUES {", ".join(f"({number})" for number in range(SERIES_MAX))})
 SELECT work_id, created_at, text FROM streams CROSS JOIN series CROSS JOIN points
 WHERE work_id IN ({{}}) AND rank = 0 AND n <= length(strides) - length(replace(strides, ',', ''))
-AND stream = id AND points.series = n
+AND stream = id AND points.series = n AND NOT {IS_RESOURCES}
 AND place = (SELECT max(place) FROM points AS last WHERE last.stream = id AND last.series = n)
 ORDER BY token, number
 """
@@ -317,13 +320,27 @@ class OutputStore:
             found.setdefault((work_id, created_at), []).append(text)
         return found
 
+    def resources(self, stream: Stream) -> list[Point]:
+        """Return a stream's samples of resources, oldest first."""
+        query = f"SELECT number, series, place, text FROM points WHERE stream = ? AND series = ? AND {IS_RESOURCES}"
+        rows = self._select(f"{query} ORDER BY place LIMIT ?", stream.id, resource_use.SERIES, CURVE_POINTS_MAX)
+        return [Point(*row) for row in rows]
+
+    def metrics_written(self, stream: Stream) -> int:
+        """Return the number of points that the program has written, before downsampling."""
+        samples = self.resources(stream)
+        return stream.position.points - (samples[-1].place + 1 if samples else 0)
+
     def points(self, streams: Sequence[Stream], metric: str = "") -> list[list[Point]]:
         """Return each stream's points, downsampled to fit ``CURVE_POINTS_MAX`` and ``CURVE_BYTES_MAX`` in total.
 
         With the dotted name of a ``metric``, the points that cannot have it are left out.
         """
         word = json.dumps(metric.rpartition(".")[2])[1:-1]
-        query = "SELECT series, count(*), total(length(text)), max(place) FROM points WHERE stream = ? GROUP BY series"
+        query = (
+            "SELECT series, count(*), total(length(text)), max(place) FROM points"
+            f" WHERE stream = ? AND NOT {IS_RESOURCES} GROUP BY series"
+        )
         summaries = [self._select(query, stream.id) for stream in streams]
         counts, sizes = Counter[int](), Counter[int]()
         for summary in summaries:

@@ -84,3 +84,9 @@ class RunChange(TypedDict):
     text: str
     label: str
     """`text` without the settings that cannot affect a model, such as `budget`. It may be empty."""
+
+
+class GitCommit(TypedDict):
+    commit: str
+    has_changes: bool
+    """Whether the uploaded directory had changed or untracked files."""

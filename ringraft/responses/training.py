@@ -2,7 +2,7 @@
 
 from typing import Literal, NotRequired, TypedDict
 
-from ringraft.responses.parts import Json, Time, Traffic
+from ringraft.responses.parts import GitCommit, Json, Time, Traffic
 from ringraft.responses.play import GamesLag
 from ringraft.responses.ratings import Interval, MatchPoints
 
@@ -320,6 +320,7 @@ class Game(TypedDict):
     bundle: str | None
     added_at: Time | None
     added_by: str | None
+    git: NotRequired[GitCommit | None]
 
 
 class GameVersion(TypedDict):
@@ -328,6 +329,7 @@ class GameVersion(TypedDict):
     added_at: Time | None
     added_by: str
     is_current: bool
+    git: NotRequired[GitCommit | None]
 
 
 class GameRestored(TypedDict):

@@ -2,7 +2,7 @@
 
 from typing import Any, Literal, NotRequired, TypedDict
 
-from ringraft.responses.parts import Json, Time
+from ringraft.responses.parts import GitCommit, Json, Time
 from ringraft.responses.training import Window
 
 ItemState = Literal["PENDING", "BLOCKED", "ASSIGNED", "RUNNING", "COMPLETED", "FAILED", "CANCELLED"]
@@ -136,6 +136,7 @@ class WorkItem(TypedDict):
     added_by: NotRequired[str]
     secrets: NotRequired[list[str]]
     """The names of the secrets that its game's stage and setup need."""
+    workdir_git: NotRequired[GitCommit]
     runs_code: NotRequired[bool]
     waiting: NotRequired[str]
     copy_lease: NotRequired[Lease]
@@ -467,3 +468,34 @@ class ExecOutput(TypedDict):
     """Negative for a signal. None while the command runs, and if the worker has ended it."""
     why_ended: str | None
     """Why the worker has ended it."""
+
+
+class ResourceAmounts(TypedDict):
+    cpus: float | None
+    memory_gb: float | None
+    gpus: float | None
+
+
+class ResourceSample(TypedDict):
+    at_s: float
+    """Seconds since the program's start."""
+    cpus: float
+    """The mean since the sample before, like ``gpu_percent``."""
+    memory_gb: float
+    gpu_percent: float | None
+    """Of the item's whole cards, like ``gpu_memory_gb``."""
+    gpu_memory_gb: float | None
+
+
+class ResourceFinding(TypedDict):
+    code: Literal["one_thread", "gpu_waits", "memory_grows", "idle"]
+    detail: str
+
+
+class Resources(TypedDict):
+    attempt: int
+    asked: ResourceAmounts
+    items: list[ResourceSample]
+    overall: ResourceSample | None
+    """The means of the whole attempt, and its highest sampled memory."""
+    findings: list[ResourceFinding]

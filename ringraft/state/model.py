@@ -371,6 +371,8 @@ class NewItem:
     """The finished item of the same work type and group that this one starts again."""
     resumes: Annotated[bool, Since(12)] = False
     """Whether it begins with the checkpoint and the progress of ``rerun_of``."""
+    git: Annotated[tuple[str, bool] | None, Since(13, is_hint=True)] = None
+    """The commit of its working directory, and whether that had changes."""
 
 
 @dataclass(frozen=True, slots=True)

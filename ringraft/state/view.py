@@ -8,6 +8,7 @@ from typing import Any, Literal, NamedTuple, cast
 import msgpack
 
 from ringraft.responses import parts, ratings, training
+from ringraft.responses.parts import GitCommit
 from ringraft.responses.work import (
     Attempt,
     AttemptOutcome,
@@ -90,6 +91,10 @@ def unpacked(packed: bytes | None) -> Any:
     return None if not packed else msgpack.unpackb(packed, strict_map_key=False)
 
 
+def git_view(git: tuple[str, bool]) -> GitCommit:
+    return {"commit": git[0], "has_changes": git[1]}
+
+
 def requirements_view(packed: bytes) -> dict[str, Any]:
     """Requirements as submitted, without the keys that the API adds to a ``ringraft run`` item."""
     return {
@@ -164,6 +169,8 @@ def _add_optional_fields(shown: WorkItem, one: Item) -> None:
         shown["game_dataset"] = _dataset(new)
     if new.grace_ms is not None:
         shown["grace_s"] = seconds(new.grace_ms)
+    if new.git is not None:
+        shown["workdir_git"] = git_view(new.git)
     if new.rerun_of:
         shown["rerun_of"] = {"work_id": new.rerun_of, "resume": new.resumes}
     if (saved := one.checkpoint) is not None:

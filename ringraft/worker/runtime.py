@@ -228,6 +228,7 @@ class Worker:
             cache=cache,
             gpus=gpus,
             blame_gpus=lambda names, end_program: self._node.blame_gpus(names, end_program),
+            read_gpus=lambda names: [gpu for name, gpu in self._node.health.detection.gpus.items() if name in names],
             bundles=bundles,
             failover=SetupFailover(node_id, client),
             processes=WarmPool(gpus, slots=slots, idle_s=config.warm_idle_s),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from ringraft.data.store import Store
 from ringraft.training.stages.executors import built_in_executors
 from ringraft.worker.executors import Executors
 from ringraft.worker.files.staging import Staging, Transfer
+from ringraft.worker.process import meter
 from ringraft.worker.runtime import Worker
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import WORKLOADS, Config, Start
@@ -27,6 +29,7 @@ async def cluster() -> FakeCluster:
 async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Start]:
     """Return a factory for workers on ``cluster``. They are all stopped after the test."""
     made: list[Worker] = []
+    monkeypatch.setattr(meter, "SAMPLE_S", math.inf)  # On a slow machine, samples would add to what a test counts.
 
     def make_one(
         config: Config | None = None,

@@ -9,6 +9,7 @@ from typing import Any
 from ringraft.api.server import rfc3339
 from ringraft.base import run_config
 from ringraft.base.endings import ERROR_CHARS_MAX
+from ringraft.base.git_commit import GIT
 from ringraft.base.item_fields import (
     AMOUNT,
     ATTEMPTS,
@@ -179,6 +180,7 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         "rerun_of": Field(
             Nullable(RERUN_OF), "The finished item of the same work type and group that this one replaces."
         ),
+        "workdir_git": Field(Nullable(GIT), "The `commit` of the item's code, and whether it `has_changes`."),
         "unique_key": Field(Nullable(NAME), "At most one unfinished item can have this key."),
         "group": Field(Nullable(NAME), "A name by which items can be listed and cancelled together."),
         "gang": Field(Nullable(GANG), "Run the item on several workers at once, all or none."),

@@ -20,6 +20,7 @@ from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.api.server.trust import registered_with_trust, vouched
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import problem_from_faults
+from ringraft.base.git_commit import stored_commit
 from ringraft.base.item_fields import WORK_TYPE_ALIASES, canonical_amount, packed_requirements
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import Checker, Fault, nearest
@@ -278,8 +279,8 @@ class Submission:
             if find("strict"):
                 found = self._warning_faults(body, config, later=later)
                 faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
+        priority = find("priority")
         if body.keys() <= _COMMON_FIELDS and work_type != RUN_TYPE:
-            priority = find("priority")
             return NewItem(
                 WORK_TYPE_ALIASES.get(work_type, work_type),
                 self._payload(config, f"{pointer}/config", faults) or b"\x80",
@@ -291,7 +292,6 @@ class Submission:
         timeout_s = find("timeout_s")
         not_before = find("not_before")
         needs = find("requirements")
-        priority = find("priority")
         gang = find("gang")
         dataset = find("game_dataset")
         window = window_size(dataset) if dataset else None
@@ -329,6 +329,7 @@ class Submission:
             avoided_nodes=tuple(sorted({name.lower() for name in find("avoided_nodes") or ()})),
             rerun_of=earlier.get("work_id", ""),
             resumes=bool(earlier.get("resume")),
+            git=stored_commit(find("workdir_git")),
         )
 
     def _repeated_config(self, body: Body, config: Body, variant: str, stored: NewItem | None) -> Body | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, cast
 
 from ringraft.api.games import game_catalog, variants
@@ -17,6 +18,7 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base import approval
 from ringraft.base.bundle import BundleError, read_member
+from ringraft.base.git_commit import GIT, stored_commit
 from ringraft.base.item_fields import packed_requirements
 from ringraft.base.schema import ID, Boolean, Checker, Field, Integer, Object, shown
 from ringraft.base.secret_values import variable_warnings
@@ -44,11 +46,16 @@ from ringraft.state.training.boards import game_named, registered_name
 from ringraft.state.training.datasets import has_games
 from ringraft.state.training.decide.game import VERSIONS_KEPT, as_record, restoring
 from ringraft.state.training.games import loops_of, merged, versions_of, with_game
-from ringraft.state.view import rfc3339
+from ringraft.state.view import git_view, rfc3339
 from ringraft.training import catalog
 from ringraft.training.controller.versions import check as check_version
 
-ADD = Object({"bundle": Field(CONTENT, "SHA-256 of the uploaded bundle.", required=True)})
+ADD = Object(
+    {
+        "bundle": Field(CONTENT, "SHA-256 of the uploaded bundle.", required=True),
+        "git": Field(GIT, "The commit of its directory."),
+    }
+)
 NAMED = {"name": Field(ID, "The game. To read it, one of its boards or variants will do.")}
 RESTORE = Object(
     {
@@ -83,6 +90,7 @@ async def add(call: Call) -> GameAdded:
     replaced = call.node.replica.machine.tables.games.get(game.name)
     is_new = replaced is None
     op = registration(game, sha256, call.principal, call.node.replica.machine.tables.version)
+    op = replace(op, git=stored_commit(call.body.get("git")))
     returning = _taken_back(call.node.replica.machine.tables, op)
     of_boards = _board_warnings(call.node.replica.machine.tables, game)
     of_work = _check_work(call.node.replica.machine.tables, as_record(op, version=0, wall_ms=0))
@@ -371,6 +379,7 @@ async def versions(call: Call) -> Items[GameVersion]:
             "bundle": one.bundle.hex(),
             "added_at": rfc3339(one.added_wall_ms),
             "added_by": one.by,
+            "git": git_view(one.git) if one.git else None,
             "is_current": one.version == found["version"],
         }
         for one in sorted(versions_of(tables, found["name"]), key=lambda one: -one.version)
@@ -420,6 +429,7 @@ def _view(tables: Tables, known: Description) -> Game:
         "bundle": record.bundle.hex() if record else None,
         "added_at": rfc3339(record.added_wall_ms) if record else None,
         "added_by": record.by if record else None,
+        "git": git_view(record.git) if record and record.git else None,
     }
 
 

@@ -12,6 +12,7 @@ import time
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
+from itertools import pairwise
 from typing import Final
 
 from aiohttp import web
@@ -26,12 +27,13 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.clock import wall_s
 from ringraft.base.schema import Boolean, Field, Integer, Number, String
-from ringraft.data import curve
+from ringraft.data import curve, resource_use
 from ringraft.data.output import POINT_BYTES_MAX, Position, with_gap_marked
 from ringraft.data.output_store import Stream
 from ringraft.responses import work
 from ringraft.responses.parts import Items
-from ringraft.responses.work import AttemptRow, Metrics, Output, WorkItem
+from ringraft.responses.work import AttemptRow, Metrics, Output, ResourceAmounts, Resources, WorkItem
+from ringraft.state.matching import gpu_count
 from ringraft.state.model import GANG_SIZE_MAX, TOKENS_PER_ENTRY
 
 POLL_S: Final = 0.2
@@ -221,8 +223,35 @@ async def metrics(call: Call) -> Metrics:
         if "name" in call.query:
             points = curve.only(points, call.query["name"])
         x = next(filter(None, map(curve.x_field, points)), None)
-        total = sum(stream.position.points for stream in streams)
+        total = sum(map(sync.store.metrics_written, streams))
         return {"items": points, "x": x, "total": total, "diverged": curve.divergences(points)}
+
+    return await sync.on_disk(read)
+
+
+async def resources(call: Call) -> Resources:
+    """Return what one attempt has used over time, and what that shows."""
+    sync = call.request.app[OUTPUT_SYNC]
+    item, all_attempts = await _fresh_attempts(call)
+    attempt, needs = _chosen(call, item, all_attempts), item["requirements"]
+    stream = None if attempt is None else attempt.streams.get(call.query.get("rank", 0))
+    gpus = gpu_count(needs.get("gpu")) or None
+    asked: ResourceAmounts = {"cpus": needs.get("cpus"), "memory_gb": needs.get("memory_gb"), "gpus": gpus}
+
+    def read() -> Resources:
+        counters = resource_use.parse(point.text for point in sync.store.resources(stream)) if stream else []
+        start, overall = resource_use.Counters(), None
+        if counters:
+            gpu_memory_gb = max(sample.gpu_memory_gb for sample in counters)
+            peaks = counters[-1]._replace(memory_gb=counters[-1].peak_memory_gb, gpu_memory_gb=gpu_memory_gb)
+            overall = resource_use.use_between(start, peaks)
+        return {
+            "attempt": attempt.number if attempt else 0,
+            "asked": asked,
+            "items": [resource_use.use_between(*pair) for pair in pairwise([start, *counters])],
+            "overall": overall,
+            "findings": list(resource_use.findings(counters, asked)),
+        }
 
     return await sync.on_disk(read)
 
@@ -248,6 +277,9 @@ def routes() -> list[Route]:
                      "offset": Field(Integer(0), "`next_offset` from the previous response."),
                      "wait_s": Field(Number(0, WAIT_S_MAX), "Seconds to wait for new output.")},
               answers=[Answer(200, "The new output. `attempt` is 0 before the first attempt.", Output)]),
+        route("GET", "/work/item/{id}/resources", resources, summary="Get an attempt's CPU, memory and GPU use",
+              problems=problems, query={"attempt": attempt, "rank": rank},
+              answers=[Answer(200, "The samples, oldest first. A short attempt has none.", Resources)]),
         route("GET", "/work/item/{id}/metrics", metrics, summary="Get an item's metrics", problems=problems,
               query={"attempt": Field(Integer(1), "This attempt's points as written. Default: one curve over all."),
                      "rank": rank, "name": Field(String(POINT_BYTES_MAX, 1), "Only this metric.")},

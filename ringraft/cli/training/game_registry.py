@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from ringraft.base.git_commit import describe_commit
 from ringraft.cli.support import losses
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
@@ -49,6 +50,7 @@ VERSIONS: Final = Rows(
         "ADDED": lambda row: ago(row["added_at"]),
         "BY": "added_by",
         "CODE": lambda row: short_agent(row["bundle"]),
+        "COMMIT": lambda row: describe_commit(row.get("git")),
     },
     empty="a built-in game has no versions",
 )
@@ -68,7 +70,7 @@ async def add(target: Target, directory: Path) -> None:
     """
     from ringraft.base import approval
     from ringraft.client.dev_cluster import approval_directory
-    from ringraft.client.runs import check_may_upload_code
+    from ringraft.client.runs import check_may_upload_code, commit_of
     from ringraft.client.transfer import put_file
 
     require_path(directory, kind="directory")
@@ -81,8 +83,9 @@ async def add(target: Target, directory: Path) -> None:
         approved = await asyncio.to_thread(approval_directory, target.addresses)
         if approved is not None:
             approval.approve(approved, bundle.sha256)
+        git = await commit_of(target.client, directory)
         await put_file(target.client, archive, label="the bundle")
-        added = await _register(target.client, bundle.sha256)
+        added = await _register(target.client, bundle.sha256, git)
     warn(added["warnings"])
     change = "added" if added["status"] == "added" else "unchanged"
     can_train = {"train", "match"} <= game.stages.keys() and ("selfplay" in game.stages or game.trainer_plays)
@@ -99,10 +102,10 @@ async def add(target: Target, directory: Path) -> None:
     )
 
 
-async def _register(client: Client, sha256: str) -> GameAdded:
+async def _register(client: Client, sha256: str, git: Answer = None) -> GameAdded:
     """Register a bundle whose game.yaml has passed this release's checks. Raises ClientError."""
     try:
-        return await Games(client).add(sha256)
+        return await Games(client).add(sha256, git=git)
     except ApiError as refusal:
         if refusal.code != "invalid_field" or not refusal.detail.startswith(f"bundle {sha256}: game.yaml"):
             raise

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.git_commit import describe_commit
 from ringraft.cli.cluster.nodes import reset_queue
 from ringraft.cli.files import transfer
 from ringraft.cli.support import completion, items, losses
@@ -50,6 +51,7 @@ from ringraft.cli.work.output import logs
 from ringraft.cli.work.program import READ_S, program_fields, with_program
 from ringraft.cli.work.reproduce import reproduce
 from ringraft.cli.work.rerun import rerun
+from ringraft.cli.work.resources import print_resources, with_resources
 from ringraft.client.items import Items
 
 if TYPE_CHECKING:
@@ -205,7 +207,7 @@ async def _with_archived(
 @cluster_command
 @watchable
 async def show(target: Target, work_id: str) -> None:
-    """Show an item, its result and its attempts.
+    """Show an item, its result, attempts and use of resources.
 
     "command" and "seed" are what its program really got, which its config does not say.
     For its output, use "work logs"; for its loss curves, "work metrics".
@@ -215,6 +217,7 @@ async def show(target: Target, work_id: str) -> None:
       ringraft work show 7f3a
     """
     item = await with_program(target.client, await items.read(target.client, work_id))
+    item = await with_resources(target.client, item)
     gone = [] if wants_document() else await _gone_artifacts(target.client, item)
     render(item, lambda _: _print_item(item, gone))
 
@@ -242,6 +245,8 @@ def _print_item(item: items.Item, gone: Sequence[str]) -> None:
     if program := program_fields(item):
         echo()
         print_fields(program, whole=True)
+    if "resources" in item:
+        print_resources(item["resources"])
     if item.get("history"):
         rows = (
             (h["attempt"], h["node_id"], h["token"], h["outcome"], ago(h["at"]), h.get("reason"))
@@ -267,7 +272,7 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
     if item.get("started_at"):
         end = datetime.fromisoformat(item["finished_at"]) if item.get("finished_at") else datetime.now(UTC)
         yield "run_time", format_duration((end - datetime.fromisoformat(item["started_at"])).total_seconds())
-    omitted = {*first, "attempt", "max_attempts", "history", "waiting", "program"}
+    omitted = {*first, "attempt", "max_attempts", "history", "waiting", "program", "resources"}
     if not item.get("depends_on"):
         omitted.add("on_dependency_failure")
     for name, value in item.items():
@@ -275,6 +280,8 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
             yield name, _describe_save(value)
             if "output" in value:
                 yield "saved_output", _describe_save(value["output"])
+        elif name == "workdir_git":
+            yield "commit", describe_commit(value)
         elif name == "rerun_of":
             yield name, value["work_id"] + (", from its checkpoint if it had one" if value["resume"] else "")
         elif name == "partial_artifacts":

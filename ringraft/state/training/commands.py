@@ -470,6 +470,7 @@ class AddGame(Op):
     needs_release_6: Annotated[bool, Since(10)] = False
     needs_release: Annotated[int, Since(11)] = 0
     is_continuous: Annotated[bool, Since(12)] = False
+    git: Annotated[tuple[str, bool] | None, Since(13, is_hint=True)] = None
 
     def needing(self, release: int) -> AddGame:
         """Return the command for a game that no earlier release can run (``GameRecord.oldest_release``).

@@ -256,6 +256,8 @@ def requirements_of(tables: TrainingTables, shape: ShapeKey) -> bytes:
 
 def is_same_request(tables: TrainingTables, stored: NewItem, asked: NewItem) -> bool:
     """Whether ``stored`` is the same request as ``asked``, apart from its fixed window and what its game added."""
+    if stored.git != asked.git:  # The same files may have been committed since.
+        stored = replace(stored, git=asked.git)
     if stored.span is not None:
         stored = without_window(stored, asked)
     if stored.game is None:

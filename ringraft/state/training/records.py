@@ -831,6 +831,8 @@ class GameRecord(Stored):
     """Read ``oldest_release`` instead of this, ``needs_release_6``, ``has_loop_section`` or ``has_new_fields``."""
     is_continuous: Annotated[bool, Since(12)] = False
     """Whether its self-play runs until it is stopped (``training.continuous``)."""
+    git: Annotated[tuple[str, bool] | None, Since(13)] = None
+    """The commit of its directory, and whether that had changes."""
 
     @property
     def declaration(self) -> Declaration:

@@ -10,6 +10,7 @@ import { bytes, cause, count, dateTime, duration, NONE, plural, shortHash, someO
 import { commandLine, loadInvocation } from "../invocation.js";
 import { metricPlots, scaleControls } from "../metrics.js";
 import "../output.js";
+import { resourcesCard } from "../resources.js";
 import { session } from "../session.js";
 import {
   badge,
@@ -43,14 +44,15 @@ const hasEntries = (value) => value !== null && value !== undefined && Object.ke
 
 export const title = ({ path }) => path[1];
 
-export async function load({ path: [, id] }) {
+export async function load({ path: [, id], params }) {
   const item = await readItem(id).catch((error) => ([404, 422].includes(error.status) ? null : Promise.reject(error)));
   if (item === null) return null;
   const isUnfinished = ["PENDING", "BLOCKED", "ASSIGNED", "RUNNING"].includes(item.state);
-  const [why, attempts, metrics, dependencies] = await Promise.all([
+  const [why, attempts, metrics, resources, dependencies] = await Promise.all([
     isUnfinished ? optional(get(`work/why/${encodeURIComponent(id)}`)) : null,
     optional(get(`${itemPath(id)}/attempts`, { timeout_s: 2 })),
     optional(get(`${itemPath(id)}/metrics`, { timeout_s: 2 })),
+    optional(get(`${itemPath(id)}/resources`, { timeout_s: 2, attempt: params.attempt, rank: params.rank })),
     Promise.all(
       item.depends_on.map(async (other, index) => ({
         id: other,
@@ -59,7 +61,7 @@ export async function load({ path: [, id] }) {
     ),
   ]);
   const invocation = await loadInvocation(item, attempts?.items ?? []);
-  return { item, why, attempts: attempts?.items ?? [], metrics, dependencies, invocation };
+  return { item, why, attempts: attempts?.items ?? [], metrics, resources, dependencies, invocation };
 }
 
 export function view(data, { path: [, id], params }) {
@@ -70,7 +72,7 @@ export function view(data, { path: [, id], params }) {
       empty(`There is no item ${id}`, h("a", { href: href("work", { q: id }) }, "Search for similar ids")),
     );
   }
-  const { item, why, attempts, metrics, dependencies, invocation } = data;
+  const { item, why, attempts, metrics, resources, dependencies, invocation } = data;
   const plots = metricPlots(metrics, params);
   return [
     header(item),
@@ -86,6 +88,7 @@ export function view(data, { path: [, id], params }) {
         why?.reasons.some(({ code }) => code !== "WorkerWait") && whyCard(why),
         outputCard(item, attempts, params),
         plots && card("Metrics", { id: "metrics", aside: scaleControls(params) }, plots),
+        resourcesCard(resources),
         attempts.length > 0 && attemptsCard(attempts),
       ),
       h(
@@ -215,6 +218,7 @@ function detailsCard(item, attempts, invocation) {
   const nodeId = item.lease?.node_id ?? (isFinal(item.state) && attempts.at(-1)?.node_id);
   const time = (at) => at && dateTime(at);
   const line = Array.isArray(item.config.command) ? commandLine(item.config) : invocation.command;
+  const git = item.workdir_git;
   const canReproduce = item.state === "FAILED" && (item.game || item.runs_code) && !item.gang;
   return card(
     "Details",
@@ -222,6 +226,7 @@ function detailsCard(item, attempts, invocation) {
     facts(
       ["Type", h("a", { href: href("work", { work_type: item.work_type }) }, item.work_type)],
       ["Command", line && h("code", line)],
+      ["Commit", git && [h("code", shortHash(git.commit)), git.has_changes && ", with changes"]],
       ["Request", invocation.request && h("code", invocation.request)],
       ["Program's seed", invocation.seed],
       ...engineFacts(item.result),

@@ -33,6 +33,7 @@ from ringraft.worker.attempt.progress import Progress
 from ringraft.worker.attempt.reclaiming import reclaim
 from ringraft.worker.attempt.secrets import read_secrets, setup_with_secrets, stage_secrets
 from ringraft.worker.attempt.states import (
+    MAY_HANG,
     NO_REPORT,
     PASSED_ON,
     RELEASED,
@@ -68,9 +69,11 @@ from ringraft.worker.files.suspects import suspect_in
 from ringraft.worker.files.trainer_state import Restored, TrainerStates
 from ringraft.worker.files.window import Windows, why_empty, with_window
 from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.machine.nvml import Gpu
 from ringraft.worker.process.continuous import ContinuousProgram, is_continuous
 from ringraft.worker.process.engine import Engine
 from ringraft.worker.process.exec_session import ExecSession, Terminal
+from ringraft.worker.process.meter import Meter
 from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import (
     Finished,
@@ -129,6 +132,8 @@ class Services:
     gpus: Gpus
     blame_gpus: Callable[[Sequence[str], Callable[[], None]], Awaitable[str | None]]
     """See ``Registration.blame_gpus``."""
+    read_gpus: Callable[[Sequence[str]], list[Gpu]]
+    """Returns the latest readings of the GPUs with these ids, without asking the driver."""
     bundles: Bundles
     failover: SetupFailover
     processes: WarmPool
@@ -271,6 +276,8 @@ class Attempt:
         if self.state.stop is not None and not was_stopped:
             message = "stopped a run action=run_stopped work_id=%s token=%d why=%s"
             logger.warning(message, self.work_id, self.token, self.state.stop.reason)
+            if self.state.stop.reason in MAY_HANG and self.state.phase is Phase.RUNNING and self._process is not None:
+                self._stopper.print_stacks(self._process.pid, self._log.note)
         for instruction in instructions:
             match instruction:
                 case Signal(grace_s):
@@ -622,7 +629,8 @@ class Attempt:
         roots = [process.context.scratch, context.checkpoint_dir, *([context.output] if context.collects else [])]
         roots += [] if self._trainer_state is None else [self._trainer_state.directory]
         events = EventFiles(roots, context.uid, self._spawned_wall_s)
-        metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._redactor, events)
+        meter = Meter(lambda: process.pid, lambda: self._services.read_gpus(self._gpus or ()))
+        metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._redactor, events, meter)
         self._capture.follow_metrics(metrics, self._log.note)
         checkpoints.start(lambda: process.pid, self._services.checkpoint_s)
         self._stopper.attach(process, checkpoints.before_sigterm)

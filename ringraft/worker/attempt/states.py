@@ -24,6 +24,8 @@ REPLACED_CODES: Final = frozenset({"stale_token", "not_found", "forbidden"})
 """Renewal errors which mean that this worker may no longer save the item's checkpoint."""
 REQUEUED_CODES: Final = frozenset({"wrong_state", "preempted"})
 """Renewal errors after which a result or a checkpoint still counts, until another worker claims the item."""
+MAY_HANG: Final = frozenset({"timeout", "lease_gone:wrong_state", "lease_gone:stale_token", "lease_gone:already_final"})
+"""The reasons of a stop that may end a hang. A worker sees the leader's timeout, or a copy's win, as a lost lease."""
 
 
 class Phase(IntEnum):

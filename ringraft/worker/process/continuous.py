@@ -289,6 +289,8 @@ class ContinuousProgram(Program):
         if why:
             self._log.announce(f"ringraft: stopping selfplay, because {why}")
         self._stopper.attach(engine, lambda: None)
+        if self._hang is not None:
+            self._stopper.print_stacks(engine.pid, self._log.note)
         grace_s = self._item.get("grace_s")
         self._stopper.stop(GRACE_DEFAULT_S if grace_s is None else grace_s)
 

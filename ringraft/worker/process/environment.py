@@ -21,7 +21,15 @@ from ringraft.worker.task import METRICS_FILE, PROGRESS_FILE
 from ringraft.worker.visibility import gpu_variables
 
 REPLACEABLE: Final = frozenset(
-    {"LANG", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"}
+    {
+        "LANG",
+        "TMPDIR",
+        "PYTHONUNBUFFERED",
+        "PYTHONFAULTHANDLER",
+        "PYTHONHASHSEED",
+        "OMP_NUM_THREADS",
+        "OPENBLAS_NUM_THREADS",
+    }
 )
 """Defaults that the worker's own value replaces when ``worker.pass_environment`` names them."""
 JAX_FRACTION: Final = "XLA_PYTHON_CLIENT_MEM_FRACTION"
@@ -58,6 +66,7 @@ def environment(
         "TMPDIR": f"{link or context.run}/{TEMPORARY_DIRECTORY}",
         "PYTHONUNBUFFERED": "1",
         "PYTHONHASHSEED": "0",
+        "PYTHONFAULTHANDLER": "1",
         **thread_counts(cpus),
         **{name: value for name, value in from_worker.items() if name in REPLACEABLE},
         **context.variables,

@@ -25,6 +25,8 @@ UPLOAD_PATH: Final = "/work/output"
 UPLOAD_S: Final = 1.0
 ANNOUNCEMENT_S: Final = 60.0
 """The lines about a program's start wait this long for output or the attempt's end, to share its request."""
+EARLY_MEASUREMENTS: Final = (3, 6)
+"""Samples of resources wait like those lines, but for these, which the first conclusions need."""
 UPLOAD_BYTES_PER_S: Final = 512 << 10
 """Rate limit of periodic uploads, so that a program that prints without pause does not saturate the network."""
 BATCH_BYTES: Final = 1 << 20
@@ -72,6 +74,9 @@ class Capture:
 
     def _announce(self, data: bytes) -> None:
         self._keep(data)
+        self._upload_later()
+
+    def _upload_later(self) -> None:
         if self._announcing is None:
             self._announcing = asyncio.get_running_loop().call_later(ANNOUNCEMENT_S, self._upload_announcements)
 
@@ -111,12 +116,17 @@ class Capture:
             await self._uploader.flush(self)
 
     async def _read_metrics(self, reader: MetricsReader, *, is_last: bool) -> None:
+        total, measurements = reader.sample.total, reader.measurements
         await asyncio.to_thread(reader.read, is_last=is_last)
         for warning in reader.warnings:
             if warning not in self._warned and self._warn is not None:
                 self._warned.add(warning)
                 self._warn(f"ringraft: warning: {warning}")
-        self._uploader.notice(self)
+        is_measured = reader.measurements > measurements
+        if reader.sample.total > total + is_measured or (is_measured and reader.measurements in EARLY_MEASUREMENTS):
+            self._uploader.notice(self)
+        elif is_measured:
+            self._upload_later()
 
     def stop_following(self) -> None:
         for timer in (self._timer, self._announcing):

@@ -24,6 +24,17 @@ HALF_BYTES: Final = len(CUT) + LOG_BYTES_MAX // 2
 LOG_NAME: Final = re.compile(r"(?P<work_id>.+)\.(?P<token>\d+)\.log\Z")
 TERMINAL_CODE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 """A colour or a cursor movement, as loggers and progress bars write them."""
+STACK_HEADING: Final = "ringraft: the stack of process "
+STACK_START: Final = b" (most recent call first):\n"
+STACK_LINE: Final = re.compile(
+    rb"^(Fatal Python error: (Segmentation fault|Aborted|Bus error|Illegal instruction|Floating.point exception)"
+    rb'|.* \(most recent call first\):|  File ".*", line \S+ in .*|  (<.*>|\.\.\.|Garbage-collecting|Binary file .*)'
+    rb"|Extension modules: .*|" + STACK_HEADING.encode() + rb".*|)\n",
+    re.MULTILINE,
+)
+"""A line of Python's ``faulthandler``. These must not displace a program's last words, which name the cause."""
+STACK_BYTES_MAX: Final = 32 << 10
+"""So much output after the start of a thread's stack is searched for such lines."""
 
 
 class ItemLog:
@@ -38,9 +49,9 @@ class ItemLog:
         """If set, it receives the announcements in place of ``copy``."""
         self.on_note: Callable[[str], None] = lambda text: None
         self._file: BinaryIO | None = None
-        self._size = 0
+        self._size = self._stack_bytes_left = 0
         self._tail = b""
-        self._is_in_line = False
+        self._is_in_line = self._has_stack = False
 
     def __enter__(self) -> ItemLog:
         return self
@@ -62,8 +73,18 @@ class ItemLog:
         if not data:
             return
         text = as_text(data, self._tail)
-        self._tail = (self._tail + data)[-TAIL_BYTES:]
+        self._extend_tail(data)
         self._store(text, self.copy)
+
+    def _extend_tail(self, data: bytes) -> None:
+        tail = self._tail + data
+        if STACK_START in tail:
+            self._stack_bytes_left, self._has_stack = STACK_BYTES_MAX, True
+        if self._stack_bytes_left > 0:
+            self._stack_bytes_left -= len(data)
+            self._tail = STACK_LINE.sub(b"", tail)[-STACK_BYTES_MAX:]
+        else:
+            self._tail = tail[-TAIL_BYTES:]
 
     def _store(self, data: bytes, copy: Callable[[bytes], None]) -> None:
         copy(data)
@@ -87,13 +108,14 @@ class ItemLog:
         self._store(data, self.copy_announcement or self.copy)
 
     def tail(self) -> str:
-        """The last ``TAIL_BYTES`` of the output, without terminal codes."""
-        return TERMINAL_CODE.sub("", self._tail.decode("utf-8", "replace"))
+        """The last ``TAIL_BYTES`` of the output, without terminal codes and stacks."""
+        return TERMINAL_CODE.sub("", self._tail[-TAIL_BYTES:].decode("utf-8", "replace"))
 
     def last_line(self, chars_max: int) -> str:
         """The last non-empty line, with printable characters only."""
         lines = [line.strip() for line in self.tail().splitlines()]
-        return printable(next((line for line in reversed(lines) if line), ""), chars_max)
+        default = "its stack is in its output" if self._has_stack else ""
+        return printable(next((line for line in reversed(lines) if line), default), chars_max)
 
     def close(self) -> None:
         if self._file is not None:

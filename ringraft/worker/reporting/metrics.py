@@ -5,10 +5,12 @@ from __future__ import annotations
 import codecs
 import math
 import os
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO, Final, Protocol
 
+from ringraft.data import resource_use
 from ringraft.data.curve import PEAK_METRICS_MAX, Peaks
 from ringraft.data.output import (
     METRICS_BYTES_MAX,
@@ -39,6 +41,7 @@ class Sample:
 
 @dataclass(slots=True)
 class _Series:
+    points_max: int = SERIES_POINTS_MAX
     count: int = 0
     stride: int = 1
     points: list[Point] = field(default_factory=list)
@@ -47,10 +50,23 @@ class _Series:
     """The number, place and fields of the newest point, if downsampling would drop it."""
 
 
+class Meter(Protocol):
+    due_s: float
+
+    def measure(self) -> resource_use.Counters | None: ...
+
+
 class MetricsReader:
     """Follows the metrics of one attempt. ``read`` blocks, and must not be called concurrently."""
 
-    def __init__(self, path: Path, uid: int | None, redactor: Redactor, events: EventFiles | None = None) -> None:
+    def __init__(
+        self,
+        path: Path,
+        uid: int | None,
+        redactor: Redactor,
+        events: EventFiles | None = None,
+        meter: Meter | None = None,
+    ) -> None:
         self._path = path
         self._events = events
         self._own_names: set[str] = set()
@@ -63,6 +79,12 @@ class MetricsReader:
         self._size_bytes = 0
         self._series: list[_Series] = []
         self._numbers: dict[frozenset[str], int] = {}
+        self._meter = meter
+        self.measurements = 0
+        """How many of the points are the meter's."""
+        if meter is not None:
+            self._numbers[frozenset({resource_use.KEY})] = resource_use.SERIES
+            self._series.append(_Series(points_max=resource_use.SAMPLES_MAX))
         self._peaks = Peaks()
         self._peak_points: dict[int, Point] = {}
         self._new_peaks: dict[int, tuple[int, int, dict[str, Any]]] = {}
@@ -86,7 +108,12 @@ class MetricsReader:
 
     def has_new_data(self, *, is_last: bool) -> bool:
         """Whether ``read`` may find new data. Quick enough for the event loop."""
+        if not is_last and self._is_meter_due():
+            return True
         return self._has_new_lines(is_last=is_last) or (self._events is not None and self._events.may_have_data())
+
+    def _is_meter_due(self) -> bool:
+        return self._meter is not None and self._meter.due_s <= time.monotonic()
 
     def _has_new_lines(self, *, is_last: bool) -> bool:
         try:
@@ -110,6 +137,9 @@ class MetricsReader:
             value = {name: one for name, one in scalars.items() if name == "step" or name not in self._own_names}
             if len(value) > 1:
                 self._add(value)
+        if self._meter is not None and self._is_meter_due() and (counters := self._meter.measure()):
+            self._add(counters.as_point())
+            self.measurements += 1
         if self._total == total:
             return
         self._settle_peaks()
@@ -179,7 +209,7 @@ class MetricsReader:
                 self._settle_peaks()
         series.count += 1
         self._total += 1
-        if len(series.points) > SERIES_POINTS_MAX:
+        if len(series.points) > series.points_max:
             self._halve(series)
         while self._size_bytes > METRICS_BYTES_MAX:
             self._halve(max(self._series, key=lambda one: one.size_bytes))

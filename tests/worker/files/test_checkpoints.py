@@ -181,7 +181,7 @@ async def test_an_entry_point_has_metrics_and_a_checkpoint_directory(make, clust
     assert stored(cluster, tmp_path) == {"step": "1"}
     assert "metrics.model cannot be stored" in output(worker)
     points = [one["points"] for path, body in cluster.calls if path == "/work/output" for one in body["updates"]]
-    assert '0 0 0 {"step":1,"loss":"NaN"}' in points
+    assert '0 1 0 {"step":1,"loss":"NaN"}' in points
 
 
 async def test_every_attempt_has_the_same_real_path_and_waits_for_the_one_before(make, cluster, tmp_path):

@@ -159,6 +159,7 @@ async def test_a_command_gets_the_documented_variables_and_no_others(run, monkey
     assert found["PYTHONPATH"] == str(environment.RINGRAFT_ONLY)
     assert found.keys() - given.keys() - declared.keys() - {"CUDA_VISIBLE_DEVICES"} == {
         "PATH", "PYTHONPATH", "HOME", "USER", "LOGNAME", "PWD", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED",
+        "PYTHONFAULTHANDLER",
         "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "RINGRAFT_ITEM_FILE", "RINGRAFT_RESULT_FILE", "RINGRAFT_ERROR_FILE",
         "RINGRAFT_PROGRESS_FILE", "RINGRAFT_OUTPUT_DIR", "RINGRAFT_METRICS_FILE", "RINGRAFT_CHECKPOINT_DIR",
     }  # fmt: skip

@@ -63,6 +63,7 @@ def as_record(op: ops.AddGame, *, version: int, wall_ms: int) -> GameRecord:
         needs_release=op.needs_release,
         trainer_plays=op.trainer_plays,
         is_continuous=op.is_continuous,
+        git=op.git,
     )
 
 

@@ -1,0 +1,68 @@
+"""The samples of an attempt's resources: their bound, and what they are said to show."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from ringraft.data import resource_use
+from ringraft.data.output import Position, Update
+from ringraft.data.output_store import OutputStore
+from ringraft.data.resource_use import KEY, SAMPLES_MAX, Counters
+from ringraft.worker.reporting.metrics import MetricsReader
+from ringraft.worker.reporting.redaction import Redactor
+
+
+def samples(cpus=lambda step: 8, memory=lambda step: 2, gpu=None, count=40):
+    cpu_s = 0
+    for step in range(1, count + 1):
+        cpu_s += 5 * cpus(step)
+        gpu_s = 0 if gpu is None else 5 * step
+        yield Counters(5 * step + 5, 5 * step, cpu_s, memory(step), 9, gpu_s, gpu_s * (gpu or 0) / 100, 1)
+
+
+@pytest.mark.parametrize(
+    ("use", "gpus", "codes"),
+    [
+        ({}, None, []),
+        ({"cpus": lambda step: 1}, None, ["one_thread"]),
+        ({"cpus": lambda step: 1, "count": 2}, None, []),
+        ({"cpus": lambda step: 1 if step < 15 else 8}, None, []),
+        ({"cpus": lambda step: 8 if step < 15 else 0}, None, ["idle"]),
+        ({"cpus": lambda step: 1, "gpu": 95}, 1, []),
+        ({"gpu": 20}, 1, ["gpu_waits"]),
+        ({"gpu": 20}, 0.25, []),
+        ({"memory": lambda step: 2 + step / 20}, None, ["memory_grows"]),
+        ({"memory": lambda step: min(step, 20)}, None, []),
+        ({"memory": lambda step: step % 7}, None, []),
+    ],
+)
+def test_only_the_plain_cases_are_named(use, gpus, codes):
+    findings = resource_use.findings(list(samples(**use)), {"cpus": 8, "memory_gb": None, "gpus": gpus})
+    assert [finding["code"] for finding in findings] == codes
+
+
+def test_a_long_attempt_keeps_few_samples_with_exact_means_apart_from_its_metrics(tmp_path):
+    (tmp_path / "metrics").write_text('{"loss": 1}\n')
+    meter = SimpleNamespace(due_s=0, measure=samples(lambda step: step % 2, count=1000).__next__)
+    reader = MetricsReader(tmp_path / "metrics", None, Redactor(), meter=meter)
+    for _ in range(1000):
+        reader.read(is_last=False)
+    sent = reader.sample
+    update = Update("a", 1, "w1", 0, Position(), Position(0, sent.total), b"", sent.points, sent.strides)
+    store = OutputStore(tmp_path / "db", bytes_max=1 << 30, retention_s=1e12, free_bytes_min=0)
+    try:
+        store.apply([(Update.from_json(update.as_json()), "t", 0)])
+        stream = store.stream("a", 1)
+        counters = resource_use.parse(point.text for point in store.resources(stream))
+        assert SAMPLES_MAX // 2 <= len(counters) <= SAMPLES_MAX + 1
+        assert resource_use.use_between(counters[1], counters[2])["cpus"] == 0.5
+        texts = [point.text for point in store.points([stream])[0]]
+        assert texts == store.last_points(["a"])["a", "t"] == ['{"loss":1}'] and store.metrics_written(stream) == 1
+    finally:
+        store.close()
+
+
+def test_malformed_samples_are_skipped():
+    values = ("1 2", 7, "9 nan 1 1 1 1 1 1", "10 5 1 1 1 0 0 0", "15 5 1 1 1 0 0 0")
+    assert [sample.at_s for sample in resource_use.parse(json.dumps({KEY: value}) for value in values)] == [10]

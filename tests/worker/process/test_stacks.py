@@ -1,0 +1,46 @@
+"""The stacks of a Python program that has crashed or is ended as hung."""
+
+import asyncio
+import subprocess
+import sys
+
+from ringraft.worker.process.environment import RINGRAFT_ONLY
+from ringraft.worker.process.stopping import Stopper
+from ringraft.worker.reporting.logs import ItemLog
+from tests.waiting import HANG_S
+
+HANGS = """
+import signal, sys, time
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+def wait_for_batch():
+    print("ready", flush=True)
+    while True:
+        time.sleep(0.1)
+wait_for_batch()
+"""
+
+
+async def test_a_hung_program_prints_its_stack_and_then_gets_sigterm(tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("print('hidden', end=' ')")
+    variables = {"PYTHONPATH": f"{RINGRAFT_ONLY}:{tmp_path}"}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", HANGS, env=variables, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+    )
+    first_line, stopper = await process.stdout.readline(), Stopper()
+    stopper.attach(process, lambda: None)
+    stopper.print_stacks(process.pid, lambda text: None)
+    stopper.stop(HANG_S)
+    _, errors = await process.communicate()
+    stopper.detach()
+    assert (first_line, process.returncode) == (b"hidden ready\n", 7) and b"in wait_for_batch" in errors
+
+
+def test_a_stack_does_not_displace_the_last_words(tmp_path):
+    stack = "Fatal Python error: Aborted\n\nCurrent thread 0x7f (most recent call first):\n"
+    stack += '  File "train.py", line 2 in load\n' * 200 + f"\nExtension modules: {'scipy.x, ' * 600}(total: 600)\n"
+    output = f"CUDA out of memory\n{stack}".encode()
+    with ItemLog(tmp_path / "log") as log:
+        for start in range(0, len(output), 17):
+            log.write(output[start : start + 17])
+        assert log.last_line(100) == "CUDA out of memory"
+    assert log.path.read_bytes() == output
