@@ -102,6 +102,8 @@ class Store:
         self.free_bytes_min = free_bytes_min
         self._lending = threading.Lock()
         self.evictor: Evictor | None = None
+        self.quota_left: Callable[[], int] | None = None
+        """Returns the free bytes, where a limit applies that the file system does not show."""
         (root / PARTIAL).mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def path(self, sha256: str) -> Path:
@@ -240,6 +242,8 @@ class Store:
 
     def room_bytes(self) -> int:
         """Return the space available for files. It is negative if less than the reserved space is free."""
+        if self.quota_left is not None:
+            return self.quota_left() - self.free_bytes_min
         usage = os.statvfs(self.root)
         return usage.f_bavail * usage.f_frsize - self.free_bytes_min
 

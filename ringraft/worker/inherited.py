@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
+from ringraft.base.pod_variables import PASSED_VARIABLE
 from ringraft.config import inherited_environment
 from ringraft.worker.visibility import CUDA, HIP, ROCR
 
@@ -38,10 +39,11 @@ INSTALLER_PREFIXES: Final = ("PIP_", "UV_")
 
 
 def inherited(passed: Collection[str] = ()) -> dict[str, str]:
-    """The variables that a program inherits from the worker: the allow-list, and those named in ``passed``.
+    """The worker's variables that a program inherits: the allow-list, and those that ``passed`` or its Pod names.
 
     The caller sets those that choose GPUs. ringraft's own variables, such as its token, are never included.
     """
+    passed = {*passed, *inherited_environment().get(PASSED_VARIABLE, "").split(",")}
     return {
         name: value
         for name, value in inherited_environment().items()

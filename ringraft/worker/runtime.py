@@ -21,6 +21,7 @@ from ringraft.client import ClientError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.membership.pace import Advice
+from ringraft.settings.choices import GroupUse
 from ringraft.worker.attempt.driver import Attempt, Services
 from ringraft.worker.attempt.input_checks import InputChecks
 from ringraft.worker.attempt.leftovers import end_leftovers
@@ -45,9 +46,11 @@ from ringraft.worker.machine import resources
 from ringraft.worker.machine.cards import Cards, CardsConfig
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.machine.health import Health, HealthConfig
+from ringraft.worker.machine.pod_disk import find_pod_disk
 from ringraft.worker.machine.user import NoSuchUser, User
 from ringraft.worker.process.cgroups import GroupConfig, Groups, NoGroups, set_up_groups, unenforced_limits
 from ringraft.worker.process.launcher import Launcher
+from ringraft.worker.process.memory_guard import guard_memory
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, RunContext
 from ringraft.worker.process.warm import WarmPool
 from ringraft.worker.reporting.batches import Batches, Stream
@@ -159,12 +162,12 @@ class Worker:
             raise ExecutorError(str(error)) from None
         self.unenforced_limits = unenforced_limits(config, self._groups)
         self._disk = ThreadPoolExecutor(1, thread_name_prefix="worker-disk")
-        self._launcher = Launcher()
+        self._launcher, self._pod_disk = Launcher(), find_pod_disk(data_dir)
         self._reports = Reports(Spool(data_dir / "spool" / "results"), client, clock, self._disk)
         self._services = self._make_services(
             node_id, client, Batches(self._reports, open_stream), slots, spare_bytes, is_voter
         )
-        health = Health(config, data_dir, clock)
+        health = Health(config, data_dir, clock, self._pod_disk)
         self._node: Registration = Registration(
             node_id=node_id,
             next_incarnation=incarnation if callable(incarnation) else lambda: incarnation,
@@ -208,6 +211,7 @@ class Worker:
             spare_bytes=spare_bytes,
             free_bytes_min=int((config.disk_free_min_gb or 0) * DISK_MARGIN * resources.GIB),
             is_voter=is_voter,
+            pod_disk=self._pod_disk,
             directories=(root / window.DIRECTORY, root / trainer_state.DIRECTORY),
             releases=(lambda wanted_bytes: shared_inputs.retire_unused(), windows.release),
             disk_releases=(bundles.release,),
@@ -409,6 +413,10 @@ class Worker:
             group.create_task(self._services.cache.run(), name="cache")
             group.create_task(self._services.spares.run(), name="spares")
             group.create_task(self._tidy_loop(), name="tidy")
+            if self._pod_disk is not None:
+                group.create_task(self._pod_disk.run(), name="pod-disk")
+            if isinstance(self._groups, NoGroups) and self._config.groups is not GroupUse.NEVER:
+                group.create_task(guard_memory(self._launcher), name="memory")
             prefetching = prefetch_models(
                 self._slots.selfplay_inputs,
                 self._node.cluster,

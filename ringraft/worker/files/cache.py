@@ -21,6 +21,7 @@ from ringraft.base.clock import wall_s
 from ringraft.data.files import Files
 from ringraft.data.store import IDLE_S
 from ringraft.membership.pace import PACE_S_MAX
+from ringraft.worker.machine.pod_disk import PodDisk
 
 logger = logging.getLogger(__name__)
 
@@ -51,7 +52,7 @@ class Cache:
         self, files: Files, *, limit_bytes: int | None, spare_bytes: int, free_bytes_min: int, is_voter: bool,
         directories: Sequence[Path] = (), releases: Sequence[Release] = (),
         disk_releases: Sequence[Release] = (), last_releases: Sequence[Release] = (),
-        pace_s: Callable[[], float] = lambda: 0.0,
+        pace_s: Callable[[], float] = lambda: 0.0, pod_disk: PodDisk | None = None,
     ) -> None:  # fmt: skip
         """Below ``free_bytes_min`` the worker would stop claiming. The copies in ``directories`` count too.
 
@@ -69,7 +70,10 @@ class Cache:
         self._last_releases = last_releases
         self._pace_s = pace_s
         disk = os.statvfs(self._store.root)
-        self._share_bytes = int(HEADROOM_SHARE_MAX * disk.f_blocks * disk.f_frsize)
+        self._pod_disk, disk_bytes = pod_disk, disk.f_blocks * disk.f_frsize
+        if pod_disk is not None:
+            self._store.quota_left, disk_bytes = pod_disk.free_bytes, min(disk_bytes, pod_disk.limit_bytes)
+        self._share_bytes = int(HEADROOM_SHARE_MAX * disk_bytes)
         self._claims_need_bytes = free_bytes_min - self._store.free_bytes_min
         self._headroom_bytes = max(min(HEADROOM_BYTES, self._share_bytes), self._claims_need_bytes)
         self._began_s = wall_s()
@@ -109,8 +113,17 @@ class Cache:
         self._is_stale = self._limit_bytes != math.inf
 
     def note_stored(self, size_bytes: int) -> None:
-        self._used_bytes += size_bytes
+        self._count(size_bytes)
         self._stored += 1
+
+    def _count(self, size_bytes: int) -> None:
+        self._used_bytes += size_bytes
+        if self._pod_disk is not None:
+            self._pod_disk.used_bytes += size_bytes
+
+    def _measure_pod(self) -> None:
+        if self._pod_disk is not None:
+            self._pod_disk.measure()
 
     def thin_out(self) -> None:
         """Evict the idle small files but the newest. Millions of them fit a disk, but not the leader."""
@@ -175,11 +188,13 @@ class Cache:
         for release in releases:
             if (wanted_bytes := room_bytes - self._store.room_bytes()) > 0:
                 release(wanted_bytes)
+                self._measure_pod()
 
     def _list(self) -> list[tuple[float, int, str]]:
         """Count the cache, and return (time of last use, bytes, SHA-256) of its stored files, oldest first."""
         store, found = self._store, []
         self._is_stale = False
+        self._measure_pod()
         if self._is_voter:
             for sha256 in self._files.elsewhere():
                 with contextlib.suppress(FileNotFoundError):
@@ -201,7 +216,7 @@ class Cache:
                     self._files.forget([sha256])
                     freed += size
                     gone.append(sha256)
-        self._used_bytes -= freed
+        self._count(-freed)
         self._evicted_bytes += freed
         if gone:
             logger.info("evicted files from the cache action=files_evicted files=%d bytes=%d", len(gone), freed)

@@ -17,6 +17,7 @@ from ringraft.base.clock import Clock
 from ringraft.worker.machine import container
 from ringraft.worker.machine.gpu_detection import Detection, detect
 from ringraft.worker.machine.nvml import Gpu
+from ringraft.worker.machine.pod_disk import PodDisk
 from ringraft.worker.machine.resources import GIB
 
 logger = logging.getLogger(__name__)
@@ -48,7 +49,8 @@ class HealthConfig(Protocol):
 class Health:
     """Runs the health checks and tracks their results."""
 
-    def __init__(self, config: HealthConfig, data_dir: Path, clock: Clock) -> None:
+    def __init__(self, config: HealthConfig, data_dir: Path, clock: Clock, pod_disk: PodDisk | None = None) -> None:
+        self._pod_disk = pod_disk
         self._config = config
         self._data_dir = data_dir
         self._clock = clock
@@ -99,6 +101,8 @@ class Health:
 
     def _find_faults(self) -> Iterator[tuple[str, str]]:
         free_gb = psutil.disk_usage(str(self._data_dir)).free / GIB
+        if self._pod_disk is not None:
+            free_gb = self._pod_disk.free_bytes() / GIB
         least_gb = self._config.disk_free_min_gb
         # Require a margin to recover, or freeing just enough space would trip the check again at once.
         if least_gb is not None and free_gb < least_gb * (1.1 if "disk" in self._faults else 1):

@@ -50,6 +50,10 @@ class Child:
         self.exited = asyncio.Event()
         self.on_exit: Callable[[], None] | None = None
         self.termination: Termination | None = None
+        self.requested_gb = 0.0
+        """The memory that its item has asked for."""
+        self.oom_message: str | None = None
+        """Set if one of its processes was killed for lack of memory."""
         self._leads_session = leads_session
         self._parent = 0
         self._members: set[psutil.Process] = set()
@@ -62,7 +66,7 @@ class Child:
         if self.pid is None:
             self._deferred.append(self.terminate)
         elif self.code is None and self.termination is None:
-            self._members = self._own_processes()
+            self._members = self.processes()
             self.termination = Termination(self.pid, self._members)
 
     def kill(self) -> None:
@@ -72,18 +76,18 @@ class Child:
         elif self.code is None or self.has_orphans:
             # A waiting parent is spared, so that the exit is reported only once the process has freed its memory.
             groups = {self.pid} if self.code is None else {self.pid, self.session}
-            kill_all(groups, self._own_processes() | self._members)
+            kill_all(groups, self.processes() | self._members)
             if self.code is None:
                 with contextlib.suppress(OSError):
                     os.kill(self._parent, signal.SIGCONT)  # The process may have stopped its whole group.
 
     def suspend(self, is_suspended: bool) -> None:
         """Send SIGSTOP or SIGCONT to the process and all its descendants."""
-        for process in self._own_processes() if self.pid is not None and self.code is None else ():
+        for process in self.processes() if self.pid is not None and self.code is None else ():
             with contextlib.suppress(psutil.Error):
                 process.send_signal(signal.SIGSTOP if is_suspended else signal.SIGCONT)
 
-    def _own_processes(self) -> set[psutil.Process]:
+    def processes(self) -> set[psutil.Process]:
         """The program's processes, also in a session that it has started itself."""
         assert self.pid is not None
         return session_members(self.session, self.pid, spared=self._parent)
@@ -158,14 +162,14 @@ class _Parent:
         """It keeps itself in ``busy`` while it has a program, and then in ``idle`` until it has another or ends."""
         self.channel = _Channel(ours, self._handle)
         self._busy, self._idle = busy, idle
-        self._child: Child | None = None
+        self.child: Child | None = None
         self._received = b""
         self.sent_end: socket.socket | None = None
         """The parent's own end, kept open until it answers. macOS may shut down a socket that is closed in transit."""
         idle.append(self)
 
     async def run(self, child: Child, request: bytes, descriptors: Sequence[int]) -> None:
-        self._child = child
+        self.child = child
         self._idle.remove(self)
         self._busy.add(self)
         try:
@@ -181,7 +185,7 @@ class _Parent:
         self._busy.discard(self)
         if self in self._idle:
             self._idle.remove(self)
-        child, self._child = self._child, None
+        child, self.child = self.child, None
         if child is not None:
             child.handle(fork_server.EXITED_WITH_ORPHANS, code, 0)
 
@@ -200,9 +204,9 @@ class _Parent:
         for kind, value, parent in fork_server.EVENT.iter_unpack(data[:whole]):
             if kind == fork_server.EXITED_WITH_ORPHANS:
                 self.end(value)
-            elif (child := self._child) is not None:
+            elif (child := self.child) is not None:
                 if kind == fork_server.EXITED:
-                    self._child = None
+                    self.child = None
                     self._busy.remove(self)
                     self._idle.append(self)
                 child.handle(kind, value, parent)
@@ -252,6 +256,10 @@ class Launcher:
             parent = await self._fork_parent()
         await parent.run(child, body, descriptors)
         return child
+
+    def children(self) -> list[Child]:
+        """Return the programs that run."""
+        return [parent.child for parent in self._busy if parent.child is not None and parent.child.pid is not None]
 
     async def close(self) -> None:
         """End the launcher, which kills the programs that still run."""

@@ -83,7 +83,6 @@ class Session:
         self._group: Group | None = None
         self._link: Path | None = None
         self._recording: asyncio.TimerHandle | None = None
-        self._oom_message: str | None = None
 
     @classmethod
     async def start(
@@ -236,9 +235,9 @@ class Session:
             self._group.kill()
 
     def explain(self, found: Finished | AttemptFailure) -> Finished | AttemptFailure:
-        """If the OOM killer killed one of the processes, add that to a failure's message."""
-        if self._oom_message is not None and isinstance(found, AttemptFailure):
-            return replace(found, error=f"{self._oom_message}: {found.error}"[:ERROR_CHARS_MAX])
+        """If one of the processes was killed for lack of memory, add that to a failure's message."""
+        if self.child.oom_message is not None and isinstance(found, AttemptFailure):
+            return replace(found, error=f"{self.child.oom_message}: {found.error}"[:ERROR_CHARS_MAX])
         return found
 
     def _open_streams(self, stdin: bytes | None, theirs: contextlib.ExitStack, *, has_answers: bool) -> list[int]:
@@ -313,7 +312,7 @@ class Session:
             child.termination.close()
         group, self._group = self._group, None
         if group is not None:
-            self._oom_message = group.oom_message()
+            self.child.oom_message = group.oom_message()
             await group.end()
 
     def _close(self) -> None:

@@ -215,6 +215,7 @@ class Program:
             self._session = await Session.start(executor, command, self.context, self._variables(own), stdin, self._log)
         else:
             self._session = await warm.run(command, self._variables(None), self._request(), self._log)
+        self._session.child.requested_gb = (self._item.get("requirements") or {}).get("memory_gb") or 0
         if self._is_signalled:  # The signal came while the process started, so it has nothing to save.
             self._session.kill()
 

@@ -1,16 +1,19 @@
 """What a worker's cache evicts, and what it keeps."""
 
 import os
+import shutil
 import time
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
 from ringraft.data.files import Files
-from ringraft.data.store import Store
+from ringraft.data.store import NoRoom, Store
 from ringraft.membership.pace import pace_s
 from ringraft.worker.files.cache import Cache
 from ringraft.worker.files.staging import Staging
+from ringraft.worker.machine.pod_disk import PodDisk
 
 
 class Worker:
@@ -103,3 +106,23 @@ def test_the_leader_gets_no_room_for_replicas_that_would_be_evicted(worker):
     assert worker.store.offered_bytes() == 500
     worker.put(), worker.put()
     assert worker.store.offered_bytes() == 0
+
+
+def test_the_cache_stays_within_a_pods_disk_and_leaves_a_tenth_of_its_nodes(tmp_path, monkeypatch):
+    node = SimpleNamespace(total=1000 << 20, free=500 << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: node)
+    (tmp_path / "of a program").write_bytes(os.urandom(3 << 20))
+    (tmp_path / "link").hardlink_to(tmp_path / "of a program")
+    disk = PodDisk(8 << 20, [tmp_path])
+    disk.measure()
+    worker, names = Worker(tmp_path, limit_bytes=None, pod_disk=disk), []
+    with closing(worker.files):
+        for _ in range(12):
+            names.append(worker.store.put([os.urandom(1 << 20)], 1 << 20, "file").sha256)
+            worker.files.note_elsewhere(names[-1])
+        # A quarter of the disk stays free for programs.
+        assert 2 <= sum(worker.has(*names)) <= 3
+        node.free = 100 << 20
+        with pytest.raises(NoRoom):
+            worker.put()
+        assert not any(worker.has(*names))
