@@ -142,6 +142,7 @@ class WorkItem(TypedDict):
     copy_lease: NotRequired[Lease]
     """The lease of a second worker that runs the item too. Only the answer for a single item has it."""
     attempts_given_back: NotRequired[int]
+    is_suspect: NotRequired[bool]
     releases_without_progress: NotRequired[int]
     partial_artifacts: NotRequired[Any]
 

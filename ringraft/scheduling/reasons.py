@@ -14,6 +14,7 @@ from ringraft.scheduling.shares import account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
+from ringraft.state.matching import is_suspect
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
 from ringraft.state.training.games import TRAINING
@@ -60,6 +61,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return f"it is kept for {trainer}, which has its games and its state; to move it now, drain that worker"
     if len(workers) < queue.members:
         return f"only {len(workers)} of the workers that could run it are in service and claim work: start another"
+    if is_suspect(queue.kind.demand.requirements) and all(worker.room.load.suspects for worker in workers):
+        return "it died with its machine beside other items, which are retried apart: wait, or start another worker"
     search = RoomSearch(snapshot, queue)
     openings = [opening for opening in map(search.on, workers) if opening is not None]
     if len(ready := [one for one in openings if not one.awaits]) >= queue.members:

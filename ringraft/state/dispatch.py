@@ -33,6 +33,7 @@ from ringraft.state.queue.decide import (
     copies,
     finish,
     lock,
+    lost_machines,
     node_limit,
     quarantine,
     reclaim,
@@ -72,7 +73,7 @@ Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
 
 _MODULES = (
     *(add, cancel, checkpoint, claim, control, copies, finish, lock, node_limit, quarantine, reclaim),
-    *(reservations, share, time, unarchive),
+    *(lost_machines, reservations, share, time, unarchive),
     *(audit, credential, distrust, drain, enrolment, limits, node, secret, store_folder, voter),
     *(branch, campaign, choice, dataset, exclusion, factor, file, game, generation, loop, outlier, promotion, rollback),
     *(agent_name, controller, league, protection, result_exclusion, pool, schedule, notice, traffic, volume),

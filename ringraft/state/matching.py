@@ -31,6 +31,9 @@ GPU_FRACTIONS_SINCE = 6
 WHOLE_GPU = 10**9
 """Fractions are added as integers out of this, so that ten times 0.1 is exactly one GPU."""
 
+SUSPECT: bytes = msgpack.packb({"suspect": True})
+"""The requirement of an item that may have killed its last machine. Every node has room for one such item."""
+
 
 def unpack_map(packed: bytes) -> dict[str, Any]:
     """Decode a msgpack map; empty bytes give {}. Raises ValueError if the bytes are not a map."""
@@ -163,6 +166,18 @@ def need_of(requirements: bytes) -> Need:
 
 
 @lru_cache(maxsize=4096)
+def with_suspect(requirements: bytes) -> bytes:
+    """Add ``SUSPECT`` to packed requirements."""
+    packed: bytes = msgpack.packb(unpack_map(requirements) | unpack_map(SUSPECT))
+    return packed
+
+
+@lru_cache(maxsize=4096)
+def is_suspect(requirements: bytes) -> bool:
+    return unpack_map(requirements).get("suspect") is True
+
+
+@lru_cache(maxsize=4096)
 def _offered(capabilities: bytes) -> tuple[int, int]:
     """A node's CPUs and GB of memory, both in thousandths."""
     offered = unpack_map(capabilities)
@@ -207,11 +222,12 @@ def _bounded(amount: Any) -> float:
 class Load:
     """The resources used by all leases of one node."""
 
-    __slots__ = ("cpus", "gpus", "memory", "shared")
+    __slots__ = ("cpus", "gpus", "memory", "shared", "suspects")
 
     def __init__(self) -> None:
         self.cpus = 0
         self.memory = 0
+        self.suspects = 0
         self.gpus: dict[bytes, int] = {}
         """Whole-GPU requirements -> number of leases. There are never more entries than GPUs."""
         self.shared: dict[int, dict[bytes, int]] = {}
@@ -221,6 +237,7 @@ class Load:
         other = Load()
         other.cpus, other.memory, other.gpus = self.cpus, self.memory, self.gpus.copy()
         other.shared = {shared_gpu: leases.copy() for shared_gpu, leases in self.shared.items()}
+        other.suspects = self.suspects
         return other
 
     def add(self, requirements: bytes, leases: int = 1, shared_gpu: int | None = None) -> None:
@@ -228,6 +245,7 @@ class Load:
         need = need_of(requirements)
         self.cpus += leases * need.cpus
         self.memory += leases * need.memory
+        self.suspects += leases * is_suspect(requirements)
         if not need.gpus:
             return
         counts = self.gpus if shared_gpu is None else self.shared.setdefault(shared_gpu, {})
@@ -238,7 +256,7 @@ class Load:
             del self.shared[shared_gpu]
 
     def __bool__(self) -> bool:
-        return bool(self.cpus or self.memory or self.gpus or self.shared)
+        return bool(self.cpus or self.memory or self.gpus or self.shared or self.suspects)
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Load):
@@ -252,6 +270,8 @@ class Load:
 
         An item that already ``runs_on`` a shared GPU cannot move to another.
         """
+        if self.suspects and is_suspect(requirements):
+            return False
         need, (cpus, memory) = need_of(requirements), _offered(capabilities)
         if (need.cpus and self.cpus + need.cpus > cpus) or (need.memory and self.memory + need.memory > memory):
             return False

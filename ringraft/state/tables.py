@@ -45,6 +45,9 @@ class Tables(NoticeTables, AnswersOfVersion8, PoolTables):
     def after_distrust(self, record: DistrustRecord, at: EntryContext) -> Mapping[RecordId, Any]:
         return pool.of_distrust(self, record, at)
 
+    def is_rented(self, node_id: str) -> bool:
+        return node_id in self.machines
+
     def outlier_id(self, name: str) -> str | None:
         return self.outliers[name].node_id if name in self.outliers else None
 

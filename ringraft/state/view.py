@@ -211,6 +211,8 @@ def _dataset(new: NewItem) -> ItemDataset:
 def _add_retries(shown: WorkItem, one: Item, given_back: int) -> None:
     if given_back:
         shown["attempts_given_back"] = given_back
+    if not one.is_final and one.spec.retries is not None and one.spec.retries.suspect_ms:
+        shown["is_suspect"] = True
     if restarts := restarts_of(one):
         shown["releases_without_progress"] = restarts
 

@@ -77,6 +77,7 @@ class MoveMachine(Op):
     why: str = ""
     setback: Setback | None = None
     is_replaced: Annotated[bool, Since(9, is_hint=True)] = False
+    is_host_broken: Annotated[bool, Since(13, is_hint=True)] = False
 
 
 @command("adopt_machine", since=7)

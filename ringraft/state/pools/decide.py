@@ -284,6 +284,7 @@ def move(tables: PoolTables, op: ops.MoveMachine, at: EntryContext) -> Decision 
     why = known.why or op.why[:WHY_CHARS_MAX]
     is_replaced = known.is_replaced or op.is_replaced
     machine = replace(known, state=op.state, changed_wall_ms=at.wall_ms, why=why, is_replaced=is_replaced)
+    machine = replace(machine, is_host_broken=known.is_host_broken or op.is_host_broken)
     pool, events = tables.pools[known.pool], list[PendingEvent]()
     records: dict[RecordId, Any] = {("machine", op.node_id): machine}
     node = tables.nodes.get(op.node_id)

@@ -64,6 +64,8 @@ class MachineRecord(Stored):
     traffic: Annotated[Traffic, Since(8)] = NO_TRAFFIC
     is_replaced: Annotated[bool, Since(9)] = False
     """Whether it is given back for playing too few games for its price."""
+    is_host_broken: Annotated[bool, Since(13)] = False
+    """Whether it is given back because its host could not start it."""
 
 
 @record

@@ -360,6 +360,26 @@ class EndCopy(Op):
     """Whether the time that it has run is recorded for its worker."""
 
 
+@command("explain_loss", since=13)
+class ExplainLoss(Op):
+    """End the leases of a worker that is down for good, and give its items the reason. Result: ``{}``."""
+
+    node_id: str
+    why: str
+    is_taken_away: bool = False
+    """Its items cannot have been the cause, so they are no suspects."""
+    since_wall_ms: int = 0
+    """The leases that have expired on it since then get the reason too."""
+
+
+@command("clear_suspect", since=13)
+class ClearSuspect(Op):
+    """Let a running item share its worker with a suspect again. Result: ``{}``."""
+
+    work_id: str
+    token: int
+
+
 @command("time_out", since=10)
 class TimeOut(Op):
     """End a started attempt as if its time limit had passed. Result: ``{}``."""

@@ -161,6 +161,10 @@ class Questions(ABC):
     def time_beaten(self, copy: CopyRecord, at: EntryContext, *, has_finished: bool) -> Mapping[RecordId, Any]:
         """The records that note how long a beaten run took."""
 
+    @abstractmethod
+    def is_rented(self, node_id: str) -> bool:
+        """Whether a node (lower-case id) is a pool's machine."""
+
     # -- only in version 8 (``legacy.answers``) ----------------------------------------------------------------
 
     @abstractmethod

@@ -13,6 +13,7 @@ from typing import Annotated, Any, NamedTuple
 import msgpack
 
 from ringraft.state.legacy import ids
+from ringraft.state.matching import with_suspect
 from ringraft.state.model import (
     FINAL,
     LEASED,
@@ -84,7 +85,7 @@ class ShapeKey(NamedTuple):
     work_type: str
     variant: str
     requirements: bytes
-    """Packed, and with the code and the trainer's state that the items need."""
+    """Packed, and with the code, the trainer's state and the room for a suspect that the items need."""
     target_node: str | None
     excluded_nodes: tuple[str, ...]
     gang_size: int
@@ -186,6 +187,8 @@ class Retries:
     """The only worker that gets the item for now (``scheduling.kept``). Only in version 8 it has a timer."""
     takeovers: Annotated[int, Since(8)] = 0
     """In version 8: how often a faster worker has taken the item over."""
+    suspect_ms: Annotated[int, Since(13)] = 0
+    """For a suspect (``decide.lost_machines``): how long it had run when its machine was lost."""
 
 
 @record
@@ -227,6 +230,8 @@ class ItemSpec:
         needs = new.requirements if new.game is None else with_code(new.requirements)
         if new.has_state:
             needs = with_state(needs, new.experiment)
+        if is_suspect := spec.retries is not None and spec.retries.suspect_ms:
+            needs = with_suspect(needs)
         excluded = new.excluded_nodes if spec.retries is None else new.excluded_nodes + spec.retries.avoided
         target = new.target_node if spec.retries is None else spec.retries.kept_for or new.target_node
         spec.shape = shape = _shape_key(
@@ -234,7 +239,7 @@ class ItemSpec:
         )
         # Equal values, shared between items: a million copies would take 200 MiB.
         new.work_type, new.class_key, spec.submitter = shape.work_type, shape.variant, shape.submitter
-        if new.game is None:
+        if new.game is None and not is_suspect:
             new.requirements = shape.requirements
 
     @property
@@ -527,6 +532,17 @@ USUAL_LENGTH = 1000
 LENGTH_MAX = 1000 * USUAL_LENGTH
 
 
+@record
+class LostLeases:
+    """The leases of running items that have expired on a rented node, in its last silence."""
+
+    leases: tuple[tuple[str, int], ...]
+    """(lower-case work id, token), oldest first."""
+    log_ms: int
+    wall_ms: int
+    """When the last one expired."""
+
+
 @stored("node", key=lambda one: one.node_id.lower())
 class NodeRecord(Stored):
     """A node's registration and its latest status from the failure detector."""
@@ -549,6 +565,7 @@ class NodeRecord(Stored):
     """What its machine costs, in millionths of a dollar per hour."""
     slots: Annotated[int, Since(7)] = 0
     """The number of items that it runs at once; 0 if it has not said."""
+    lost: Annotated[LostLeases | None, Since(13)] = None
 
     @property
     def is_worker(self) -> bool:

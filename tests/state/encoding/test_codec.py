@@ -293,6 +293,8 @@ OF_SCHEDULER = (
 EVERY_OP_SINCE_13 = (
     ops.SaveCheckpoint("a", 4096, 2, output_files=(bytes(32),), output_bytes=7),
     *OF_SCHEDULER,
+    ops.ExplainLoss("w1", "OOMKilled", True, 5),
+    ops.ClearSuspect("a", 4096),
 )
 EVERY_OP_SINCE_13 += (ops.SetSecret("K", (b"a",), "me"), ops.ResealSecret("K", (b"a",), (b"b",)), ops.RemoveSecret("K"))
 

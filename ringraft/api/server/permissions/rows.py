@@ -265,6 +265,8 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.NodeStatus: effects.INTERNAL,
     ops.NoteCheck: effects.INTERNAL,
     ops.NoteHome: effects.INTERNAL,
+    ops.ExplainLoss: effects.INTERNAL,
+    ops.ClearSuspect: effects.INTERNAL,
     ops.NoteMachine: effects.INTERNAL,
     ops.NoteStrength: effects.INTERNAL,
     ops.RecallGenerations: effects.INTERNAL,

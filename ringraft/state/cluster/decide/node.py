@@ -16,7 +16,7 @@ from ringraft.state.cluster.decide.voter import try_again
 from ringraft.state.cluster.records import ClusterTables
 from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import Done, Epoch, Rejected, WorkState
-from ringraft.state.queue.decide import failing_workers, retries
+from ringraft.state.queue.decide import failing_workers, lost_machines
 from ringraft.state.queue.decide.item import failed_event, lease_event_data, requeued
 from ringraft.state.queue.decide.workers import RETIRES_SINCE, forget_at, held_by
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
@@ -142,7 +142,7 @@ def _superseded(tables: ClusterTables, item: Item, node_id: str, at: EntryContex
     if item.state is not WorkState.RUNNING:
         return requeued(item, at, tables.limits, "superseded"), [("WORK_RELEASED", data)]
     reason = f"{node_id} was restarted"
-    after = retries.after_lost_machine(tables, item, at, "superseded", reason)
+    after = lost_machines.after_lost_machine(tables, item, node_id.lower(), at, "superseded", reason)
     events: list[PendingEvent] = [("WORK_RELEASED", data)]
     if after.state is WorkState.FAILED:
         events.append(failed_event(tables, after, data))

@@ -13,6 +13,7 @@ from dataclasses import replace
 from ringraft.state.model import ASSIGNED, PENDING, RUNNING, Done, Rejected
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.item import attempt_number, check_token, lease_event_data, wrong_state
+from ringraft.state.queue.decide.lost_machines import clear_suspect
 from ringraft.state.queue.decide.retries import with_retries
 from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.queue.records import Grant, Item
@@ -47,6 +48,7 @@ def reclaim(tables: QueueTables, op: ops.Reclaim, at: EntryContext) -> Decision 
         return wrong_state(item, "only a lease that has expired can be reclaimed")
     if attempt_number(item) < 1:
         return wrong_state(item, "its loop has retried it since: claim again")
+    item = clear_suspect(item, old.token)
     is_started = old.started_log_ms is not None
     if op.has_exited and is_started:
         item = item._replace(exited_token=old.token)

@@ -10,9 +10,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from itertools import islice
 
-from ringraft.state.queue.decide.item import after_failed_attempt, requeued
 from ringraft.state.queue.decision import EntryContext
-from ringraft.state.queue.records import Item, Retries, member_with
+from ringraft.state.queue.records import Item, Retries
 from ringraft.state.queue.scheduling.policy import able_workers
 from ringraft.state.queue.tables import QueueTables
 
@@ -102,16 +101,3 @@ def checked(tables: QueueTables, item: Item, at: EntryContext) -> Item:
     if is_overdue or idle_checks >= IDLE_CHECKS_MAX or not _has_workers(tables, item):
         return with_retries(item, replace(known, avoided=()))
     return with_retries(item, replace(known, check_log_ms=at.log_ms + CHECK_MS, idle_checks=idle_checks))
-
-
-def after_lost_machine(tables: QueueTables, item: Item, at: EntryContext, outcome: str, reason: str) -> Item:
-    """End a started attempt whose worker vanished or restarted. It is not counted if it saved a checkpoint."""
-    grant, saved = item.grant, item.checkpoint
-    assert grant is not None
-    saves = () if saved is None else saved.kept
-    has_progress = any(save.token == grant.token or member_with(item, save.token) is not None for save in saves)
-    if tables.version < RETRIES_SINCE or not has_progress or not may_get_back(item):
-        return after_failed_attempt(item, at, tables.limits, outcome, reason=reason)
-    known = item.spec.retries or Retries()
-    back = requeued(item, at, tables.limits, outcome, f"{reason}; it had saved a checkpoint, so no attempt is used")
-    return with_retries(back, replace(known, given_back=known.given_back + 1, free_token=grant.token))

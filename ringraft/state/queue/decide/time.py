@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide import retries
+from ringraft.state.queue.decide import lost_machines, retries
 from ringraft.state.queue.decide.add import BROKEN
 from ringraft.state.queue.decide.checkpoint import with_save_delay
 from ringraft.state.queue.decide.failing_workers import Effects
@@ -96,12 +96,15 @@ def _end_overdue_lease(tables: QueueTables, item: Item, at: EntryContext) -> Dec
         if grant.started_log_ms + timeout_ms <= grant.expires_log_ms:
             reason = f"ran longer than {timeout_ms / 1000} s on {grant.node_id}"
             return _timed_out(tables, item, reason, at)
-    reason = f"{_expired_holder(item, grant)} did not renew its lease of {grant.lease_ms / 1000} s"
-    if item.state is WorkState.RUNNING:
-        after = retries.after_lost_machine(tables, item, at, "expired", reason)
-    else:
+    node_id, holder = _expired_holder(item, grant)
+    reason = f"{holder} did not renew its lease of {grant.lease_ms / 1000} s"
+    if item.state is not WorkState.RUNNING:
         after = requeued(item, at, limits, "expired", reason)
-    return _ended(tables, item, after, "WORK_EXPIRED", data | {"attempt": after.attempt})
+        return _ended(tables, item, after, "WORK_EXPIRED", data | {"attempt": after.attempt})
+    after = lost_machines.after_lost_machine(tables, item, node_id, at, "expired", reason)
+    ended = _ended(tables, item, after, "WORK_EXPIRED", data | {"attempt": after.attempt})
+    ended.nodes = lost_machines.note_lost_lease(tables, item, node_id, at)
+    return ended
 
 
 @decides(ops.TimeOut)
@@ -123,12 +126,12 @@ def _timed_out(tables: QueueTables, item: Item, reason: str, at: EntryContext, *
     return Decision(Done({}), items, events, records=effects.records)
 
 
-def _expired_holder(item: Item, grant: Grant) -> str:
-    """Describe the holder whose lease expired."""
+def _expired_holder(item: Item, grant: Grant) -> tuple[str, str]:
+    """Return the lower-case node id and a description of the holder whose lease expired."""
     for rank, member in enumerate(item.members):
         if not member.is_done and member.expires_log_ms == grant.expires_log_ms:
-            return f"rank {rank} on {member.node_id}"
-    return grant.node_id
+            return member.node_id.lower(), f"rank {rank} on {member.node_id}"
+    return grant.node_id.lower(), grant.node_id
 
 
 def _ended(tables: QueueTables, item: Item, after: Item, kind: str, data: dict[str, object]) -> Decision:

@@ -13,7 +13,7 @@ from typing import Any
 
 from ringraft.state.containers.lazy_heap import LazyHeap
 from ringraft.state.containers.ordered_index import OrderedIndex
-from ringraft.state.matching import Load, need_of
+from ringraft.state.matching import SUSPECT, Load, need_of
 from ringraft.state.model import LEASED, LOOP_PREFIX, PENDING
 from ringraft.state.queue.records import (
     CampaignRef,
@@ -466,9 +466,12 @@ class Indexes:
         else:
             del self.running[key]
         requirements = spec.new.requirements
-        if requirements and any(need_of(requirements)):
+        is_suspect = spec.retries is not None and spec.retries.suspect_ms > 0
+        if is_suspect or (requirements and any(need_of(requirements))):
             load = self.loads.get(node_id) or self.loads.setdefault(node_id, Load())
             load.add(requirements, change, item.shared_gpu_on(node_id))
+            if is_suspect:
+                load.add(SUSPECT, change)
             if not load:
                 del self.loads[node_id]
 
