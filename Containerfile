@@ -1,6 +1,8 @@
 # An image with one release of ringraft. Build in a checkout: podman build -t ringraft .
 # Run: podman run -v ringraft:/var/lib/ringraft -p 8770:8770 ringraft node --voter --node-id n1 --bind 0.0.0.0:8770 …
-FROM docker.io/library/python:3.12-slim AS build
+# Workers with the same Python get their packages from the voters, and need no package index.
+ARG PYTHON=3.12
+FROM docker.io/library/python:${PYTHON}-slim AS build
 WORKDIR /source
 COPY requirements requirements
 RUN python -m venv /opt/ringraft \
@@ -15,7 +17,7 @@ COPY ringraft ringraft
 # hatchling is in the lock; nothing is fetched here.
 RUN /opt/ringraft/bin/pip install --no-cache-dir --no-index --no-deps --no-build-isolation .
 
-FROM docker.io/library/python:3.12-slim
+FROM docker.io/library/python:${PYTHON}-slim
 COPY --from=build /opt/ringraft /opt/ringraft
 # For pools in Kubernetes. It supports servers that are one minor version older or newer.
 COPY --from=registry.k8s.io/kubectl:v1.34.2 /bin/kubectl /usr/local/bin/kubectl

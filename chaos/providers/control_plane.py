@@ -20,15 +20,17 @@ from chaos.live import namespaces
 INSTALLED: Final = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ringraft/kubernetes/bin"
 PROGRAMS: Final = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl")
 NETWORK: Final = "10.205.0"
-HOST, PORT = f"{NETWORK}.1", 6443
+SERVICES: Final = "10.206.0"
+"""There is no kube-proxy, so the API server itself listens at the first of these addresses."""
+HOST, PORT = f"{NETWORK}.1", 443
 BRIDGE: Final = "pods"
 WAIT_S: Final = 240.0
 NODE_GRACE_S: Final = 30
 """A node is lost after this long without a heartbeat."""
 CONTROLLERS: Final = (
-    "clusterrole-aggregation", "disruption", "garbagecollector", "job", "nodelifecycle", "persistentvolume-binder",
+    "clusterrole-aggregation", "disruption", "endpointslice", "garbagecollector", "nodelifecycle",
     "resourcequota", "root-ca-cert-publisher", "serviceaccount", "statefulset", "taint-eviction-controller",
-    "ttl-after-finished",
+    "persistentvolume-binder",
 )  # fmt: skip
 
 
@@ -97,11 +99,11 @@ class ControlPlane:
         (directory / "tokens.csv").write_text(f"{self.token},admin,admin,system:masters\n")
         self._start("etcd", f"--data-dir={directory}/etcd", "--unsafe-no-fsync")
         self._start(
-            "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--bind-address={HOST}",
+            "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--kubelet-preferred-address-types=InternalIP",
             f"--advertise-address={HOST}", f"--secure-port={PORT}", f"--cert-dir={self.authority.parent}",
             f"--token-auth-file={directory}/tokens.csv", "--authorization-mode=RBAC",
             f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
-            f"--service-account-issuer=https://{HOST}", "--service-cluster-ip-range=10.206.0.0/24",
+            f"--service-account-issuer=https://{HOST}", f"--service-cluster-ip-range={SERVICES}.0/24",
             # Some clusters have this plugin, which asks for more permissions to name an owner.
             "--enable-admission-plugins=OwnerReferencesPermissionEnforcement",
         )  # fmt: skip
@@ -146,7 +148,7 @@ def control_plane(directory: Path) -> Iterator[ControlPlane]:
         network = stack.enter_context(contextlib.closing(namespaces.Namespace()))
         network.ip([
             "link set lo up", f"link add {BRIDGE} address 02:00:00:00:00:01 type bridge",
-            f"address add {HOST}/24 dev {BRIDGE}", f"link set {BRIDGE} up",
+            f"address add {HOST}/24 dev {BRIDGE}", f"link set {BRIDGE} up", f"address add {SERVICES}.1/32 dev lo",
         ])  # fmt: skip
         outside = namespaces.own_namespace()
         stack.callback(os.close, outside)

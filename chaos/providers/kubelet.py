@@ -1,294 +1,230 @@
-"""A stand-in for the kubelets of a control plane's nodes. It runs each Pod's first container, and reports its status.
+"""A real kubelet with containerd, as the one node of a control plane. It changes no setting of the machine.
 
-Its phases, conditions and reasons are those of the kubelet. It has readiness probes but no others, and never backs off.
+It runs in the control plane's network, and in mount, pid, uts, ipc and cgroup namespaces of its own. The root of its
+control groups is a new group below this process's, which is removed at the end.
 """
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import http.client
-import itertools
+import json
 import os
-import re
+import secrets
+import shutil
 import signal
-import ssl
-import sys
-import threading
+import subprocess
 import time
-import traceback
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from chaos.providers import driver
-from chaos.providers.containers import ROOT, Container
-from chaos.providers.control_plane import HOST, NETWORK, PORT, ApiError, ControlPlane
+from chaos.providers import driver, images
+from chaos.providers.cluster_dns import DOMAIN, cluster_dns
+from chaos.providers.control_plane import BRIDGE, HOST, INSTALLED, NETWORK, SERVICES, WAIT_S, ControlPlane, program
+from ringraft.worker.machine.container import own_folders
 
-VOTER_IMAGE, WORKER_IMAGE = "registry.example/ringraft", "registry.example/worker"
-"""No other image can be pulled."""
-ENTRYPOINT: Final = (sys.executable, "-m", "ringraft")
-GPU, GPU_NAME, GPU_GB = "nvidia.com/gpu", "NVIDIA GeForce RTX 4090", 24
-SYNC_S, HEARTBEAT_S = 0.5, 2.0
-MEMORY_PRESSURE: Final = "The node was low on resource: memory. "
+NODE, GPU = "node1", "nvidia.com/gpu"
+RUNTIME: Final = INSTALLED.parents[1] / "containerd/usr"
+"""Debian's packages, unpacked, so that no service is installed."""
+CONTROLLERS: Final = ("blkio", "cpu", "cpuacct", "cpuset", "devices", "freezer", "memory", "pids")
+FREE_BYTES_MIN: Final = 16 << 30
+"""For the images and one full Pod, above the tenth of the disk that workers leave free."""
+KERNEL_SETTINGS: Final = {
+    "vm/overcommit_memory": 1,
+    "vm/panic_on_oom": 0,
+    "kernel/panic": 10,
+    "kernel/panic_on_oops": 1,
+    "kernel/keys/root_maxkeys": 1_000_000,
+    "kernel/keys/root_maxbytes": 25_000_000,
+}
+"""A kubelet would write these. This one only checks them, and is shown plain files with the values that it expects."""
+UNSHARE: Final = "unshare --mount --propagation=private --pid --uts --ipc --cgroup --fork --kill-child --mount-proc"
+ISOLATE: Final = """\
+mkdir lib log
+mount --no-mtab -t tmpfs tmpfs /run
+mount --bind lib /var/lib
+mount --bind log /var/log
+mount --bind /dev/null /dev/kmsg
+for name in {settings}; do mount --bind settings/$name /proc/sys/$name; done
+umount --recursive /sys/fs/cgroup
+mount -t tmpfs tmpfs /sys/fs/cgroup
+for names in {hierarchies}; do
+    mkdir /sys/fs/cgroup/${{names#name=}}
+    mount -t cgroup -o $names cgroup /sys/fs/cgroup/${{names#name=}}
+    mkdir /sys/fs/cgroup/${{names#name=}}/pods
+done
+touch isolated
+"""
+START: Final = f"""\
+containerd --config containerd.toml &
+until ctr version >/dev/null 2>&1; do kill -0 $!; sleep 0.2; done
+ctr --namespace k8s.io images import images.tar
+rm images.tar
+"$KUBELET" --config=kubelet.json --kubeconfig="$KUBECONFIG" --hostname-override={NODE} --node-ip={HOST} &
+wait $!
+"""
+CONTAINERD: Final = """\
+version = 2
+disabled_plugins = [
+  "io.containerd.internal.v1.opt", "io.containerd.snapshotter.v1.aufs", "io.containerd.snapshotter.v1.btrfs",
+  "io.containerd.snapshotter.v1.devmapper", "io.containerd.snapshotter.v1.zfs",
+]
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "{pause}"
+restrict_oom_score_adj = true
+disable_hugetlb_controller = true
+disable_apparmor = true
+cni = {{bin_dir = "{runtime}/lib/cni", conf_dir = "{directory}/cni"}}
+"""
 
-Object = dict[str, Any]
+
+class Refused(Exception):
+    """The machine does not allow the kubelet's isolation."""
 
 
-class CannotStart(Exception):
-    """Its arguments are the reason and the message of a waiting container."""
-
-
-@dataclass
-class Run:
-    """What a node knows of one Pod."""
-
-    directory: Path
-    container: Container | None = None
-    kill_at_s: float | None = None
-    exit_reason: str = ""
-    is_evicted: bool = False
-    reported: Object = field(default_factory=dict)
+def missing(directory: Path) -> str:
+    """Return the reason that no kubelet can run here, or ""."""
+    if program("kubelet") is None:
+        return "kubelet is missing (conda-forge: kubernetes-server)"
+    if not (RUNTIME / "bin/containerd").exists():
+        return f"containerd is missing in {RUNTIME}; .ci/run kubernetes unpacks it there"
+    if driver.COMPILER is None:
+        return "cc is missing"
+    if lacking := sorted(set(CONTROLLERS) - set(own_folders())):
+        return f"cgroup v1 has no {', '.join(lacking)} here, and v2 would need a change to the machine's own groups"
+    disk = shutil.disk_usage(directory)
+    if disk.free < disk.total / 10 + FREE_BYTES_MIN:
+        return f"{directory} needs {FREE_BYTES_MIN >> 30} GiB and a tenth of its disk free"
+    return ""
 
 
 class Kubelet:
-    """``runs`` has each Pod that has ever been on a node, by its name. A later one of that name replaces it."""
+    """What a test does on the node itself."""
 
-    def __init__(self, plane: ControlPlane, directory: Path) -> None:
-        self.runs: dict[str, Run] = {}
-        self.nodes: set[str] = set()
-        """The nodes that can be reached. Remove one to lose it."""
-        self._plane, self._directory = plane, directory
-        self._by_uid: dict[str, Run] = {}
-        self._numbers = itertools.count(2)
-        self._addresses: dict[str, str] = {}
-        self._hosts = directory / "hosts"
-        self._hosts.write_text("127.0.0.1 localhost\n")
-        self._hosts.chmod(0o644)
+    def __init__(self, directory: Path, groups: Mapping[str, Path]) -> None:
+        self.directory, self._groups = directory, groups
 
-    def add_node(self, name: str, gpus: int) -> None:
-        capacity = {"cpu": "64", "memory": "256Gi", "pods": "100", GPU: str(gpus)}
-        metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
-        # The controller marks a lost node's Pods only if that node was ready before, and it may be lost at once.
-        status = {"capacity": capacity, "conditions": [_ready_condition()]}
-        self._plane.call("POST", "/api/v1/nodes", {"metadata": metadata, "status": status})
-        self.nodes.add(name)
+    def kill(self, pod: Mapping[str, Any]) -> None:
+        """Kill all processes of a Pod's first container."""
+        container_id = pod["status"]["containerStatuses"][0]["containerID"].rpartition("/")[2]
+        [group] = self._groups["pids"].rglob(container_id)
+        for pid in (group / "cgroup.procs").read_text().split():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(pid), signal.SIGKILL)
 
-    def kill(self, pod: str, reason: str = "Error") -> None:
-        """Kill a Pod's container. The runtime's reason for a lack of memory is ``OOMKilled``."""
-        run = self.runs[pod]
-        run.exit_reason, run.kill_at_s = reason, 0
+    def make_volume(self, name: str) -> str:
+        """Create a directory that only root may write to, and return its path on the node."""
+        (self.directory / "lib" / name).mkdir()
+        return f"/var/lib/{name}"
 
-    def evict(self, pod: str) -> None:
-        """End a Pod as a node does that lacks memory."""
-        self.runs[pod].is_evicted = True
-        self.kill(pod)
+    def logs(self) -> str:
+        paths = sorted(self.directory.glob("log/pods/*/*/*.log"))
+        return "\n".join(f"{path}:\n{path.read_text()[-2500:]}" for path in paths)
 
-    def address_of(self, pod: str) -> str:
-        if pod not in self._addresses:
-            self._addresses[pod] = f"{NETWORK}.{next(self._numbers)}"
-        return self._addresses[pod]
 
-    def send_heartbeats(self) -> None:
-        ready = _ready_condition()
-        for name in list(self.nodes):
-            self._plane.call("PATCH", f"/api/v1/nodes/{name}/status", {"status": {"conditions": [ready]}})
+def _configure(directory: Path) -> None:
+    kubelet = {
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "address": HOST,
+        "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
+        "authorization": {"mode": "AlwaysAllow"},
+        "protectKernelDefaults": True,
+        "oomScoreAdj": max(0, int(Path("/proc/self/oom_score_adj").read_text())),
+        "cgroupDriver": "cgroupfs",
+        "cgroupRoot": "/pods",
+        "failSwapOn": False,
+        "makeIPTablesUtilChains": False,
+        "hairpinMode": "none",
+        "imageGCHighThresholdPercent": 100,
+        "imageGCLowThresholdPercent": 99,
+        "evictionHard": {"nodefs.available": "10%"},
+        "volumeStatsAggPeriod": "5s",
+        "volumePluginDir": "/var/lib/volume-plugins",
+        "clusterDNS": [HOST],
+        "clusterDomain": DOMAIN,
+        "resolvConf": "",
+    }
+    addresses = {"type": "host-local", "subnet": f"{NETWORK}.0/24", "routes": [{"dst": f"{SERVICES}.0/24", "gw": HOST}]}
+    network = {"cniVersion": "0.4.0", "name": BRIDGE, "type": "bridge", "bridge": BRIDGE, "ipam": addresses}
+    files = {
+        "kubelet.json": json.dumps(kubelet),
+        "cni/pods.conf": json.dumps(network),
+        "containerd.toml": CONTAINERD.format(pause=images.PAUSE_IMAGE, runtime=RUNTIME, directory=directory),
+        **{f"settings/{name}": f"{value}\n" for name, value in KERNEL_SETTINGS.items()},
+    }
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
 
-    def sync(self) -> None:
-        pods = self._plane.call("GET", "/api/v1/pods")["items"]
-        for uid in self._by_uid.keys() - {pod["metadata"]["uid"] for pod in pods}:
-            _close(self._by_uid.pop(uid))
-        for pod in pods:
-            if pod["spec"].get("nodeName") in self.nodes:
-                # The Pod may have changed or gone since the list.
-                with contextlib.suppress(ApiError):
-                    self._sync_pod(pod)
 
-    def close(self) -> None:
-        for run in self._by_uid.values():
-            _close(run)
+def _make_groups(stack: contextlib.ExitStack) -> dict[str, Path]:
+    """Create a group in each hierarchy of cgroup v1, and return them by controller. Raises Refused."""
+    name = f"ringraft-kubelet-{secrets.token_hex(4)}"
+    groups = {controller: folder / name for controller, folder in own_folders().items() if controller}
+    try:
+        for group in set(groups.values()):
+            group.mkdir()
+            stack.callback(_remove_group, group)
+        for file in ("cpuset.cpus", "cpuset.mems"):
+            (groups["cpuset"] / file).write_text((groups["cpuset"].parent / file).read_text())
+        (groups["cpuset"] / "cgroup.clone_children").write_text("1")
+    except OSError as error:
+        raise Refused(f"no control group can be created: {error}") from None
+    return groups
 
-    def _sync_pod(self, pod: Object) -> None:
-        metadata = pod["metadata"]
-        path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}"
-        if metadata["uid"] not in self._by_uid:
-            run = Run(self._directory / f"{metadata['name']}-{metadata['uid'][:8]}")
-            run.directory.mkdir()
-            self.runs[metadata["name"]] = self._by_uid[metadata["uid"]] = run
-        run, is_deleted = self._by_uid[metadata["uid"]], "deletionTimestamp" in metadata
-        if pod["status"]["phase"] not in ("Succeeded", "Failed"):
-            status = self._status(pod, run, self._advance(pod, run, is_deleted))
-            if status != run.reported:
-                self._plane.call("PATCH", f"{path}/status", {"metadata": {"uid": metadata["uid"]}, "status": status})
-                run.reported = status
-        elif is_deleted:
-            self._plane.call("DELETE", path, {"gracePeriodSeconds": 0, "preconditions": {"uid": metadata["uid"]}})
 
-    def _advance(self, pod: Object, run: Run, is_deleted: bool) -> Object:
-        """Start or stop the container, and return its state."""
-        if run.container is None:
-            if is_deleted:
-                return {"terminated": {"reason": "ContainerStatusUnknown", "exitCode": 137}}
-            try:
-                run.container = self._start(pod, run)
-            except CannotStart as fault:
-                return {"waiting": dict(zip(("reason", "message"), fault.args, strict=True))}
-        if is_deleted and run.kill_at_s is None:
-            run.container.signal(signal.SIGTERM)
-            run.kill_at_s = time.monotonic() + pod["metadata"]["deletionGracePeriodSeconds"]
-        if run.kill_at_s is not None and time.monotonic() >= run.kill_at_s:
-            run.container.signal(signal.SIGKILL)
-        if (code := run.container.exit_code) is None:
-            return {"running": {}}
-        if pod["spec"]["restartPolicy"] == "Always" and not is_deleted:
-            _close(run)
-            run.kill_at_s, run.exit_reason = None, ""
-            return self._advance(pod, run, is_deleted)
-        ended = {"exitCode": code, "reason": run.exit_reason or ("Error" if code else "Completed")}
-        if code and pod["spec"]["containers"][0]["terminationMessagePolicy"] == "FallbackToLogsOnError":
-            ended["message"] = run.container.log.read_text(errors="replace")[-2048:]
-        return {"terminated": ended}
-
-    def _status(self, pod: Object, run: Run, state: Object) -> Object:
-        container, phase = pod["spec"]["containers"][0], "Running" if "running" in state else "Pending"
-        ready: Object = {"status": "False", "reason": "ContainersNotReady"}
-        if "terminated" in state:
-            phase = "Failed" if state["terminated"]["exitCode"] else "Succeeded"
-            ready["reason"] = "PodFailed" if phase == "Failed" else "PodCompleted"
-        elif run.container is not None and _passes_probe(container, run.container.address):
-            ready = {"status": "True", "reason": None}
-        conditions = [{"type": name, **ready} for name in ("Ready", "ContainersReady")]
-        facts = {"name": container["name"], "image": container["image"], "ready": ready["status"] == "True"}
-        status: Object = {"phase": phase, "conditions": conditions, "containerStatuses": [facts | {"state": state}]}
-        if run.is_evicted and "terminated" in state:
-            disruption = {"status": "True", "reason": "TerminationByKubelet", "message": MEMORY_PRESSURE}
-            conditions.append({"type": "DisruptionTarget", **disruption})
-            status |= {"reason": "Evicted", "message": MEMORY_PRESSURE}
-        return status
-
-    def _start(self, pod: Object, run: Run) -> Container:
-        """Raises CannotStart."""
-        spec, name, container = pod["spec"], pod["metadata"]["name"], pod["spec"]["containers"][0]
-        if container["image"] not in (VOTER_IMAGE, WORKER_IMAGE):
-            raise CannotStart("ImagePullBackOff", f'Back-off pulling image "{container["image"]}"')
-        own = {variable["name"]: self._value(pod, variable) for variable in container.get("env", ())}
-        user = spec["securityContext"]["runAsUser"]
-        volumes = {volume["name"]: self._volume(pod, run, volume) for volume in spec["volumes"]}
-        mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in container["volumeMounts"]}
-        variables = {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": str(PORT)}
-        if container["image"] == VOTER_IMAGE:
-            variables["PYTHONPATH"] = str(ROOT)
-        if gpus := int(container["resources"].get("limits", {}).get(GPU, 0)):
-            libraries, cards = driver.build(self._directory / "driver"), run.directory / "cards"
-            driver.Driver(libraries, cards, GPU_NAME, GPU_GB, gpus)
-            _give(cards, user)
-            mounts |= {"/opt/driver": libraries, "/opt/cards": cards}
-            variables |= {"LD_LIBRARY_PATH": "/opt/driver", "CUDA_STAND_IN": "/opt/cards"}
-        if "subdomain" in spec:
-            with self._hosts.open("a") as hosts:
-                hosts.write(f"{self.address_of(name)} {spec['hostname']}.{spec['subdomain']}\n")
-        words = [_expanded(word, own) for word in (*container.get("command", ENTRYPOINT), *container.get("args", ()))]
-        started = Container(self._plane, self.address_of(name), run.directory / "output.log")
-        is_read_only = container["securityContext"].get("readOnlyRootFilesystem", False)
-        started.start(words, variables | own, mounts | {"/etc/hosts": self._hosts}, user, is_read_only=is_read_only)
-        return started
-
-    def _value(self, pod: Object, variable: Object) -> str:
-        source = variable.get("valueFrom", {})
-        if "fieldRef" in source:
-            return str(pod["metadata"][source["fieldRef"]["fieldPath"].removeprefix("metadata.")])
-        if "secretKeyRef" in source:
-            return self._secret(pod, source["secretKeyRef"]["name"])[source["secretKeyRef"]["key"]].decode()
-        return str(variable.get("value", ""))
-
-    def _secret(self, pod: Object, name: str) -> dict[str, bytes]:
+def _remove_group(group: Path) -> None:
+    """The processes of a pid namespace end a little after its first one. Raises OSError."""
+    end_s = time.monotonic() + WAIT_S
+    while group.exists():
         try:
-            secret = self._plane.call("GET", f"/api/v1/namespaces/{pod['metadata']['namespace']}/secrets/{name}")
-        except ApiError:
-            raise CannotStart("CreateContainerConfigError", f'secret "{name}" not found') from None
-        return {key: base64.b64decode(value) for key, value in secret["data"].items()}
-
-    def _volume(self, pod: Object, run: Run, volume: Object) -> Path:
-        """A volume's directory. A projected one is taken for the service account's."""
-        namespace, path = pod["metadata"]["namespace"], run.directory / str(volume["name"])
-        files: dict[str, bytes] = {}
-        if "persistentVolumeClaim" in volume:
-            path = self._directory / f"{namespace}-{volume['persistentVolumeClaim']['claimName']}"
-        elif "secret" in volume:
-            files = self._secret(pod, volume["secret"]["secretName"])
-        elif "projected" in volume:
-            token = self._plane.token_of(namespace, pod["spec"]["serviceAccountName"])
-            authority = self._plane.authority.read_bytes()
-            files = {"token": token.encode(), "namespace": namespace.encode(), "ca.crt": authority}
-        path.mkdir(exist_ok=True)
-        path.chmod(0o777)
-        for name, content in files.items():
-            (path / name).write_bytes(content)
-            (path / name).chmod(volume.get("secret", {}).get("defaultMode", 0o644))
-            os.chown(path / name, 0, pod["spec"]["securityContext"].get("fsGroup", 0))
-        return path
+            for folder, _, _ in os.walk(group, topdown=False):
+                os.rmdir(folder)
+        except OSError:
+            if time.monotonic() > end_s:
+                raise
+            time.sleep(0.1)
 
 
-def _expanded(word: str, variables: Mapping[str, str]) -> str:
-    """``$(NAME)`` is a variable of the container if there is one, and ``$$`` is ``$``."""
-    return re.sub(r"\$\$|\$\((\w+)\)", lambda match: variables.get(match[1], match[0]) if match[1] else "$", word)
-
-
-def _passes_probe(container: Object, address: str) -> bool:
-    if (probe := container.get("readinessProbe")) is None:
-        return True
-    port = next(port["containerPort"] for port in container["ports"] if port["name"] == probe["httpGet"]["port"])
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    connection = http.client.HTTPSConnection(address, port, timeout=probe["timeoutSeconds"], context=context)
-    with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):
-        connection.request("GET", probe["httpGet"]["path"])
-        with connection.getresponse() as answer:
-            return answer.status < 400
-    return False
-
-
-def _give(directory: Path, user: int) -> None:
-    for path in (directory, *directory.iterdir()):
-        os.chown(path, user, user)
-
-
-def _close(run: Run) -> None:
-    if run.container is not None:
-        run.container.close()
-        run.container = None
-
-
-def _ready_condition() -> Object:
-    return {"type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": _now()}
-
-
-def _now() -> str:
-    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+def _start(plane: ControlPlane, directory: Path, groups: Mapping[str, Path]) -> subprocess.Popen[bytes]:
+    hierarchies = [line.split(":")[1] for line in Path("/proc/self/cgroup").read_text().splitlines()]
+    isolate = ISOLATE.format(settings=" ".join(KERNEL_SETTINGS), hierarchies=" ".join(hierarchies))
+    (directory / "node.sh").write_text(isolate + START)
+    enter = f'for group; do echo $$ > "$group/cgroup.procs"; done; exec {UNSHARE} sh -e node.sh'
+    variables = {
+        "PATH": f"{RUNTIME}/bin:{RUNTIME}/sbin:/usr/bin:/usr/sbin:/bin:/sbin",
+        "KUBELET": str(program("kubelet")),
+        "KUBECONFIG": str(plane.kubeconfig("kubelet", plane.token)),
+    }
+    with (plane.directory / "kubelet.log").open("wb") as log:
+        return subprocess.Popen(
+            [*plane.network.wrapper, "setpriv", "--pdeathsig=KILL", "sh", "-ec", enter, "sh", *set(groups.values())],
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            cwd=directory,
+            env=variables,
+            umask=0o022,
+        )
 
 
 @contextlib.contextmanager
 def kubelet(plane: ControlPlane, directory: Path) -> Iterator[Kubelet]:
-    """Run the stand-in, without nodes. The calling thread must be in the control plane's network."""
-    stand_in, stopping = Kubelet(plane, directory), threading.Event()
-
-    def repeat(act: Callable[[], None], every_s: float) -> None:
-        while not stopping.wait(every_s):
-            try:
-                act()
-            except (OSError, http.client.HTTPException):
-                traceback.print_exc()
-
-    duties = ((stand_in.sync, SYNC_S), (stand_in.send_heartbeats, HEARTBEAT_S))
-    threads = [threading.Thread(target=repeat, args=duty) for duty in duties]
-    for thread in threads:
-        thread.start()
-    try:
-        yield stand_in
-    finally:
-        stopping.set()
-        for thread in threads:
-            thread.join()
-        stand_in.close()
+    """Run the node, with the images of ``images.py``. Raises Refused, TimeoutError."""
+    with contextlib.ExitStack() as stack:
+        stack.callback(shutil.rmtree, directory / "lib", ignore_errors=True)
+        groups = _make_groups(stack)
+        _configure(directory)
+        images.build(directory)
+        stack.enter_context(cluster_dns(plane))
+        process = plane.processes["kubelet"] = _start(plane, directory, groups)
+        stack.callback(process.wait)
+        stack.callback(process.kill)
+        try:
+            plane.wait_for(f"/api/v1/nodes/{NODE}")
+        except TimeoutError:
+            if not (directory / "isolated").exists():
+                raise Refused((plane.directory / "kubelet.log").read_text().strip()) from None
+            raise
+        yield Kubelet(directory, groups)

@@ -14,8 +14,6 @@ rules:
   - {apiGroups: [""], resources: [pods], verbs: [create, list, delete]}
   # Its start command is in a Secret, which goes with the Pod.
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
-  # A Job that runs nothing owns the Pods, and ends them when no voter moves its deadline any more.
-  - {apiGroups: [batch], resources: [jobs], verbs: [create, get, list, patch]}
   # This object's id tells the namespace from any other.
   - {apiGroups: [""], resources: [serviceaccounts], resourceNames: [default], verbs: [get]}
 ---
@@ -67,6 +65,7 @@ spec:
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
+        # On OpenShift, remove the next three lines. It assigns these ids itself.
         runAsUser: 1000
         runAsGroup: 1000
         fsGroup: 1000

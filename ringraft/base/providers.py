@@ -26,5 +26,7 @@ PAID: Final = {
 SLURM: Final = "slurm"
 KUBERNETES: Final = "kubernetes"
 PROVIDERS: Final = (*PAID, SLURM, KUBERNETES)
+QUEUE_TOGETHER: Final = (KUBERNETES,)
+"""All machines that a pool needs wait in their queue at once, because an autoscaler adds a node for each."""
 WITH_IMAGE: Final = (*PAID, KUBERNETES)
 """Their machines are containers of the pool's ``image``."""

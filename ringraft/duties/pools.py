@@ -24,7 +24,7 @@ from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 from ringraft.consensus.base import ProposalError
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.membership.base import GPU_FAULT_KEY, Member, MemberState, health_faults
-from ringraft.pools import accounts, growth, lifecycle, pacing, status
+from ringraft.pools import accounts, growth, lifecycle, losses, pacing, status
 from ringraft.pools.accounts import Listing
 from ringraft.pools.delivery import shortfall
 from ringraft.pools.demand import Peak, RunTimes
@@ -173,6 +173,10 @@ class Pools(Duty):
     async def run(self) -> None:
         """Run one round."""
         self._activity.update(self._tables, self._clock.wall_ms())
+        # A suspect may outlive its pool.
+        with suppress(ProposalError):
+            for command in list(losses.clear_suspects(self._tables)) if self.leads() else ():
+                await self._propose(command)
         if not self.leads() or not self._tables.pools:
             self._term = None
             return
@@ -454,7 +458,8 @@ class Pools(Duty):
             # Without the avoided hosts, a small Slurm partition may have none left. Then they get another chance.
             now_ms = self._clock.wall_ms()
             avoided = tuple(name for name, until in record.avoided if until > now_ms and not record.failed_requests)
-            start = start_of(pool_of(record.order), token, offer.price_per_hour, provider.end_command, avoided)
+            broken = lifecycle.broken_hosts(self._tables, record, record.revision, now_ms)
+            start = start_of(pool_of(record.order), token, offer.price_per_hour, provider.end_command, avoided, broken)
         except ValueError as fault:
             return lifecycle.refusal(self._tables, record, node_id, offer, ProviderError(Cause.REQUEST, str(fault)))
         if self._clock.monotonic_ms() - begun_ms > SEND_MS:

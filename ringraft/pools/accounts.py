@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 
 from ringraft.base.providers import KUBERNETES, SLURM
-from ringraft.pools.providers.base import Account, Machine
+from ringraft.pools.providers.base import Account, Machine, Phase
 from ringraft.state.pools.machines import machines_of
 from ringraft.state.records import MachineRecord
 from ringraft.state.tables import Tables
@@ -23,15 +23,21 @@ class Listing:
     """One complete list of a site's machines that have the cluster's label."""
 
     def __init__(self, begun_ms: int, machines: Sequence[Machine], account: Account) -> None:
-        self.begun_ms, self.machines, self.account = begun_ms, machines, account
+        self.begun_ms, self.account = begun_ms, account
+        self.machines = [entry for entry in machines if entry.phase is not Phase.GONE]
+        self._gone = {(entry.label, entry.id): entry for entry in machines if entry.phase is Phase.GONE}
         self.proven = frozenset(account)
         """All fingerprints that are known to be the account's."""
         self._by_label: dict[str, list[Machine]] = {}
-        for entry in machines:
+        for entry in self.machines:
             self._by_label.setdefault(entry.label, []).append(entry)
 
     def entry_of(self, machine: MachineRecord) -> Machine | None:
         return next((one for one in self._by_label.get(machine.label, ()) if is_entry_of(machine, one)), None)
+
+    def end_of(self, machine: MachineRecord) -> Machine | None:
+        """What the provider remembers of a machine that is gone."""
+        return self._gone.get((machine.label, machine.machine_id))
 
     def covers(self, machine: MachineRecord) -> bool:
         """Whether this list would have the machine."""

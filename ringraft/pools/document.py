@@ -19,7 +19,7 @@ from ringraft.base.providers import KUBERNETES, PAID, PROVIDERS, WITH_IMAGE
 from ringraft.base.run_config import ALLOWED_SECRETS
 from ringraft.base.schema import Fault, Field, escape
 from ringraft.pools.images import image_warnings
-from ringraft.pools.providers.pod_overlay import chooses_nodes
+from ringraft.pools.providers.pod_overlay import chooses_nodes, worker_of
 from ringraft.pools.providers.spec import FIELDS, Spec, spec_faults, spec_of
 from ringraft.settings import convert as settings
 from ringraft.settings.strict_yaml import parse_yaml
@@ -159,17 +159,14 @@ def faults(pool: Mapping[str, Any]) -> Iterator[Fault]:
 def warnings(pool: Mapping[str, Any]) -> Iterator[str]:
     """What is allowed in a valid pool.yaml, and probably not meant."""
     provider = pool["provider"]
-    users = {name: (name,) for name in PROVIDERS} | {"image": WITH_IMAGE, "disk_gb": (*PAID,), "cuda": (*PAID,)}
+    users = {name: (name,) for name in PROVIDERS} | {"image": WITH_IMAGE, "disk_gb": WITH_IMAGE, "cuda": (*PAID,)}
     for name, providers in users.items():
         if name in pool and provider not in providers:
             yield f"{name} is not used with provider {provider}"
     if provider in WITH_IMAGE:
         yield from image_warnings(spec_of(pool))
-    if provider == KUBERNETES and "gpu" in pool and not chooses_nodes(spec_of(pool).options.get("pod", {})):
-        yield (
-            f"Kubernetes gives a Pod any GPU, whatever gpu says; unless all are of the model {pool['gpu']}, "
-            "choose the nodes with kubernetes.pod.spec.nodeSelector"
-        )
+    if provider == KUBERNETES:
+        yield from _pod_warnings(spec_of(pool), pool.get("worker", {}))
     if provider in PAID and "budget" not in pool:
         most = pool["machines_max"] * pool["price_max_per_hour"] * 24
         yield f"there is no budget, so the pool may spend up to {dollars(most)} a day without end"
@@ -180,6 +177,23 @@ def warnings(pool: Mapping[str, Any]) -> Iterator[str]:
             "worker.secrets names files, which a rented machine has only if its image does; "
             "use ringraft secret set and worker.allow_secrets instead"
         )
+
+
+def _pod_warnings(spec: Spec, worker: Mapping[str, Any]) -> Iterator[str]:
+    overlay = spec.options.get("pod", {})
+    if spec.gpu and not chooses_nodes(overlay):
+        yield (
+            f"Kubernetes gives a Pod any GPU, whatever gpu says; unless all are of the model {spec.gpu}, "
+            "choose the nodes with kubernetes.pod.spec.nodeSelector"
+        )
+    security = overlay.get("spec", {}).get("securityContext")
+    if gpu_models.is_other_vendor(spec.gpu) and not (isinstance(security, dict) and "supplementalGroups" in security):
+        yield (
+            f"on most nodes only the group render may open the {spec.gpu}; list its id, which ls -n /dev/dri shows "
+            "on a node, in kubernetes.pod.spec.securityContext.supplementalGroups"
+        )
+    if worker_of(overlay).get("envFrom") and "pass_environment" not in worker:
+        yield "programs do not get the variables of envFrom in kubernetes.pod; name them in worker.pass_environment"
 
 
 def order_of(pool: Mapping[str, Any]) -> PoolOrder:
@@ -207,7 +221,7 @@ def pool_of(order: PoolOrder) -> Pool:
         worker["capabilities"].setdefault("gpus", [gpu_models.with_memory({"name": spec.gpu})] * spec.gpu_count)
     own: object = (spec.image, spec.disk_gb) if spec.provider in PAID else spec.options
     if spec.provider == KUBERNETES:
-        own = (spec.image, spec.options)
+        own = (spec.image, spec.options, spec.disk_gb) if "disk_gb" in pool else (spec.image, spec.options)
     setup = json.dumps([spec.gpu, spec.gpu_count, own, worker], sort_keys=True, default=repr)
     return Pool(
         pool["name"],

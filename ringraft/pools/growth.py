@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from ringraft.base.providers import QUEUE_TOGETHER
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES, capabilities_of, hardware_refusal, shares_of, software_refusal
 from ringraft.pools.providers.base import Offer
@@ -31,7 +32,10 @@ from ringraft.state.records import PAUSED, MachineRecord, PoolRecord
 from ringraft.state.tables import Tables
 
 STARTING_MAX: Final = 10
-"""The most machines of a pool that start at once. Until one has joined, and after a failure, it is one."""
+"""The most machines of a pool that start at once. Until one has joined, and after a failure, it is one.
+
+Those in the provider's queue do not count.
+"""
 SLOW_MS: Final = 600_000
 """A machine that has been starting for this long may be on a dead host, and no longer holds back the next."""
 FAILURES_MAX: Final = 3
@@ -50,6 +54,9 @@ class Verdict(NamedTuple):
     code: str
     detail: str
     fix: str = ""
+
+
+IN_QUEUE: Final = Verdict("queued", "a machine waits in the provider's queue")
 
 
 class Market(NamedTuple):
@@ -110,6 +117,8 @@ class _Plan:
     obstacle: Verdict | None
     """Why it cannot rent, whatever waits."""
     bins: list[_Bin] = field(default_factory=list)
+    late_bins: list[_Bin] = field(default_factory=list)
+    """The machines that have been queued for too long. Other pools may rent for their work, but this one has."""
     offers: list[tuple[Offer, bytes]] = field(default_factory=list)
     """The offers that are not avoided, each with its capabilities, cheapest first."""
     new: list[Rental] = field(default_factory=list)
@@ -148,7 +157,11 @@ def _plan(tables: Tables, record: PoolRecord, market: Market, wall_ms: int) -> _
     if plan.obstacle is None and market.wait:
         plan.obstacle = Verdict("backing_off", market.wait)
     slots = pool.setting("slots")
-    plan.bins = [_Bin(one.capabilities, slots) for one in machines if _is_coming(tables, pool, one, wall_ms)]
+    for machine in machines:
+        if _is_coming(tables, pool, machine, wall_ms):
+            plan.bins.append(_Bin(machine.capabilities, slots))
+        elif machine.state == QUEUED:
+            plan.late_bins.append(_Bin(machine.capabilities, slots))
     avoided, held = avoided_by(record, wall_ms), held_offers(tables)
     usable = [
         one
@@ -202,15 +215,15 @@ def obstacle(tables: Tables, record: PoolRecord, wall_ms: int) -> Verdict | None
     if record.retry_wall_ms > wall_ms:
         seconds = math.ceil((record.retry_wall_ms - wall_ms) / 1000)
         return Verdict("backing_off", f"it tries again in {seconds} s, because the last try failed: {record.error}")
-    if any(one.state == QUEUED for one in machines):
-        return Verdict("queued", "a machine waits in the provider's queue")
+    if any(one.state == QUEUED for one in machines) and pool_of(order).spec.provider not in QUEUE_TOGETHER:
+        return IN_QUEUE
     return None
 
 
 def _pack(tables: Tables, plans: list[_Plan], work: Waiting) -> None:
     able = []
     for plan in plans:
-        if (missing := work.missing(plan.pool.start_within_s)) <= 0:
+        if (missing := _missing_slots(plan, work)) <= 0:
             continue
         if (why := software_refusal(tables, plan.record, plan.pool, work.shape)) is None:
             able.append((plan, missing))
@@ -224,11 +237,25 @@ def _pack(tables: Tables, plans: list[_Plan], work: Waiting) -> None:
             plan.growth.is_wanted |= taken > 0
     for plan, missing in able:
         if missing - placed > SMALL and not math.isinf(placed):
-            taken, why_not = _open(plan, work, missing - placed)
-            placed += taken
-            plan.unserved = why_not or plan.unserved
-            queued = (one.capabilities for one in plan.machines if one.state == QUEUED)
-            plan.growth.is_wanted |= taken > 0 or any(not hardware_refusal(work.requirements, one) for one in queued)
+            queued = 0.0
+            for late in plan.late_bins:
+                queued += late.take(work, missing - placed - queued)
+            plan.growth.is_wanted |= queued > 0
+            if missing - placed - queued > SMALL:
+                taken, why_not = _open(plan, work, missing - placed - queued)
+                placed += taken
+                plan.unserved = why_not or plan.unserved
+                plan.growth.is_wanted |= taken > 0
+
+
+def _missing_slots(plan: _Plan, work: Waiting) -> float:
+    """Work of unknown length gets one machine, which measures it. Late work does not wait for that in a queue."""
+    missing = work.missing(plan.pool.start_within_s)
+    is_late = work.waited_ms >= 1000 * plan.pool.start_within_s
+    if missing and is_late and not (work.run_s or work.gang_size) and plan.pool.spec.provider in QUEUE_TOGETHER:
+        if any(machine.state == QUEUED for machine in plan.machines):
+            return work.count
+    return missing
 
 
 def _open(plan: _Plan, work: Waiting | None, wanted: float) -> tuple[float, Verdict | None]:
@@ -293,9 +320,10 @@ def _unfit(work: Waiting, why: str) -> Verdict:
 
 def _conclude(plan: _Plan, is_work_waiting: bool, wall_ms: int) -> Growth:
     growth, record = plan.growth, plan.record
-    starting = sum(one.state in STARTING for one in plan.machines)
+    queued = sum(one.state == QUEUED for one in plan.machines)
+    starting = sum(one.state in STARTING for one in plan.machines) - queued
     is_proven = record.sample is not None and not record.failed_starts and not record.failed_requests
-    at_once = STARTING_MAX if is_proven else max(1, min(STARTING_MAX, record.order.machines_min))
+    at_once = STARTING_MAX if is_proven or queued else max(1, min(STARTING_MAX, record.order.machines_min))
     if record.failed_starts >= FAILURES_MAX:
         at_once = 1
     else:
@@ -306,6 +334,8 @@ def _conclude(plan: _Plan, is_work_waiting: bool, wall_ms: int) -> Growth:
         growth.verdict = Verdict("starting", "it waits to learn whether its last requests made machines")
     elif plan.new and starting < max(min(at_once, STARTING_MAX), plan.gang_size):
         growth.rental = plan.new[0]
+    elif queued and not starting:
+        growth.verdict = IN_QUEUE
     elif plan.new or (starting and growth.is_wanted):
         growth.verdict = starting_verdict(starting)
     elif growth.needs_offers and plan.market.offers is None:

@@ -12,6 +12,7 @@ from ringraft.pools.providers.spec import Spec, cuda_of_image
 from ringraft.state.gpu_names import parse_gpu_name
 
 OLD_PYTHON: Final = re.compile(r"(?<![a-z])py(?:thon)?[:-]?(3\.(?:10|\d))(?!\d)")
+NEW_PYTHON: Final = re.compile(r"(?<![a-z])py(?:thon)?[:_-]?3\.?(1[1-9])(?!\d)")
 NO_PYTHON: Final = re.compile(r"(?:docker\.io/|nvcr\.io/)?(?:library/)?(nvidia/cuda|ubuntu|debian|alpine)(?:[:@].*)?")
 PYTORCH_IMAGE: Final = re.compile(r"(?:docker\.io/)?(pytorch|runpod|vastai)/pytorch(?::(.*))?")
 """These images hold PyTorch's official builds, whose architectures its build scripts give."""
@@ -52,6 +53,22 @@ def image_warnings(spec: Spec) -> Iterator[str]:
         yield f"the {spec.gpu} has an ARM processor, and this image's PyTorch is for x86; choose an image for arm64"
     if cuda := cuda_of_image(spec.image):
         yield from _cuda_warnings(spec, cuda, torch)
+
+
+def index_warnings(image: str, voters_python: str) -> Iterator[str]:
+    """Warn if the image's name shows that its machines cannot use the voters' own packages."""
+    torch = _torch_of(image)
+    if named := NEW_PYTHON.search(image):
+        python = f"3.{named[1]}"
+    elif torch and torch.maker == "pytorch" and torch.version and (2, 4) <= torch.version <= (2, 8):
+        python = "3.11"
+    else:
+        return
+    if python != voters_python:
+        yield (
+            f"the image has Python {python} and the voters {voters_python}, so each Pod installs ringraft's "
+            "dependencies from a package index; if Pods reach none, give both the same Python"
+        )
 
 
 def _torch_of(image: str) -> _Torch | None:

@@ -19,12 +19,13 @@ from ringraft.pools.delivery import shortfall
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES
 from ringraft.pools.growth import FAILURES_MAX, offer_key
-from ringraft.pools.providers.base import Cause, Machine, Offer, Phase, ProviderError
+from ringraft.pools.losses import explain_loss
+from ringraft.pools.providers.base import Blame, Cause, Machine, Offer, Phase, ProviderError
 from ringraft.pools.replacing import poorest
 from ringraft.pools.status import is_outdated
 from ringraft.pools.waiting import Activity
 from ringraft.state.cluster.decide.enrolment import token_of
-from ringraft.state.commands import AdoptMachine, Cancel, ControlPool, MoveMachine, NoteMachine, Release
+from ringraft.state.commands import AdoptMachine, Cancel, ControlPool, ExplainLoss, MoveMachine, NoteMachine, Release
 from ringraft.state.matching import mismatch
 from ringraft.state.pools.machines import (
     BOOTING,
@@ -76,6 +77,8 @@ BAD_HOSTS_MAX: Final = 10
 """Takes the place of ``FAILURES_MAX`` for what is mostly the host's fault: a stopped machine, or a bad GPU."""
 NEEDS_PERSON: Final = (Cause.KEY, Cause.CREDIT, Cause.REQUEST)
 AVOID_HOST_MS: Final = 86_400_000
+BROKEN_HOST_MS: Final = 3_600_000
+"""A host that could not start a machine gets none for this long, even if no other has room."""
 AVOID_TAKEN_MS: Final = 1_800_000
 """For a host that someone else has taken, and that may stay among the offers."""
 AVOID_OFFER_MS: Final = 60_000
@@ -91,7 +94,7 @@ class Eviction(NamedTuple):
     release: Release
 
 
-Step = AdoptMachine | MoveMachine | NoteMachine | Eviction | Cancel | ControlPool
+Step = AdoptMachine | MoveMachine | NoteMachine | Eviction | ExplainLoss | Cancel | ControlPool
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +160,7 @@ class _Round:
     def __init__(self, tables: Tables, record: PoolRecord, seen: Observed) -> None:
         self._tables, self._record, self._seen = tables, record, seen
         self._pool: Pool = pool_of(record.order)
+        self._broken_hosts = set(broken_hosts(tables, record, record.revision, seen.now_ms))
         self._closing = ""
         if record.state == REMOVING:
             self._closing = "the pool is being removed"
@@ -175,11 +179,17 @@ class _Round:
                 found += [MoveMachine(machine.node_id, DELETING, "the provider has ended it")] if is_gone else []
                 continue
             step = self._next(machine, entry)
+            if machine.state == DELETING or (step is not None and step.state == DELETING):
+                why = machine.why or (step.why if step else "")
+                found += explain_loss(self._tables, machine.node_id, entry or self._end_of(machine), why)
             found += self._releases(machine) if step is None else [step]
             if machine.state not in LEAVING and (step is None or step.state not in LEAVING):
                 staying.append(machine)
         found += self._surplus(staying)
         return found or self._replacement()
+
+    def _end_of(self, machine: MachineRecord) -> Machine | None:
+        return next(filter(None, (listing.end_of(machine) for listing in self._seen.listings)), None)
 
     def _replacement(self) -> list[Step]:
         """Give back the machine that is far below the others. It is no failure, so the pool rents another at once."""
@@ -244,11 +254,28 @@ class _Round:
             return failure(self._tables, machine, why, DELETING, most=BAD_HOSTS_MAX)
         if entry.phase is not Phase.STOPPED:
             return None
+        if entry.blame is Blame.LIMIT and not self._is_unused(machine):
+            # One item can end a machine with each of its attempts, which must not pause the pool.
+            return failure(self._tables, machine, why, DELETING, most=BAD_HOSTS_MAX, avoid_ms=0)
+        if entry.blame is Blame.HOST:
+            return self._broken_host(replace(machine, host=entry.host), why)
         if entry.is_stuck:
             return failure(self._tables, machine, why, DELETING, avoid_ms=0)
         # One that has worked was outbid or ran out of credit, which says little of its host.
         avoid_ms = AVOID_TAKEN_MS if machine.has_worked else AVOID_HOST_MS
         return failure(self._tables, machine, why, DELETING, most=BAD_HOSTS_MAX, avoid_ms=avoid_ms)
+
+    def _broken_host(self, machine: MachineRecord, why: str) -> MoveMachine:
+        """A broken host is empty, so it may have drawn many machines. They count as one failure."""
+        if machine.host in self._broken_hosts:
+            return MoveMachine(machine.node_id, DELETING, why, is_host_broken=True)
+        self._broken_hosts.add(machine.host)
+        return replace(failure(self._tables, machine, why, DELETING, most=BAD_HOSTS_MAX), is_host_broken=True)
+
+    def _excludes_usable_host(self, machine: MachineRecord) -> bool:
+        """Whether a machine was requested without a host that may be tried again by now."""
+        excluded = broken_hosts(self._tables, self._record, machine.revision, machine.requested_wall_ms)
+        return not self._broken_hosts.issuperset(excluded)
 
     def _lacking_gpus(self, machine: MachineRecord) -> str:
         """Why a machine goes for lacking GPUs that it was rented with; empty if it stays for now."""
@@ -292,7 +319,8 @@ class _Round:
         if machine.state == RUNNING and self._seen.now_ms - machine.changed_wall_ms < PROOF_MS:
             if self._seen.is_wanted and self._is_unused(machine):
                 return self._failed(machine, "it ended before it took an item; see its log at the provider", DELETING)
-        return MoveMachine(machine.node_id, DELETING, "the provider has ended it")
+        end = self._end_of(machine)
+        return MoveMachine(machine.node_id, DELETING, "the provider has ended it" + (f": {end.detail}" if end else ""))
 
     def _next_of_starting(self, machine: MachineRecord, entry: Machine | None) -> MoveMachine | None:
         name, node = machine.node_id, self._tables.nodes.get(machine.node_id)
@@ -301,8 +329,10 @@ class _Round:
         if entry is not None and entry.phase is Phase.ENDING and entry.detail:
             return failure(self._tables, machine, entry.detail, most=BAD_HOSTS_MAX, avoid_ms=0)
         if entry is not None and (entry.phase is Phase.QUEUED or entry.is_stuck) and is_outdated(self._record, machine):
-            # The change may be what lets a machine start, and the pool rents no other while one is queued.
+            # The change may be what lets a machine start, and the pool rents no other for the same work.
             return self._give_back(machine, "pool.yaml has changed before it could start")
+        if entry is not None and entry.phase is Phase.QUEUED and self._excludes_usable_host(machine):
+            return self._give_back(machine, "a host that it may not use gets another try")
         if entry is not None and entry.phase is Phase.QUEUED and machine.state != BOOTING:
             return MoveMachine(name, QUEUED) if machine.state == REQUESTED else None
         if entry is not None and machine.state != BOOTING:
@@ -433,6 +463,18 @@ class _Round:
         if is_spare or seen.now_ms - self._used_ms(machine) >= idle_ms:
             return self._give_back(machine, "it was idle")
         return None
+
+
+def broken_hosts(tables: Tables, record: PoolRecord, revision: int, at_ms: int) -> tuple[str, ...]:
+    """Return the hosts that a request of this time and revision leaves out, because they could not start a machine."""
+    hosts = {
+        machine.host
+        for machine in (*machines_of(tables, record.name), *record.ended)
+        if machine.is_host_broken
+        and machine.revision == revision
+        and machine.requested_wall_ms < at_ms < machine.changed_wall_ms + BROKEN_HOST_MS
+    }
+    return tuple(sorted(hosts))
 
 
 def _leaving_state(tables: Tables, machine: MachineRecord) -> str:

@@ -17,15 +17,22 @@ LOST_AFTER_S: Final = 3600.0
 LOST_AFTER_S_MIN: Final = 600.0
 
 
-def start_of(pool: Pool, token: JoinToken, price_per_hour: float, end_command: str, avoided: tuple[str, ...]) -> Start:
-    """Raises ValueError if the command is too long for a provider."""
+def start_of(
+    pool: Pool,
+    token: JoinToken,
+    price_per_hour: float,
+    end_command: str,
+    avoided: tuple[str, ...],
+    broken: tuple[str, ...] = (),
+) -> Start:
+    """``avoided`` and ``broken`` name hosts. Raises ValueError if the command is too long for a provider."""
     settings = {f"worker.{name}": value for name, value in pool.worker.items()}
     settings |= {"node.cost_per_hour": price_per_hour} if price_per_hour else {}
     lost_after_s = max(LOST_AFTER_S_MIN, pool.setting("orphan_s") or LOST_AFTER_S)
     text = token.encode()
     command = start_command(text, settings, lost_after_s=lost_after_s, lost_command=end_command or None)
-    avoided = tuple(name for name in (*pool.avoid_hosts, *avoided) if " " not in name)
-    return Start(command, (text, token.credential), avoided, pool.avoid_hosts, lost_after_s)
+    avoided = tuple(name for name in dict.fromkeys((*pool.avoid_hosts, *avoided, *broken)) if " " not in name)
+    return Start(command, (text, token.credential), avoided, (*pool.avoid_hosts, *broken))
 
 
 def length_fault(pool: Pool, target: JoinTarget, end_command: str) -> str:

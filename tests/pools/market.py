@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from ringraft.pools.providers.base import (
     CALL_TIMEOUT_S,
+    Blame,
     Cause,
     Machine,
     Made,
@@ -64,6 +65,8 @@ class Market:
     first_phase: Phase = Phase.STARTING
     is_stuck: bool = False
     detail: str = ""
+    blame: Blame = Blame.UNKNOWN
+    starts: list = field(default_factory=list)
     stock: list[Offer] = field(
         default_factory=lambda: [
             Offer(f"o{n}", "RTX 4090", 1, round(0.3 + n / 100, 2), f"h{n}", 4, 32, 24) for n in range(30)
@@ -133,6 +136,7 @@ class Access:
     async def create(self, offer, label, start):
         market = self.market
         market.requests.append((label, offer))
+        market.starts.append(start)
         faults = ("502 after", "502 before", "timeout after", "timeout before", "gone", "refused")
         how = market.rng.choice(faults) if market.rng.random() < market.fault_rate else "made"
         how = market.script.pop(0) if market.script else how
@@ -156,7 +160,7 @@ class Access:
             shown = [one for one in shown if one.owner == self.owner]
             page = shown[len(found) : len(found) + PAGE]
             found += [
-                Machine(one.id, one.label, one.phase, one.price, one.host, market.detail, market.is_stuck)
+                Machine(one.id, one.label, one.phase, one.price, one.host, market.detail, market.is_stuck, market.blame)
                 for one in page
             ]
             if len(page) < PAGE:

@@ -218,3 +218,39 @@ async def test_a_full_pool_says_that_its_machine_is_starting_and_why_the_last_on
     assert world.verdict().code == "full"
     assert waits(world) == [Naming("1 starting machine", "check image")]
     assert [one.fix for one in work_without_workers(world.tables)] == [Naming("ringraft pool list")]
+
+
+@simulated
+async def test_an_item_learns_that_its_machine_was_outbid(world):
+    server, world.run_s = await with_stand_in(world), 1000
+    await running(world, 1)
+    await world.after(2)
+    [[work_id]] = world.tables.indexes.leases.values()
+    server.market.stop(server.market.history[0])
+    await world.until(lambda: "outbid" in (world.tables.items[work_id].error or ""), 60)
+
+
+@simulated
+async def test_an_item_learns_why_slurm_ended_its_job_after_its_lease_has_expired(world, monkeypatch):
+    names, state = [], "RUNNING"
+
+    async def run(words, ssh, **_):
+        names.extend(word.partition("=")[2] for word in words if word.startswith("--job-name="))
+        jobs = [f"job|7|{state}|node1|None|{name}" for name in names[:1]]
+        return "7" if words[0] == "sbatch" else "\n".join(["User = 1", "job|JOBID|STATE|", *jobs])
+
+    monkeypatch.setattr(slurm_commands, "run", run)
+    world.leader.duty.provider_of = lambda spec: open_provider(spec, credentials={}, endpoints={})
+    world.add_pool(provider="slurm", gpu=None, image=None, price_max_per_hour=None)
+    world.add(1, {"work_id": "job", "max_attempts": 1})
+    await world.until(lambda: world.states() == ["booting"], 30)
+    node_id = world.machines()[0].node_id
+    world.register(node_id)
+    world.done(ops.Start("job", *world.done(ops.Claim(node_id, None, 1, None, None))["tokens"]))
+    await world.after(2)
+    state = "COMPLETING"
+    world.done(ops.NodeStatus(node_id, 1, False))
+    await world.after(40)
+    state = "OUT_OF_MEMORY"
+    await world.until(lambda: not world.machines(), 60)
+    assert world.tables.items["job"].error == Naming("OUT_OF_MEMORY", "--mem", "did not renew")

@@ -21,8 +21,10 @@ from ringraft.duties.pools import Pools
 from ringraft.gpu_models import is_other_vendor
 from ringraft.pools import accounts, document, growth, start, status
 from ringraft.pools.document import POOL, micros, order_of, pool_of
+from ringraft.pools.images import index_warnings
 from ringraft.pools.providers.base import Cause, Provider, ProviderError, Search
 from ringraft.pools.providers.spec import FIELDS, PLACE
+from ringraft.release.archives import python_version
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.pools import Offer, Offers, Pool, PoolAccess, PoolChanged, PoolSet
 from ringraft.state.commands import ControlPool, SetPool
@@ -126,6 +128,8 @@ async def _obstacles(call: Call, order: PoolOrder, provider: Provider) -> list[s
     found = [why] if (why := _duty(call).unreachable(pool.spec.provider)) else []
     if pool.spec.provider in PAID and not pool.spec.cuda and not is_other_vendor(pool.spec.gpu):
         found.append("the image's name has no CUDA version, so a host's driver may be too old for it; set cuda")
+    if pool.spec.provider == KUBERNETES:
+        found += index_warnings(pool.spec.image, python_version())
     with suppress(TimeoutError):
         async with asyncio.timeout(0.9 * call.left_s()):
             accesses = await _accesses(call, order)

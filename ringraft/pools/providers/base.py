@@ -81,7 +81,7 @@ class Offer:
 
 
 class Phase(StrEnum):
-    """What a listed machine does. A machine that is gone is not listed."""
+    """What a listed machine does."""
 
     QUEUED = "queued"
     """It waits for its turn and costs nothing. The time to boot has not begun."""
@@ -93,6 +93,20 @@ class Phase(StrEnum):
     """The provider has lost touch with its host. That often passes, and the machine may be working."""
     ENDING = "ending"
     """It is going away by itself."""
+    GONE = "gone"
+    """It has ended, and is listed only for the reason. Most providers do not list such a machine."""
+
+
+class Blame(StrEnum):
+    """What has ended a machine, as far as its provider tells."""
+
+    UNKNOWN = "unknown"
+    LIMIT = "limit"
+    """It used more memory or disk than it may."""
+    HOST = "host"
+    """Its host could not start it."""
+    PROVIDER = "provider"
+    """It was taken away: outbid, preempted, deleted, or at its time limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +123,7 @@ class Machine:
     """Why it does not run, for people."""
     is_stuck: bool = False
     """It does not run, and probably none like it will until a person acts. ``detail`` names the fix."""
+    blame: Blame = Blame.UNKNOWN
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,9 +164,7 @@ class Start:
     avoided_hosts: tuple[str, ...] = ()
     """Where it must not run, for a provider that chooses the host itself. RunPod cannot be told."""
     excluded_hosts: tuple[str, ...] = ()
-    """Those of them that pool.yaml names. The others have only failed lately."""
-    lost_after_s: float = 0.0
-    """How long the machine goes on without its cluster."""
+    """Those of them that pool.yaml names, or that could not start a machine. The others have only failed lately."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,6 +46,11 @@ def merged(base: Any, overlay: Any, name: str = "") -> Any:
     return overlay
 
 
+def worker_of(overlay: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return what a valid overlay says of the worker's container."""
+    return next(iter(overlay.get("spec", {}).get("containers", ())), {})
+
+
 def chooses_nodes(overlay: Mapping[str, Any]) -> bool:
     return any(field in overlay.get("spec", {}) for field in ("nodeSelector", "affinity", "nodeName"))
 

@@ -15,6 +15,7 @@ from ringraft.gpu_models import memory_gb
 from ringraft.pools.providers import slurm_commands
 from ringraft.pools.providers.base import (
     Account,
+    Blame,
     Cause,
     Machine,
     Made,
@@ -54,9 +55,13 @@ LIST: Final = ("squeue", "--me", "--all", "--states=all", f"--format={LIST_FORMA
 LIST_HEADER: Final = "job|JOBID|STATE|"
 """Its absence shows that something other than squeue has answered."""
 LISTED: Final = re.compile(r"^job\|(\d+)\|([A-Z_]+)\|([^|\n]*)\|([^|\n]*)\|(\S+)$", re.MULTILINE)
-ENDED: Final = frozenset(
-    {"BOOT_FAIL", "CANCELLED", "COMPLETED", "DEADLINE", "FAILED", "NODE_FAIL", "OUT_OF_MEMORY", "PREEMPTED", "TIMEOUT"}
-)
+ENDED: Final = {
+    "OUT_OF_MEMORY": Blame.LIMIT,
+    **dict.fromkeys(("BOOT_FAIL", "COMPLETED", "FAILED"), Blame.UNKNOWN),
+    **dict.fromkeys(("CANCELLED", "DEADLINE", "NODE_FAIL", "PREEMPTED", "TIMEOUT"), Blame.PROVIDER),
+}
+"""squeue lists such a job for ``MinJobAge``, by default five minutes."""
+FIXES: Final = {"OUT_OF_MEMORY": "; raise --mem in slurm.options", "TIMEOUT": "; raise slurm.time or slurm.warning_s"}
 PHASES: Final = {
     "RUNNING": Phase.RUNNING, "SIGNALING": Phase.RUNNING, "RESIZING": Phase.RUNNING, "CONFIGURING": Phase.STARTING,
     "COMPLETING": Phase.ENDING, "STAGE_OUT": Phase.ENDING, "SUSPENDED": Phase.STOPPED, "STOPPED": Phase.STOPPED,
@@ -167,14 +172,14 @@ class Slurm:
         if LIST_HEADER not in said:
             message = f"squeue printed no list ({quoted(said)}); check that it works on {self._ssh or 'the leader'}"
             raise ProviderError(Cause.UNAVAILABLE, message)
-        return [_machine(*job) for job in LISTED.findall(said) if job[4].startswith(prefix) and job[1] not in ENDED]
+        return [_machine(*job) for job in LISTED.findall(said) if job[4].startswith(prefix)]
 
     async def delete(self, machine_id: str) -> None:
         phase = next((one.phase for one in await self.machines("") if one.id == machine_id), Phase.ENDING)
         if phase is Phase.RUNNING:
             # Only the script is signalled, so that the worker can store its programs' checkpoints.
             await self._run("scancel", "--batch", "--signal=TERM", machine_id)
-        elif phase is not Phase.ENDING:
+        elif phase not in (Phase.ENDING, Phase.GONE):
             await self._run("scancel", machine_id)
 
     @property
@@ -229,6 +234,9 @@ class Slurm:
 
 
 def _machine(job_id: str, state: str, node: str, reason: str, name: str) -> Machine:
+    if state in ENDED:
+        detail = f"Slurm ended job {job_id} as {state}{FIXES.get(state, '')}"
+        return Machine(job_id, name, Phase.GONE, 0.0, node, detail, blame=ENDED[state])
     phase = PHASES.get(state, Phase.QUEUED)
     if phase is not Phase.QUEUED:
         return Machine(job_id, name, phase, 0.0, node, "Slurm has suspended it" if phase is Phase.STOPPED else "")

@@ -18,6 +18,7 @@ from ringraft.pools.providers import rest
 from ringraft.pools.providers.base import (
     CALL_TIMEOUT_S,
     Account,
+    Blame,
     Cause,
     Machine,
     Made,
@@ -326,7 +327,8 @@ def _machine(one: _Instance) -> Machine:
     said = "" if phase is Phase.RUNNING else quoted(one.status_msg or "")
     price = round(one.dph_total, rest.PRICE_DIGITS) if one.dph_total else None
     detail, is_stuck = "; ".join(filter(None, (reason, said))), phase is Phase.STOPPED and WRONG_IMAGE.search(said)
-    return Machine(str(one.id), one.label or "", phase, price, str(one.machine_id or ""), detail, bool(is_stuck))
+    blame = Blame.PROVIDER if one.intended_status == "stopped" else Blame.UNKNOWN
+    return Machine(str(one.id), one.label or "", phase, price, str(one.machine_id or ""), detail, bool(is_stuck), blame)
 
 
 def _phase(one: _Instance) -> tuple[Phase, str]:

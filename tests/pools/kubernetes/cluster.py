@@ -1,22 +1,19 @@
-"""A real control plane with a stand-in for its kubelets, and the voters of the manual's page in it."""
+"""A real control plane with a real kubelet, and the voters of the manual's page in it."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import select
-import socket
-import socketserver
 import ssl
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
-from chaos.providers import containers, control_plane, driver, kubelet
+from chaos.providers import control_plane, images, kubelet
 from tests.docs.pages import code
 from tests.integration.cluster import PATIENT, ROOT, call
 from tests.integration.rented import Pools
@@ -53,20 +50,21 @@ class Site:
         return Namespace(self, name)
 
     def add_volumes(self, count: int) -> None:
+        on_node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [kubelet.NODE]}]}
         for number in range(count):
-            spec = {"capacity": {"storage": "1Ti"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/unused"}}
+            spec = {
+                "capacity": {"storage": "1Ti"},
+                "accessModes": ["ReadWriteOnce"],
+                "local": {"path": self.kubelet.make_volume(f"v{number}")},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
+            }
             self.plane.call("POST", "/api/v1/persistentvolumes", {"metadata": {"name": f"v{number}"}, "spec": spec})
-
-    def logs(self) -> str:
-        paths = sorted(self.directory.glob("nodes/*/output.log"))
-        return "\n".join(f"{path}:\n{path.read_text()[-2500:]}" for path in paths)
 
 
 class Namespace:
     def __init__(self, site: Site, name: str) -> None:
         self.site, self.name, self.call = site, name, site.plane.call
         self.path = f"/api/v1/namespaces/{name}"
-        self.jobs_path = f"/apis/batch/v1/namespaces/{name}/jobs"
 
     def kubeconfig(self, account: str) -> str:
         token = self.site.plane.token_of(self.name, account)
@@ -74,13 +72,14 @@ class Namespace:
 
     def names(self, kind: str) -> list[str]:
         """Of the objects that pools have created."""
-        path = self.jobs_path if kind == "jobs" else f"{self.path}/{kind}"
-        return [
-            item["metadata"]["name"] for item in self.call("GET", f"{path}?labelSelector=ringraft/cluster")["items"]
-        ]
+        listed = self.call("GET", f"{self.path}/{kind}?labelSelector=ringraft/cluster")["items"]
+        return [item["metadata"]["name"] for item in listed]
 
     def pod(self, name: str) -> dict:
         return self.call("GET", f"{self.path}/pods/{name}")
+
+    def log(self, pod: str) -> str:
+        return self.call("GET", f"{self.path}/pods/{pod}/log?container=worker")
 
     def evict(self, pod: str) -> None:
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
@@ -101,15 +100,39 @@ class Voters(Pools):
     """The manifest's voters. Commands run as the namespace's owner, and reach only the first voter."""
 
     def __init__(self, namespace: Namespace, directory: Path) -> None:
-        self.directory, self.kubelet = directory, namespace.site.kubelet
+        self.directory = directory
         variables = {"PATH": namespace.site.path, "KUBECONFIG": namespace.kubeconfig("owner"), "HOME": str(directory)}
         self.environment = os.environ | variables
-        (directory / "config").mkdir()
-        (directory / "config/kubernetes").symlink_to(MANIFEST.parent)
+        self._forwarding: subprocess.Popen | None = None
+        # The node may have fewer CPUs than three voters ask for.
+        manifest = MANIFEST.read_text().replace("registry.example/ringraft", images.VOTER_IMAGE)
+        manifest = manifest.replace("limits: {cpu", "requests: {cpu: 100m, memory: 256Mi}\n            limits: {cpu")
+        (directory / "config/kubernetes").mkdir(parents=True)
+        (directory / "config/kubernetes/voters.yaml").write_text(manifest)
+
+    def forward_port(self) -> None:
+        """Keep ``kubectl port-forward`` running. It exits when a connection to its Pod fails."""
+
+        def listens():
+            if self._forwarding is None or self._forwarding.poll() is not None:
+                words = ["kubectl", "port-forward", VOTERS[0], str(PORT)]
+                self._forwarding = subprocess.Popen(words, env=self.environment, stdout=subprocess.DEVNULL)
+            return any(
+                link.status == psutil.CONN_LISTEN for link in psutil.Process(self._forwarding.pid).net_connections()
+            )
+
+        eventually(listens)
+
+    def close(self) -> None:
+        if self._forwarding is not None:
+            self._forwarding.kill()
+            self._forwarding.wait()
 
     def deploy(self) -> None:
         """Follow the manual's page up to the pool."""
-        self.run("bash", "-ec", "".join(code(PAGE, "bash")[:2]))
+        self.run("bash", "-ec", code(PAGE, "bash")[0])
+        self.forward_port()
+        self.run("bash", "-ec", code(PAGE, "bash")[1])
         self.tls = ssl.create_default_context(cafile=self.directory / "tls/ca.pem")
         self.tls.check_hostname = False
         self.headers = PATIENT | {"Authorization": f"Bearer {(self.directory / 'secret').read_text().strip()}"}
@@ -122,6 +145,7 @@ class Voters(Pools):
         return done
 
     def cli(self, *words, code=0):
+        self.forward_port()
         return self.run("ringraft", *words, code=code)
 
     def read(self, path: str) -> dict:
@@ -129,10 +153,11 @@ class Voters(Pools):
         url = f"https://127.0.0.1:{PORT}"
 
         def ask():
+            self.forward_port()
             answer = call(url, "GET", path, headers=self.headers, tls=self.tls)
             return answer.status < 500 and answer.ok()
 
-        return eventually(ask)
+        return eventually(ask, poll_s=2)
 
     def pool(self):
         return self.read("/pools/lab")
@@ -141,36 +166,26 @@ class Voters(Pools):
         return self.read(f"/loop/status?id={loop}&consistency=linearizable")["generation"]
 
 
-@contextlib.contextmanager
-def port_forward(address: str) -> Iterator[None]:
-    """Takes the place of ``kubectl port-forward``, which needs a real kubelet."""
-
-    class Relay(socketserver.BaseRequestHandler):
-        def handle(self) -> None:
-            with contextlib.suppress(OSError), socket.create_connection((address, PORT)) as pod:
-                other = {pod: self.request, self.request: pod}
-                while data := (source := select.select(list(other), [], [])[0][0]).recv(65536):
-                    other[source].sendall(data)
-
-    with socketserver.ThreadingTCPServer(("127.0.0.1", PORT), Relay) as server:
-        server.daemon_threads = True
-        threading.Thread(target=server.serve_forever).start()
-        try:
-            yield
-        finally:
-            server.shutdown()
+def kernel_settings() -> dict[str, str]:
+    return {name: Path("/proc/sys", name).read_text() for name in kubelet.KERNEL_SETTINGS}
 
 
 @contextlib.contextmanager
 def kubernetes_site(directory: Path) -> Iterator[Site]:
     """Start the cluster with one node of four GPUs, or skip the test."""
-    if reason := control_plane.missing() or containers.missing() or ("" if driver.COMPILER else "cc is missing"):
+    if reason := control_plane.missing() or kubelet.missing(directory):
         pytest.skip(f"the tests of Kubernetes cannot run: {reason}")
-    for name in ("plane", "nodes"):
+    for name in ("plane", "node"):
         (directory / name).mkdir()
-    with (
-        control_plane.control_plane(directory / "plane") as plane,
-        kubelet.kubelet(plane, directory / "nodes") as nodes,
-    ):
-        nodes.add_node("node1", gpus=4)
-        yield Site(plane, nodes, directory)
+    settings = kernel_settings()
+    with contextlib.ExitStack() as stack:
+        plane = stack.enter_context(control_plane.control_plane(directory / "plane"))
+        try:
+            node = stack.enter_context(kubelet.kubelet(plane, directory / "node"))
+        except kubelet.Refused as refusal:
+            pytest.skip(f"this machine refuses a kubelet in namespaces: {refusal}")
+        path = f"/api/v1/nodes/{kubelet.NODE}"
+        plane.call("PATCH", f"{path}/status", {"status": {"capacity": {kubelet.GPU: "4"}}})
+        eventually(lambda: kubelet.GPU in plane.call("GET", path)["status"]["allocatable"], poll_s=0.5)
+        yield Site(plane, node, directory)
+    assert kernel_settings() == settings

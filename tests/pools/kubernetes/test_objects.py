@@ -6,8 +6,11 @@ import pytest
 import yaml
 
 from ringraft.pools.document import InvalidPool, order_of, pool_of, read, warnings
+from ringraft.pools.images import index_warnings
 from ringraft.pools.providers.base import Start
+from ringraft.pools.providers.kubernetes import kubectl
 from ringraft.pools.providers.kubernetes.objects import pod_of
+from ringraft.worker.inherited import inherited
 from tests.wording import Naming
 
 POOL = "name: lab\nprovider: kubernetes\nmachines_max: 2\nimage: torch\n"
@@ -21,14 +24,56 @@ def pod_with(overlay="{}", more="", **start):
     return pod_of(pool_of(order_of(pool_with(overlay, more))).spec, "rr-1-lab-1", Start("true", **start))
 
 
-def test_a_pod_asks_for_its_gpus_cpus_and_memory_and_has_room_in_shared_memory():
+def test_a_pod_asks_for_its_gpus_cpus_memory_and_disk_and_has_room_in_shared_memory():
     spec = pod_with(more="gpu: A100\ngpu_count: 2\n")["spec"]
     [worker] = spec["containers"]
-    assert worker["resources"] == {"limits": {"cpu": "8000m", "memory": "32768Mi", "nvidia.com/gpu": 2}}
+    assert worker["resources"] == {
+        "limits": {"cpu": "8000m", "memory": "32768Mi", "ephemeral-storage": "40Gi", "nvidia.com/gpu": 2}
+    }
     [shared] = (mount["name"] for mount in worker["volumeMounts"] if mount["mountPath"] == "/dev/shm")
     assert {"name": shared, "emptyDir": {"medium": "Memory"}} in spec["volumes"]
     assert (spec["terminationGracePeriodSeconds"], spec["automountServiceAccountToken"]) == (120, False)
-    assert "amd.com/gpu" in pod_with(more="gpu: MI300X\n")["spec"]["containers"][0]["resources"]["limits"]
+    assert pod_with()["metadata"]["annotations"] == {"karpenter.sh/do-not-disrupt": "true"}
+
+
+def worker_with(fields):
+    return f"{{spec: {{containers: [{{name: worker, {fields}}}]}}}}"
+
+
+@pytest.mark.parametrize(
+    ("gpu", "resource"),
+    [("MI300X", "amd.com/gpu"), ("Intel Arc A770", "gpu.intel.com/i915"), ("Intel Arc B580", "gpu.intel.com/xe")],
+)
+def test_another_vendors_gpu_has_its_resource_and_needs_a_group(gpu, resource):
+    limits = pod_with(more=f"gpu: {gpu}\n")["spec"]["containers"][0]["resources"]["limits"]
+    assert [name for name in limits if "/" in name] == [resource]
+    assert Naming(gpu, "supplementalGroups") in list(warnings(pool_with(more=f"gpu: {gpu}\n")))
+    with_group = "{spec: {nodeName: a, securityContext: {supplementalGroups: [109]}}}"
+    assert not list(warnings(pool_with(with_group, f"gpu: {gpu}\ndisk_gb: 100\n")))
+
+
+def test_an_overlays_own_request_for_disk_gets_no_lower_limit():
+    [worker] = pod_with(worker_with("resources: {requests: {ephemeral-storage: 1Ti}}"))["spec"]["containers"]
+    assert list(worker["resources"]["limits"]) == ["cpu", "memory"]
+
+
+def test_programs_get_the_overlays_variables_and_no_others(monkeypatch):
+    [worker] = pod_with(worker_with("env: [{name: HF_HOME, value: /hf}]"))["spec"]["containers"]
+    for variable in (*worker["env"], {"name": "AWS_ROLE_ARN"}):
+        monkeypatch.setenv(variable["name"], variable.get("value", "filled in"))
+    assert inherited()["HF_HOME"] == "/hf" and "filled in" not in inherited().values()
+    assert list(warnings(pool_with(worker_with("envFrom: [{secretRef: {name: a}}]")))) == [Naming("pass_environment")]
+
+
+def test_openshifts_refusal_of_the_user_names_the_fix():
+    said = "Error from server (Forbidden): unable to validate against any security context constraint"
+    assert str(kubectl._failure(said, ())) == Naming("runAsUser", "null")
+
+
+@pytest.mark.parametrize("image", ["pytorch/pytorch:2.8.0-cuda12.8-cudnn9-runtime", "python:3.11-slim", "a/b:py311"])
+def test_an_image_with_another_python_than_the_voters_needs_an_index(image):
+    assert list(index_warnings(image, "3.12")) == [Naming("3.11", "3.12", "package index")]
+    assert not list(index_warnings(image, "3.11"))
 
 
 def test_an_overlay_adds_replaces_and_removes():

@@ -91,7 +91,7 @@ async def test_a_job_gets_only_its_own_and_is_told_before_it_ends(site, monkeypa
 
     for one in made:
         await provider.delete(one.id)
-    await listed(provider, tmp_path.name, lambda found: not found)
+    await listed(provider, tmp_path.name, lambda found: all(job.phase is Phase.GONE for job in found))
     assert all((tmp_path / one.id).read_text().endswith("stopped\n") for one in made)
     assert list(site.scratch.iterdir()) == []
     await provider.delete(made[0].id)
@@ -105,7 +105,8 @@ async def test_an_impossible_request_that_stays_pending_is_explained_and_can_be_
     assert "(Partition" in job.detail
     assert "slurm.time" in job.detail
     await provider.delete(made.id)
-    assert await provider.machines("long") == []
+    [job] = await provider.machines("long")
+    assert (job.phase, job.detail) == (Phase.GONE, f"Slurm ended job {made.id} as CANCELLED")
 
 
 async def test_a_job_that_waits_for_its_turn_is_not_stuck(site):

@@ -11,11 +11,13 @@ from types import SimpleNamespace
 import pytest
 
 from ringraft.base.clock import ManualClock
+from ringraft.base.pod_variables import DISK_VARIABLE
 from ringraft.worker.machine import health
 from ringraft.worker.machine.container import Memory
 from ringraft.worker.machine.gpu_detection import Detection
 from ringraft.worker.machine.health import HEALTHY_CACHE_S, HYSTERESIS, Health
 from ringraft.worker.machine.nvml import Gpu
+from ringraft.worker.machine.pod_disk import find_pod_disk
 from ringraft.worker.machine.resources import GIB
 from tests.waiting import until
 from tests.worker.cluster import FakeCluster
@@ -101,3 +103,11 @@ async def test_worker_claims_nothing_until_its_machine_is_healthy_again(
     machine.free_gb = 50
     await until(lambda: cluster.state("a") == "COMPLETED")
     assert worker.status()["unhealthy"] == []
+
+
+def test_a_pod_claims_nothing_near_its_own_limit_of_disk(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    assert find_pod_disk(tmp_path) is None
+    monkeypatch.setenv(DISK_VARIABLE, str(1 << 20))
+    checks = Health(Config(disk_free_min_gb=1), tmp_path, ManualClock(), find_pod_disk(tmp_path))
+    assert not checks.check() and "0.00 GiB free" in checks.faults[0]

@@ -103,6 +103,9 @@ def _failure(errors: str, secrets: Sequence[str]) -> ProviderError:
     if "exceeded quota" in errors:
         message = f"the namespace's quota is full ({said}); if that lasts, raise it or lower machines_max"
         return NotDone(Cause.RATE_LIMIT, message, QUOTA_WAIT_S)
+    if "security context constraint" in errors:
+        fix = "OpenShift chooses the user, so set kubernetes.pod.spec.securityContext.runAsUser to null"
+        return NotDone(Cause.REQUEST, f"Kubernetes refuses the request ({said}); {fix}")
     if _REFUSED.search(errors):
         return NotDone(Cause.REQUEST, f"Kubernetes refuses the request ({said}); check kubernetes in pool.yaml")
     # An error of the server may quote a connection of its own, such as to etcd after the write.

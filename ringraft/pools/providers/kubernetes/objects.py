@@ -1,9 +1,4 @@
-"""The objects that a pool creates. Each is deleted with its owner: a Secret with its Pod, and a Pod with the timer.
-
-Kubernetes keeps a Pod that has exited or cannot start, and a worker may not call the API. So a cluster's Pods belong to
-the *timer*: a Job that runs nothing, and whose deadline the leader keeps moving. When all voters are lost, the deadline
-passes, and Kubernetes deletes the Job with all that it owns.
-"""
+"""The objects that a pool creates: a Pod for each machine, and a Secret that is deleted with it."""
 
 from __future__ import annotations
 
@@ -11,16 +6,19 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ringraft.base.pod_variables import DISK_VARIABLE, PASSED_VARIABLE
 from ringraft.gpu_models import is_other_vendor
 from ringraft.pools.providers.base import Start
-from ringraft.pools.providers.pod_overlay import CONTAINER, OWN_PREFIX, START_VARIABLE, merged
+from ringraft.pools.providers.pod_overlay import CONTAINER, OWN_PREFIX, START_VARIABLE, merged, worker_of
 from ringraft.pools.providers.spec import CPUS_PER_GPU, MEMORY_GB_PER_GPU, WARNING_S, Spec
 
 CLUSTER_LABEL: Final = f"{OWN_PREFIX}cluster"
 MACHINE_LABEL: Final = f"{OWN_PREFIX}machine"
-LOST_AFTER_ANNOTATION: Final = f"{OWN_PREFIX}lost-after-s"
-TIMER_MARGIN_S = 600
-"""A timer is set to this much more than the time that its workers wait for their cluster. It is set again at half."""
+ANNOTATIONS: Final = {"karpenter.sh/do-not-disrupt": "true"}
+"""Karpenter would evict a busy Pod to save a node. An idle one is deleted by its pool."""
+DISK: Final = "ephemeral-storage"
+INTEL_XE: Final = re.compile(r"\bB\d{2,3}\b", re.IGNORECASE)
+"""Intel's plugin names a GPU after its driver, which is xe from the B series on."""
 USER_ID: Final = 1000
 HOME: Final = "/home/ringraft"
 SECRET_KEY: Final = "start"
@@ -55,40 +53,37 @@ def size_of(spec: Spec) -> tuple[float, float]:
     return spec.options.get("cpus", CPUS_PER_GPU * gpus), spec.options.get("memory_gb", MEMORY_GB_PER_GPU * gpus)
 
 
-def pod_of(spec: Spec, label: str, start: Start, timer: Mapping[str, Any] | None = None) -> Object:
+def pod_of(spec: Spec, label: str, start: Start) -> Object:
     """A machine's Pod. Without an overlay it meets the Pod Security level ``restricted``."""
-    cpus, memory_gb = size_of(spec)
-    # Kubernetes takes the limits as the requests too.
-    limits: Object = {"cpu": f"{round(1000 * cpus)}m", "memory": f"{round(1024 * memory_gb)}Mi"}
-    if spec.gpu_count:
-        limits["amd.com/gpu" if is_other_vendor(spec.gpu) else "nvidia.com/gpu"] = spec.gpu_count
-    variables = [
-        {"name": START_VARIABLE, "valueFrom": {"secretKeyRef": {"name": name_of(label), "key": SECRET_KEY}}},
-        {"name": "HOME", "value": HOME},
-        # The image need not know the user, and PyTorch asks for a name.
-        {"name": "USER", "value": "ringraft"},
-    ]
-    if not spec.gpu_count:
-        # CUDA's images ask NVIDIA's runtime for all of the node's GPUs.
-        variables.append({"name": "NVIDIA_VISIBLE_DEVICES", "value": "void"})
-    container = _container(spec) | {
+    container = {
+        "name": CONTAINER,
+        "image": spec.image,
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
         "command": ["sh", "-c", SCRIPT],
-        "env": variables,
-        "resources": {"limits": limits},
+        "env": _variables(spec, label),
+        # Kubernetes takes the limits as the requests too.
+        "resources": {"limits": _limits(spec)},
         "volumeMounts": [{"name": "home", "mountPath": HOME}, {"name": "shm", "mountPath": "/dev/shm"}],
         "terminationMessagePolicy": "FallbackToLogsOnError",
     }
     own = {
         "apiVersion": "v1",
         "kind": "Pod",
-        "metadata": _metadata(label, timer),
-        "spec": _pod_spec(container) | {
+        "metadata": _metadata(label, None) | {"annotations": ANNOTATIONS},
+        "spec": {
+            "restartPolicy": "Never",
+            "securityContext": {
+                "runAsNonRoot": True,
+                "runAsUser": USER_ID,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+            "containers": [container],
             "terminationGracePeriodSeconds": WARNING_S,
             "automountServiceAccountToken": False,
             "enableServiceLinks": False,
             "volumes": [{"name": "home", "emptyDir": {}}, {"name": "shm", "emptyDir": {"medium": "Memory"}}],
         },
-    }  # fmt: skip
+    }
     pod: Object = merged(own, spec.options.get("pod", {}))
     if start.avoided_hosts:
         _avoid_hosts(pod["spec"].setdefault("affinity", {}).setdefault("nodeAffinity", {}), start)
@@ -108,25 +103,6 @@ def secret_of(label: str, start: Start, pod: Mapping[str, Any] | None = None) ->
     }
 
 
-def timer_of(spec: Spec, label: str, lost_after_s: int) -> Object:
-    """The timer of a cluster's Pods whose workers give up after ``lost_after_s``."""
-    return {
-        "apiVersion": "batch/v1",
-        "kind": "Job",
-        "metadata": {
-            "name": f"{cluster_of(label)}-timer-{lost_after_s}",
-            "labels": {CLUSTER_LABEL: cluster_of(label)},
-            "annotations": {LOST_AFTER_ANNOTATION: str(lost_after_s)},
-        },
-        "spec": {
-            "parallelism": 0,
-            "activeDeadlineSeconds": lost_after_s + TIMER_MARGIN_S,
-            "ttlSecondsAfterFinished": 0,
-            "template": {"spec": _pod_spec(_container(spec))},
-        },
-    }
-
-
 def _metadata(label: str, owner: Mapping[str, Any] | None) -> Object:
     metadata: Object = {"name": name_of(label), "labels": {CLUSTER_LABEL: cluster_of(label), MACHINE_LABEL: label}}
     if owner is not None:
@@ -135,14 +111,48 @@ def _metadata(label: str, owner: Mapping[str, Any] | None) -> Object:
     return metadata
 
 
-def _container(spec: Spec) -> Object:
-    security = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
-    return {"name": CONTAINER, "image": spec.image, "securityContext": security}
+def _limits(spec: Spec) -> Object:
+    cpus, memory_gb = size_of(spec)
+    resources = worker_of(spec.options.get("pod", {})).get("resources", {})
+    overlaid = {*resources.get("requests", ()), *resources.get("limits", ())}
+    limits: Object = {"cpu": f"{round(1000 * cpus)}m", "memory": f"{round(1024 * memory_gb)}Mi"}
+    if _has_ephemeral_home(spec) and DISK not in overlaid:
+        limits[DISK] = f"{spec.disk_gb}Gi"
+    if "intel" in spec.gpu.lower():
+        if not any(name.startswith(("gpu.intel.com/", "habana.ai/")) for name in overlaid):
+            limits["gpu.intel.com/xe" if INTEL_XE.search(spec.gpu) else "gpu.intel.com/i915"] = spec.gpu_count
+    elif spec.gpu_count:
+        limits["amd.com/gpu" if is_other_vendor(spec.gpu) else "nvidia.com/gpu"] = spec.gpu_count
+    return limits
 
 
-def _pod_spec(container: Object) -> Object:
-    security = {"runAsNonRoot": True, "runAsUser": USER_ID, "seccompProfile": {"type": "RuntimeDefault"}}
-    return {"restartPolicy": "Never", "securityContext": security, "containers": [container]}
+def _has_ephemeral_home(spec: Spec) -> bool:
+    """Whether the worker's files count as the Pod's ephemeral storage. An overlay may put them on another volume."""
+    overlay = spec.options.get("pod", {})
+    worker = worker_of(overlay)
+    if any(variable["name"] == "HOME" for variable in worker.get("env", ())):
+        return False
+    mounts = {mount["mountPath"]: mount.get("name", "home") for mount in worker.get("volumeMounts", ())}
+    volumes = overlay.get("spec", {}).get("volumes", ())
+    return all("emptyDir" in volume for volume in volumes if volume["name"] == mounts.get(HOME, "home"))
+
+
+def _variables(spec: Spec, label: str) -> list[Object]:
+    variables: list[Object] = [
+        {"name": START_VARIABLE, "valueFrom": {"secretKeyRef": {"name": name_of(label), "key": SECRET_KEY}}},
+        {"name": "HOME", "value": HOME},
+        # The image need not know the user, and PyTorch asks for a name.
+        {"name": "USER", "value": "ringraft"},
+    ]
+    if not spec.gpu_count:
+        # CUDA's images ask NVIDIA's runtime for all of the node's GPUs.
+        variables.append({"name": "NVIDIA_VISIBLE_DEVICES", "value": "void"})
+    if _has_ephemeral_home(spec):
+        # The kubelet fills it in, so it is right also if a policy has changed the limit.
+        variables.append({"name": DISK_VARIABLE, "valueFrom": {"resourceFieldRef": {"resource": f"limits.{DISK}"}}})
+    if given := worker_of(spec.options.get("pod", {})).get("env"):
+        variables.append({"name": PASSED_VARIABLE, "value": ",".join(variable["name"] for variable in given)})
+    return variables
 
 
 def _avoid_hosts(affinity: Object, start: Start) -> None:

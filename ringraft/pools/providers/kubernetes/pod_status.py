@@ -1,13 +1,18 @@
-"""Reads a Pod's status as a machine's phase, with Kubernetes' own reason. It is pure."""
+"""Reads a Pod's status as a machine's phase, with Kubernetes' own reason. It is pure.
+
+Only the worker's container counts, and the init containers that it waits for. A webhook may have added others.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from ringraft.pools.providers.base import Machine, Phase, quoted
+from ringraft.pools.providers.base import QUOTED_CHARS_MAX, Blame, Machine, Phase, quoted
 from ringraft.pools.providers.kubernetes.objects import MACHINE_LABEL
+from ringraft.pools.providers.pod_overlay import CONTAINER
 
 OVERDUE_S: Final = 60
 """A Pod that is still there this long after its grace period has no kubelet left that could confirm its end."""
@@ -22,10 +27,21 @@ CANNOT_START: Final = {
     "CreateContainerError": "check image and kubernetes.pod",
 }
 """The kubelet's reasons for a container that it tries to start in vain, and their fixes."""
-ENDINGS: Final = {"OOMKilled": "raise kubernetes.memory_gb", "StartError": "check that the image has sh"}
-"""The runtime's reasons for an end that is not the node's fault, and their fixes."""
+NO_SHELL: Final = re.compile(r"""["`]sh["`].*not found""")
+"""What runc and crun say of an image without a shell."""
+OVER_DISK_LIMIT: Final = re.compile(
+    r"ephemeral local storage usage exceeds|local ephemeral storage limit|EmptyDir volume"
+)
+"""The kubelet's words for a Pod, a container and a volume."""
 
 Pod = Mapping[str, Any]
+
+
+class _State(NamedTuple):
+    phase: Phase
+    detail: str = ""
+    is_stuck: bool = False
+    blame: Blame = Blame.UNKNOWN
 
 
 def seconds_of(timestamp: str) -> float:
@@ -39,57 +55,84 @@ def is_overdue(pod: Pod, now_s: float) -> bool:
 
 
 def machine_of(pod: Pod, now_s: float) -> Machine:
-    phase, detail, is_stuck = _state(pod, now_s)
+    phase, detail, is_stuck, blame = _state(pod, now_s)
     metadata, node = pod["metadata"], pod["spec"].get("nodeName", "")
-    return Machine(metadata["name"], metadata["labels"].get(MACHINE_LABEL, ""), phase, 0.0, node, detail, is_stuck)
+    return Machine(
+        metadata["name"], metadata["labels"].get(MACHINE_LABEL, ""), phase, 0.0, node, detail, is_stuck, blame
+    )
 
 
-def _state(pod: Pod, now_s: float) -> tuple[Phase, str, bool]:
+def _state(pod: Pod, now_s: float) -> _State:
     status, node = pod.get("status", {}), pod["spec"].get("nodeName")
     conditions = {condition["type"]: condition for condition in status.get("conditions", ())}
     disruption = conditions.get("DisruptionTarget", {})
     disrupted = _reason(disruption) if disruption.get("status") == "True" else ""
     if is_overdue(pod, now_s):
-        return Phase.STOPPED, f"node {node} does not confirm its end ({disrupted or 'Terminating'})", False
+        detail = f"node {node} does not confirm its end ({disrupted or 'Terminating'})"
+        return _State(Phase.STOPPED, detail, blame=Blame.PROVIDER)
     if "deletionTimestamp" in pod["metadata"]:
-        return Phase.ENDING, f"Kubernetes is ending its Pod ({disrupted or 'it was deleted'})", False
-    if status.get("phase") in ("Failed", "Succeeded"):
-        return Phase.STOPPED, *_ending(status, disrupted)
+        detail = f"Kubernetes is ending its Pod ({disrupted or 'it was deleted'})"
+        return _State(Phase.ENDING, detail, blame=Blame.PROVIDER)
+    worker: Pod = next((entry for entry in status.get("containerStatuses", ()) if entry["name"] == CONTAINER), {})
+    if status.get("phase") in ("Failed", "Succeeded") or _exit_of(worker):
+        return _ending(status, worker, disrupted)
     if not node:
         waits = _reason(conditions.get("PodScheduled", {})) or "the scheduler has not looked at it"
-        return Phase.QUEUED, f"its Pod waits for a node ({waits})", False
+        return _State(Phase.QUEUED, f"its Pod waits for a node ({waits})")
     # The kubelet gives a reason when it takes a Pod's readiness away. The controller of a silent node gives none.
     ready = conditions.get("Ready", {})
     if status.get("phase") == "Unknown" or (ready.get("status") == "False" and ready.get("reason", LOST) == LOST):
-        return Phase.SILENT, f"Kubernetes has lost touch with node {node} ({LOST})", False
-    if status.get("phase") == "Running":
-        return Phase.RUNNING, "", False
-    waiting = next(iter(_container_states(status, "waiting")), {})
+        return _State(Phase.SILENT, f"Kubernetes has lost touch with node {node} ({LOST})")
+    if "running" in worker.get("state", {}):
+        return _State(Phase.RUNNING)
+    states = (container.get("state", {}) for container in (*status.get("initContainerStatuses", ()), worker))
+    waiting: Pod = next((state["waiting"] for state in states if "waiting" in state), {})
     if fix := CANNOT_START.get(waiting.get("reason", "")):
-        return Phase.STARTING, f"its Pod cannot start ({_reason(waiting)}); {fix}", True
-    return Phase.STARTING, f"its Pod is starting ({_reason(waiting) or 'Pending'})", False
+        return _State(Phase.STARTING, f"its Pod cannot start ({_reason(waiting)}); {fix}", is_stuck=True)
+    return _State(Phase.STARTING, f"its Pod is starting ({_reason(waiting) or 'Pending'})")
 
 
-def _ending(status: Mapping[str, Any], disrupted: str) -> tuple[str, bool]:
-    """Why a Pod has ended, and whether a person must act. The Pod's reason comes first: it explains the container's."""
+def _exit_of(container: Mapping[str, Any]) -> Any:
+    """How a container has ended, also if a policy has it wait for a restart. None if it has not."""
+    state = container.get("state", {})
+    return (container.get("lastState", {}) if "waiting" in state else state).get("terminated")
+
+
+def _ending(status: Mapping[str, Any], worker: Mapping[str, Any], disrupted: str) -> _State:
+    """The Pod's reason comes first, because it explains the container's."""
     if why := _reason(status) or disrupted:
-        return why, False
-    ended = max(_container_states(status, "terminated"), key=lambda state: state["exitCode"] != 0, default=None)
-    if ended is None:
-        return status["phase"], False
-    reason = ended.get("reason", status["phase"])
-    why = f"{quoted(reason)}, exit code {ended['exitCode']}"
-    if reason in ENDINGS:
-        return f"{why}; {ENDINGS[reason]}", True
+        if OVER_DISK_LIMIT.search(why):
+            return _State(Phase.STOPPED, f"{why.rstrip('.')}; raise disk_gb", is_stuck=True, blame=Blame.LIMIT)
+        # The first is a fault of the node's device plugin, and the second is the node's shutdown.
+        blames = {"UnexpectedAdmissionError": Blame.HOST, "Terminated": Blame.PROVIDER}
+        return _State(Phase.STOPPED, why, blame=blames.get(status.get("reason", ""), Blame.UNKNOWN))
+    if ended := _exit_of(worker):
+        return _worker_ending(ended)
+    # Sidecars that were started before the one that failed are killed after it.
+    for container in reversed(status.get("initContainerStatuses", ())):
+        if (ended := _exit_of(container)) and ended["exitCode"]:
+            why = f"its init container {container['name']} ended with {_exit_text(ended)}; see kubectl logs"
+            return _State(Phase.STOPPED, why)
+    return _State(Phase.STOPPED, status["phase"])
+
+
+def _worker_ending(ended: Mapping[str, Any]) -> _State:
+    why, message = _exit_text(ended), ended.get("message", "").strip()
+    if ended.get("reason") == "OOMKilled":
+        return _State(Phase.STOPPED, f"{why}; raise kubernetes.memory_gb", is_stuck=True, blame=Blame.LIMIT)
+    if ended.get("reason") in ("StartError", "ContainerCannotRun"):
+        # Each layer of the runtime puts its words in front, so the cause is at the end.
+        why += f": {quoted(message if len(message) < QUOTED_CHARS_MAX else '…' + message[1 - QUOTED_CHARS_MAX :])}"
+        if NO_SHELL.search(message):
+            return _State(Phase.STOPPED, f"{why}; check that the image has sh", is_stuck=True)
+        return _State(Phase.STOPPED, f"{why}; its node is avoided, so check that node", blame=Blame.HOST)
     # The message is the end of the log. Only ringraft's own lines are meant for every reader of the cluster.
-    last_line = ended.get("message", "").strip().rpartition("\n")[2]
-    return (f"{why}: {quoted(last_line)}" if last_line.startswith("ringraft: ") else why), False
+    last_line = message.rpartition("\n")[2]
+    return _State(Phase.STOPPED, f"{why}: {quoted(last_line)}" if last_line.startswith("ringraft: ") else why)
 
 
-def _container_states(status: Mapping[str, Any], name: str) -> list[Mapping[str, Any]]:
-    """The states of this name, in the order in which the containers start."""
-    containers = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
-    return [container["state"][name] for container in containers if name in container.get("state", {})]
+def _exit_text(ended: Mapping[str, Any]) -> str:
+    return f"{quoted(ended.get('reason', 'Error'))}, exit code {ended['exitCode']}"
 
 
 def _reason(state: Mapping[str, Any]) -> str:

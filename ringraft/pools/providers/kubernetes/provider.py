@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import math
 import secrets
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 from ringraft.base.clock import Clock, SystemClock
 from ringraft.pools.providers.base import (
@@ -29,7 +27,7 @@ from ringraft.pools.providers.base import (
 )
 from ringraft.pools.providers.kubernetes import objects, pod_status
 from ringraft.pools.providers.kubernetes.kubectl import Kubectl, no_answer
-from ringraft.pools.providers.kubernetes.objects import CLUSTER_LABEL, LOST_AFTER_ANNOTATION
+from ringraft.pools.providers.kubernetes.objects import CLUSTER_LABEL
 from ringraft.pools.providers.programs import NotDone
 from ringraft.pools.providers.spec import Spec
 
@@ -66,10 +64,8 @@ class Kubernetes:
             pod = await self._kubectl.create(objects.pod_of(spec, label, start), is_dry_run=True)
             namespace = pod["metadata"]["namespace"]
             await self._kubectl.create(objects.secret_of(label, start), is_dry_run=True)
-            await self._kubectl.create(objects.timer_of(spec, label, 1), is_dry_run=True)
-            # These are first needed when a Pod already runs.
+            # This is first needed when a Pod already runs.
             await self._kubectl.require(namespace, "delete", "", "pods")
-            await self._kubectl.require(namespace, "patch", "batch", "jobs")
         cpus, memory_gb = objects.size_of(spec)
         return [Offer("pod", spec.gpu, spec.gpu_count, 0.0, cpus=cpus, memory_gb=memory_gb, location=namespace)]
 
@@ -79,9 +75,8 @@ class Kubernetes:
         try:
             async with _time_limit():
                 await self._kubectl.create(objects.secret_of(label, Start("true")), is_dry_run=True)
-                timer = await self._timer(label, math.ceil(start.lost_after_s))
                 is_sent = True
-                pod = await self._kubectl.create(objects.pod_of(self.spec, label, start, timer))
+                pod = await self._kubectl.create(objects.pod_of(self.spec, label, start))
                 await self._kubectl.create(objects.secret_of(label, start, pod), secrets=start.secrets)
         except ProviderError as error:
             may_exist = pod is not None or (is_sent and not isinstance(error, NotDone))
@@ -89,15 +84,8 @@ class Kubernetes:
         return Made(objects.name_of(label), 0.0)
 
     async def machines(self, prefix: str) -> list[Machine]:
-        """It also keeps the timers of the listed Pods from running out."""
-        async with _time_limit():
-            selector = f"--selector={CLUSTER_LABEL}={objects.cluster_of(prefix)}"
-            listed = (await self._kubectl.read("get", "pods,jobs", selector))["items"]
-            pods = [item for item in listed if item["kind"] == "Pod"]
-            owners = {owner["uid"] for pod in pods for owner in pod["metadata"].get("ownerReferences", ())}
-            for item in listed:
-                if item["kind"] == "Job" and item["metadata"]["uid"] in owners:
-                    await self._renew(item)
+        selector = f"--selector={CLUSTER_LABEL}={objects.cluster_of(prefix)}"
+        pods = (await self._kubectl.read("get", "pods", selector))["items"]
         machines = (pod_status.machine_of(pod, self._now_s()) for pod in pods)
         return [machine for machine in machines if machine.label.startswith(prefix)]
 
@@ -107,25 +95,6 @@ class Kubernetes:
             # A lost node never confirms the end. Its worker can do no harm, because its token goes with the machine.
             force = ["--force", "--grace-period=0"] if pod_status.is_overdue(pod, self._now_s()) else []
             await self._kubectl.run("delete", "pod", machine_id, "--wait=false", "--ignore-not-found", *force)
-
-    async def _timer(self, label: str, lost_after_s: int) -> Any:
-        """The owner for a new Pod, with its full time ahead."""
-        new = objects.timer_of(self.spec, label, lost_after_s)
-        selector = f"--field-selector=metadata.name={new['metadata']['name']}"
-        for timer in (await self._kubectl.read("get", "jobs", selector))["items"]:
-            await self._renew(timer)
-            return timer
-        return await self._kubectl.create(new)
-
-    async def _renew(self, timer: Mapping[str, Any]) -> None:
-        lost_after_s = timer["metadata"].get("annotations", {}).get(LOST_AFTER_ANNOTATION, "")
-        started = timer.get("status", {}).get("startTime")
-        if started is None or not lost_after_s.isdecimal():
-            return
-        needed_s = math.ceil(self._now_s() - pod_status.seconds_of(started)) + int(lost_after_s)
-        if timer["spec"].get("activeDeadlineSeconds", 0) < needed_s + objects.TIMER_MARGIN_S / 2:
-            patch = json.dumps({"spec": {"activeDeadlineSeconds": needed_s + objects.TIMER_MARGIN_S}})
-            await self._kubectl.run("patch", "job", timer["metadata"]["name"], "--type=merge", f"--patch={patch}")
 
     @property
     def _kubectl(self) -> Kubectl:
