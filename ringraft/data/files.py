@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 
 from ringraft.base.clock import wall_s
 from ringraft.base.filenames import FileName
-from ringraft.data.store import DISK_FULL, NoRoom, Store, Stored, StoreError
+from ringraft.data.store import DISK_FULL, NoRoom, SmallFile, Store, Stored, StoreError
 
 T = TypeVar("T")
 NEWEST_MAX: Final = 128
@@ -135,6 +135,13 @@ class Files:
         """Copy a local file into the store. With ``uid``, the file must belong to that user. Raises StoreError."""
         stored = await self._on_disk_checked(self.store.keep, source, uid)
         self._note(stored)
+        return stored
+
+    async def put_cached(self, files: Sequence[SmallFile]) -> list[Stored]:
+        """Store downloaded files, and return those that matched their hashes. Raises StoreError."""
+        stored = await self._on_disk_checked(self.store.put_cached, files)
+        for file in stored:
+            self.note_elsewhere(file.sha256)
         return stored
 
     async def name(self, sha256: str) -> FileName | None:

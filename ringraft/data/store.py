@@ -15,10 +15,10 @@ import re
 import secrets
 import stat
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Final, Protocol
+from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from ringraft.base.clock import wall_s
 from ringraft.base.filenames import FileName
@@ -74,6 +74,15 @@ class Stored:
 
     sha256: str
     size_bytes: int
+
+
+class SmallFile(NamedTuple):
+    """A whole file in memory, as it was received."""
+
+    sha256: str
+    name: str
+    """Its original name, or empty."""
+    data: bytes
 
 
 class Evictor(Protocol):
@@ -293,6 +302,44 @@ class Store:
             return self.install(temporary, digest.hexdigest())
         finally:
             temporary.unlink(missing_ok=True)
+
+    def put_cached(self, files: Sequence[SmallFile]) -> list[Stored]:
+        """Store those of the files that match their hashes, as copies of what is durable elsewhere. Raises StoreError.
+
+        Their directories are not synced. So a power cut may lose a file, but leaves none damaged or without its name.
+        """
+        intact = [file for file in files if hashlib.sha256(file.data).hexdigest() == file.sha256]
+        intact = [file for file in intact if not file.data.startswith(CHECKPOINT_MAGIC)]  # Those need a marker.
+        self.check_room(sum(len(file.data) for file in intact), f"a batch of {len(intact)} files")
+        names = {f"{self.root}/{NAMES}/{file.sha256}": FileName.of(file.name) for file in intact}
+        if new_names := {path: name.text.encode() for path, name in names.items() if name and not os.path.exists(path)}:
+            self._write_all(new_names)
+            _sync_directory(self.root / NAMES)
+        self._write_all({f"{self.root}/{file.sha256[:2]}/{file.sha256}": file.data for file in intact})
+        if self.evictor is not None:
+            self.evictor.note_stored(sum(len(file.data) for file in intact))
+        return [Stored(file.sha256, len(file.data)) for file in intact]
+
+    def _write_all(self, contents: dict[str, bytes]) -> None:
+        """Write files by their paths. All are written before any is synced, so that they share commits of a journal."""
+        prefix = f"{self.root}/{PARTIAL}/own-{os.getpid()}-{secrets.token_hex(8)}"
+        temporaries = {path: f"{prefix}{number:x}" for number, path in enumerate(contents)}
+        try:
+            for path, temporary in temporaries.items():
+                with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE), "wb", 0) as file:
+                    self.write(file, contents[path])
+            for temporary in temporaries.values():
+                with open(temporary, "rb", 0) as file:
+                    os.fsync(file.fileno())
+            for path in contents:
+                if not os.path.isdir(folder := os.path.dirname(path)):
+                    os.makedirs(folder, mode=0o700, exist_ok=True)
+                    _sync_directory(self.root)
+                os.replace(temporaries[path], path)
+                del temporaries[path]
+        finally:
+            for temporary in temporaries.values():
+                Path(temporary).unlink(missing_ok=True)
 
     def checkpoint_files(self) -> list[str]:
         """The hashes of the files that belong to checkpoints."""

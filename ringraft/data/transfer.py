@@ -12,7 +12,7 @@ import json
 import logging
 import os
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -20,14 +20,15 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 import aiohttp
+import msgspec
 
 from ringraft.base.clock import Clock, SystemClock
 from ringraft.base.filenames import HEADER, FileName, name_header
-from ringraft.client.slow_links import PIECE_BYTES_MIN, Investment, Pace, StallTimeout
-from ringraft.data import download
+from ringraft.client.slow_links import PIECE_BYTES_MIN, PIECES_AT_ONCE, Investment, Pace, StallTimeout
+from ringraft.data import download, small_files
 from ringraft.data.download import FAULTS, RETRY_S, Download, Peer, Refused
 from ringraft.data.files import Files, Gap
-from ringraft.data.store import HashMismatch, StoreError
+from ringraft.data.store import HashMismatch, SmallFile, StoreError
 from ringraft.data.traffic import Traffic
 from ringraft.reach.proxies import BODY_LIMIT_CAUSE, is_body_limit, require_node
 from ringraft.tls.channel import CLEAR, Channel
@@ -183,6 +184,74 @@ class Transfers:
                 self.synced_bytes[why] += size_bytes
                 if not self.is_durable:
                     self.files.note_elsewhere(sha256)
+
+    async def fetch_small(self, sizes: Mapping[str, int]) -> None:
+        """Download small files, given with their sizes, into a worker's cache (see ``small_files``).
+
+        A voter's copies count as durable, so it leaves all to ``fetch``, which also reports the errors.
+        """
+        lacking = dict(sizes)
+        for peer in () if self.is_durable else _unique(self._nodes()):
+            if not self._is_bad(peer):
+                left = deque(lacking)
+                # Half of them can wait for the disk while the others use the link.
+                await asyncio.gather(*(self._fetch_batches(peer, left, lacking) for _ in range(2 * PIECES_AT_ONCE)))
+
+    async def _fetch_batches(self, peer: Peer, left: deque[str], lacking: dict[str, int]) -> None:
+        """Ask a peer for the files in ``left``, until it fails. Those that arrive are removed from ``lacking``."""
+        pace = self._pace("GET", peer)
+        try:
+            while left:
+                async with pace.turn():
+                    names = small_files.take_batch(left, lacking, self._piece_bytes("GET", peer))
+                    begun_s = time.monotonic()
+                    files = await self._read_batch(peer, names) if names else []
+                pace.took(sum(len(file.data) for file in files), time.monotonic() - begun_s)
+                for sha256 in await self._keep_small(files, peer):
+                    lacking.pop(sha256, None)
+        except (*FAULTS, StoreError) as fault:
+            log.info("cannot fetch a batch of files action=batch_failed url=%s error=%r", peer.url, fault)
+            left.clear()
+
+    async def _read_batch(self, peer: Peer, names: Sequence[str]) -> list[SmallFile]:
+        """Return those of the files that a peer has. Raises one of ``FAULTS``, as for a voter before release 0.9."""
+        path, body = "/data/batch", json.dumps({"files": names}).encode()
+        headers = {**self._credential(peer, "POST", path, body), "Content-Type": "application/json"}
+        async with (
+            StallTimeout(PIECE_TIMEOUT_S) as timeout,
+            self._session.post(
+                peer.url + path,
+                data=body,
+                headers=headers,
+                allow_redirects=False,
+                **self._channel.towards(peer.node_id),
+            ) as answer,
+        ):
+            if answer.status != 200:
+                raise Refused(f"the peer answered HTTP {answer.status}")
+            packed = await self._read_body(answer, timeout, small_files.ANSWER_BYTES_MAX)
+        try:
+            return [file for file in small_files.decode_batch(packed) if file.sha256 in names]
+        except msgspec.DecodeError as fault:
+            raise Refused(f"the peer sent no batch of files: {fault}") from None
+
+    async def _keep_small(self, files: Sequence[SmallFile], source: Peer) -> list[str]:
+        """Store downloaded files, and return the hashes of the intact ones. Raises StoreError."""
+        stored = await self.files.put_cached(files)
+        for file in stored:
+            self.synced_bytes[INPUT] += file.size_bytes
+            log.info("fetched a file action=file_fetched sha256=%s from=%s", file.sha256, source.url)
+        return [file.sha256 for file in stored]
+
+    async def _read_body(self, answer: aiohttp.ClientResponse, stall: StallTimeout, bytes_max: int) -> bytes:
+        body = bytearray()
+        async for part in answer.content.iter_any():
+            body += part
+            stall.moved(len(part))
+            self.traffic.count(in_bytes=len(part))
+            if len(body) > bytes_max:
+                raise Refused("the peer sent more bytes than were requested")
+        return bytes(body)
 
     async def _fetch(self, sha256: str, first: Sequence[Peer]) -> int:
         """Download from several peers in parallel and return the size. After a hash mismatch, try each peer alone."""
@@ -443,13 +512,7 @@ class Transfers:
             size = content_range.rpartition("/")[2]
             if answer.status != 206 or not (size.isascii() and size.isdigit() and len(size) <= SIZE_DIGITS_MAX):
                 raise Refused(f"the peer answered HTTP {answer.status} with the Content-Range {content_range!r}")
-            piece = b""
-            async for part in answer.content.iter_any():
-                piece += part
-                timeout.moved(len(part))
-                self.traffic.count(in_bytes=len(part))
-                if len(piece) > length:
-                    raise Refused("the peer sent more bytes than were requested")
+            piece = await self._read_body(answer, timeout, length)
         if len(piece) != min(length, int(size) - offset):
             # Short pieces are refused, or a peer that sends single bytes would never time out.
             raise Refused(f"the peer sent only {len(piece)} bytes at offset {offset} of a file of {size} bytes")

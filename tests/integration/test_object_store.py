@@ -1046,6 +1046,25 @@ async def test_a_file_that_went_through_a_voter_is_not_sent_to_the_store_again(l
     assert (await transfers.deliver(sha256), len(puts)) == (1, 1)
 
 
+async def test_small_files_come_from_the_store_with_their_names(leader):
+    one = await leader()
+    names, files = [await one.put(noise(100)) for _ in range(6)], one.node.files
+    transfers = StoreTransfers(
+        files,
+        one.node.client,
+        nodes=list,
+        credential=lambda *_: {},
+        copies=3,
+        is_durable=False,
+        cluster=one.client,
+        node_id="w1",
+        ask_every_s=1,
+    )
+    await transfers.fetch_small(dict.fromkeys(["0" * 64, *names], 100))
+    assert transfers.synced_bytes["input"] == 600
+    assert all(files.store.verify(name) and files.store.name(name).text == "file.bin" for name in names)
+
+
 async def test_a_replaced_checkpoint_is_deleted_before_it_expires(leader, monkeypatch):
     monkeypatch.setattr(store_upkeep, "REPLACED_KEPT_S", 0.0)
     one = await leader(retention_s=1e6)

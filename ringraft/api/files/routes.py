@@ -23,11 +23,12 @@ from ringraft.auth import effects
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_header
-from ringraft.base.schema import Boolean, Checker, Field, Integer, Object, String
+from ringraft.base.schema import Array, Boolean, Checker, Field, Integer, Object, String
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import DiskFault, Gap
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.data.objects.service import ObjectStore
+from ringraft.data.small_files import BATCH_FILES_MAX, SMALL_FILE_BYTES_MAX, encode_batch
 from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
 from ringraft.data.traffic import Traffic
 from ringraft.data.transfer import PIECE_TIMEOUT_S, REPLICATE_HEADER, STORE_LABEL, Piece, TransferFailed
@@ -98,6 +99,13 @@ async def read(call: Call) -> Reply | web.StreamResponse:
         except TransferFailed as fault:
             problem = problem if problem.code == "store_unavailable" else Problem("not_found", str(fault))
     raise problem
+
+
+async def read_batch(call: Call) -> web.StreamResponse:
+    files = call.node.files
+    packed = await files.on_disk(encode_batch, files.store, call.body["files"])
+    call.node.transfers.traffic.count(out_bytes=len(packed))
+    return web.Response(body=packed, content_type=CONTENT_TYPE)
 
 
 def _from_store(store: ObjectStore, sha256: str) -> Read:
@@ -230,6 +238,12 @@ def _file_routes() -> list[Route]:
                                                   f"returns at most {PIECE_BYTES} bytes."),
                      "skip": Field(String(4096, 1), "Comma-separated ids of nodes whose copies are corrupt.")},
               problems=("not_found", "store_unavailable"), path_fields={"sha256": SHA256}, is_local=True),
+        Route("POST", "/data/batch", read_batch, readers, "Download many small files", "data", is_local=True,
+              doc=f"It leaves out the files that this node lacks, those over {SMALL_FILE_BYTES_MAX} bytes, and those "
+                  f"beyond {PIECE_BYTES} bytes in all.",
+              body=Object({"files": Field(Array(SHA256.type, BATCH_FILES_MAX, 1), "Their hashes.", required=True)}),
+              body_example={"files": [EXAMPLE]},
+              answers=[Answer(200, "A MessagePack list of `[sha256, name, bytes]`.", str, CONTENT_TYPE)]),
         Route("PUT", "/data/file/{sha256}", write, (Role.SUBMITTER, Role.WORKER, Role.PEER),
               "Upload a file, whole or in chunks", "data", takes_bytes=True, is_local=True,
               doc="A chunk gives its position as `Content-Range: bytes FIRST-LAST/SIZE`. A 409 `conflict` has the "

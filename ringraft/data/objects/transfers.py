@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -13,8 +13,17 @@ from ringraft.base.filenames import FileName
 from ringraft.client import ApiError, Client, ClientError, presigned
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import Gap
-from ringraft.data.store import CHECKPOINT_MAGIC, HashMismatch, NoRoom, StoreError
-from ringraft.data.transfer import PATIENCE_S, RESULT, RESUMES_MAX, StoreUnavailable, TransferFailed, Transfers
+from ringraft.data.small_files import SMALL_FILE_BYTES_MAX, fetch_many
+from ringraft.data.store import CHECKPOINT_MAGIC, HashMismatch, NoRoom, SmallFile, StoreError
+from ringraft.data.transfer import (
+    PATIENCE_S,
+    RESULT,
+    RESUMES_MAX,
+    STORE_LABEL,
+    StoreUnavailable,
+    TransferFailed,
+    Transfers,
+)
 
 UNFINISHED_MAX: Final = 1024
 """The most failed uploads whose digests and progress are remembered for the next try."""
@@ -71,6 +80,25 @@ class StoreTransfers(Transfers):
             if fault is None:
                 raise
         raise fault
+
+    async def fetch_small(self, sizes: Mapping[str, int]) -> None:
+        if await self._uses_store():
+            await fetch_many(sizes, self._download_small)
+        else:
+            await super().fetch_small(sizes)
+
+    async def _download_small(self, sha256: str) -> bool:
+        """Return False if the store or the disk fails."""
+        try:
+            source = await presigned.locate(self._cluster, sha256)
+            if source is not None and source.size_bytes <= SMALL_FILE_BYTES_MAX:
+                data = b"".join([piece async for piece in source.pieces(0, SMALL_FILE_BYTES_MAX)])
+                self.traffic.count(in_bytes=len(data))
+                name = "" if source.name is None else source.name.text
+                await self._keep_small([SmallFile(sha256, name, data)], Peer(STORE_LABEL))
+        except (presigned.NoStore, ClientError, StoreError):
+            return False
+        return True
 
     async def _download(self, sha256: str) -> int | None:
         """Return the file's size once it is on this node, or None if the store lacks it."""

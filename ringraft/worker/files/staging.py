@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -23,6 +23,8 @@ from ringraft.worker.files.workdir import copy_file
 PROGRESS_FILES_MAX: Final = 8
 TRANSFERS_MAX: Final = 4
 """The number of concurrent transfers for one item. A training item names hundreds of small files."""
+MANY_FILES: Final = 8 * TRANSFERS_MAX
+"""Fewer small files take only a few round trips anyway."""
 STAGED_AT_ONCE: Final = 32
 """Files that one call of a thread copies."""
 FETCH_RETRY_S: Final = 1.0
@@ -48,6 +50,8 @@ class Transfer(Protocol):
     """Transfers files between nodes. Implemented in ``ringraft.data.transfer``."""
 
     async def fetch(self, sha256: str) -> None: ...
+
+    async def fetch_small(self, sizes: Mapping[str, int]) -> None: ...
 
     async def deliver(self, sha256: str) -> object: ...
 
@@ -128,6 +132,15 @@ class Staging:
                 note("the files have arrived")
         return missing | gone
 
+    async def fetch_small(self, sizes: Mapping[str, int]) -> None:
+        """Fetch many files that are known to be small. Those that do not arrive are left to ``fetch``."""
+        if self._transfer is not None and len(lacking := await self._find_lacking(sizes)) >= MANY_FILES:
+            await self._transfer.fetch_small({sha256: sizes[sha256] for sha256 in lacking})
+
+    async def _find_lacking(self, names: Collection[str]) -> list[str]:
+        # Not in the store's threads, where this would wait behind the artifacts of other items.
+        return await asyncio.to_thread(lambda: [name for name in names if not self.files.store.use(name)])
+
     async def try_fetch(self, names: Collection[str], note: Callable[[str], None] | None = None) -> dict[str, str]:
         """Like ``fetch``, without waiting for files that no node can provide. Raises OSError.
 
@@ -136,8 +149,7 @@ class Staging:
         transfer, missing = self._transfer, {}
         if transfer is None or not names:
             return {}
-        # Not in the store's threads, where this would wait behind the artifacts of other items.
-        lacking = await asyncio.to_thread(lambda: [name for name in names if not self.files.store.use(name)])
+        lacking = await self._find_lacking(names)
         left, has_waited = iter(lacking), False
 
         async def fetch_patiently(name: str) -> None:

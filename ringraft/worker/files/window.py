@@ -25,6 +25,7 @@ from typing import Any, Final, NamedTuple
 from ringraft.base.clock import wall_s
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
 from ringraft.client import ApiError, ClientError
+from ringraft.data.small_files import SMALL_FILE_BYTES_MAX
 from ringraft.data.store import SHA256, NoRoom, Store, StoreError
 from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed
@@ -49,6 +50,8 @@ DELETED_LOOK_S: Final = 300.0
 """How often a worker that has copies asks whether their datasets still exist."""
 STEP_FILES: Final = 256
 """Files per call of a thread. A stopped attempt waits for one such call."""
+PART_FILES: Final = 2048
+"""Small files that are fetched before any of them is placed. The link is idle for a round trip after each part."""
 MS: Final = 1_000_000
 HASH_DIGITS: Final = 16
 """A stable name has this much of its file's SHA-256."""
@@ -70,6 +73,8 @@ class Listing(NamedTuple):
     files: Files
     positions: Sequence[int]
     """The positions of its items in the dataset. Voters of release 0.3 give none."""
+    small: Mapping[str, int] = {}
+    """The sizes of the files that can be fetched many at once."""
 
 
 def with_window(item: Mapping[str, Any], missing: Sequence[str]) -> dict[str, Any]:
@@ -118,7 +123,7 @@ class Windows:
         no node has. Raises ArgumentError, ClientError, TransferFailed, StoreError, OSError.
         """
         key = dataset["dataset"]
-        files, _ = listing or await self.read(dataset)
+        files, _, small = listing or await self.read(dataset)
         if not files:
             raise ArgumentError(NO_GAMES.format(key))
         self._running[key].append(files[0][1])
@@ -139,6 +144,8 @@ class Windows:
             changed = [sha256 for sha256, time_ms in new if f"{time_ms}-{sha256}" in sizes]
             await in_thread(list, map(self._staging.files.store.verify, changed))
             note(f"files in the window: {len(files)}; new to this worker: {len(new)}")
+            paths |= await self._place_small(directory, [file for file in new if file[0] in small], small)
+            new = [file for file in new if file[0] not in paths]
             missing = await self._staging.fetch([sha256 for sha256, _ in new], note, lambda: self.gone(dataset))
             for some in _steps([file for file in new if file[0] not in missing]):
                 paths |= await in_thread(_placed, self._staging, directory, some)
@@ -151,6 +158,23 @@ class Windows:
         if lacking:
             note(f"continuing without {len(lacking)} files of the window that no node has, such as {lacking[0]}")
         return lacking
+
+    async def _place_small(self, directory: Path, files: Files, sizes: Mapping[str, int]) -> dict[str, list[str]]:
+        """Fetch small files in parts, and place each part while the next arrives. Return their paths by SHA-256."""
+        paths: dict[str, list[str]] = {}
+        arrived: Files = ()
+        with self._staging.holding(sha256 for sha256, _ in files):
+            for part in (*_steps(files, PART_FILES), ()):
+                wanted = {sha256: sizes[sha256] for sha256, _ in part}
+                fetching = asyncio.create_task(self._staging.fetch_small(wanted))
+                try:
+                    for some in _steps(arrived):
+                        paths |= await in_thread(_placed, self._staging, directory, some)
+                    await fetching
+                finally:
+                    fetching.cancel()
+                arrived = part
+        return paths
 
     async def prefetch(self, every_s: float) -> None:
         """Fetch the new games of the datasets that this worker trains on, until cancelled."""
@@ -221,6 +245,7 @@ class Windows:
         """
         times: dict[str, int] = {}
         positions = []
+        small = {}
         options = {} if only is None else {"excluded": "true"}
         async for page in self._pages(dataset, **options):
             for item in page["items"]:
@@ -230,7 +255,9 @@ class Windows:
                     positions.append(item["position"])
                 for time_ms, file in enumerate(item["files"], item["time_ms"]):
                     times.setdefault(file["sha256"], time_ms)
-        return Listing(list(times.items()), positions)
+                    if file["bytes"] <= SMALL_FILE_BYTES_MAX:
+                        small[file["sha256"]] = file["bytes"]
+        return Listing(list(times.items()), positions, small)
 
     async def gone(self, dataset: Mapping[str, Any]) -> list[str]:
         """The window's files that no wait brings back. A rollback or an exclusion can reach games that have expired."""
@@ -291,8 +318,8 @@ def _tagged(name: str, tag: str) -> str:
     return tagged
 
 
-def _steps(files: Files) -> Iterator[Files]:
-    return (files[first : first + STEP_FILES] for first in range(0, len(files), STEP_FILES))
+def _steps(files: Files, count: int = STEP_FILES) -> Iterator[Files]:
+    return (files[first : first + count] for first in range(0, len(files), count))
 
 
 def _remove(store: Store, entry: Path) -> None:
