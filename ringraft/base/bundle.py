@@ -314,6 +314,34 @@ def read_member(archive: Path, name: str, bytes_max: int) -> bytes:
         return source.read()
 
 
+def hash_paths(archive: Path, paths: Iterable[str]) -> dict[str, str]:
+    """Return, by name, a hash of each entry at or below these paths, or behind a link there. Raises BundleError."""
+    hashes: dict[str, str] = {}
+    with _opened(archive) as tar:
+        members = list(_checked_members(tar))
+        wanted = set(map(posixpath.normpath, paths))
+        while wanted:
+            targets = set()
+            for member in members:
+                if member.name in hashes or not _is_reached(member, wanted):
+                    continue
+                content = member.linkname
+                if member.issym():
+                    targets.add(_link_target(member))
+                elif (source := tar.extractfile(member)) is not None:
+                    content = hashlib.file_digest(source, "sha256").hexdigest()  # type: ignore[arg-type]
+                hashes[member.name] = f"{member.mode:o} {content}"
+            wanted = targets
+    return hashes
+
+
+def _is_reached(member: tarfile.TarInfo, paths: set[str]) -> bool:
+    """Return whether an entry is at or below one of the paths, or is a link on the way to one."""
+    if member.name in paths or not paths.isdisjoint(map(str, Path(member.name).parents)):
+        return True
+    return member.issym() and any(path.startswith(f"{member.name}/") for path in paths)
+
+
 def _find(tar: tarfile.TarFile, name: str) -> tarfile.TarInfo | None:
     return next((member for member in _checked_members(tar) if member.name == name), None)
 

@@ -229,6 +229,16 @@ class Kind(StrEnum):
         Area.TRAINING,
         "Over the last {recent_trainings} trainings, most games left the window unused.",
     )
+    ENGINE_KILLED = (
+        "engine_killed",
+        Area.TRAINING,
+        "In the last day, continuous self-play had not exited at the end of its `grace_s`.",
+    )
+    WINDOW_NEAR_LIMIT = (
+        "window_near_limit",
+        Area.TRAINING,
+        "With files of today's size, `window_games` needs over four fifths of the files that a window may have.",
+    )
     GAMES_WORN_OUT = "games_worn_out", Area.TRAINING, "Each game is trained on more than {times_trained_max} times."
     GPUS_UNDERUSED = (
         "gpus_underused",

@@ -311,7 +311,7 @@ class LoopSettings:
         Field(
             Integer(0, COUNT_MAX),
             "Endless loops: start no self-play while this many games wait for their first training. "
-            "At least `num_games`; 0 or left out for no limit.",
+            "At least `num_games`. Default: no limit once there is a model. With 0, there is none before that either.",
             refers=True,
         ),
         default=0,

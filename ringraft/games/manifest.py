@@ -14,7 +14,15 @@ from typing import Any, Final
 from pathspec import GitIgnoreSpec
 
 from ringraft.base.as_typed import coerce, number
-from ringraft.base.item_fields import ATTEMPTS, GPUS_MAX, GRACE_DEFAULT_S, GRACE_S, REQUIREMENTS, TIMEOUT_S
+from ringraft.base.item_fields import (
+    ATTEMPTS,
+    ENGINE_GRACE_DEFAULT_S,
+    GPUS_MAX,
+    GRACE_DEFAULT_S,
+    GRACE_S,
+    REQUIREMENTS,
+    TIMEOUT_S,
+)
 from ringraft.base.run_config import SECRETS_MAX, SETUP_FILES, VARIABLE
 from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.base.schema import (
@@ -114,6 +122,12 @@ STAGE_FIELDS: Final = {
     "command": Field(
         Anything(), "The program and its arguments, as a list or a string.", required=True, fix=_COMMAND_FIX
     ),
+    "files": Field(
+        SETUP_FILES,
+        "The paths that the stage depends on, besides `setup_files` and those in its command. "
+        "A version that changes only other files does not restart its engines. Default: all.",
+        fix="write a list of paths such as [selfplay.sh, engine]",
+    ),
     "env": _ENV,
     "secrets": Field(
         Array(VARIABLE, SECRETS_MAX),
@@ -128,7 +142,8 @@ STAGE_FIELDS: Final = {
     "timeout_s": Field(TIMEOUT_S, "The time limit of one attempt.", fix="write seconds, without a unit"),
     "grace_s": Field(
         GRACE_S,
-        f"Seconds between SIGTERM and SIGKILL, unless the item has its own. Default: {GRACE_DEFAULT_S:g}.",
+        f"Seconds between SIGTERM and SIGKILL, unless the item has its own. "
+        f"Default: {GRACE_DEFAULT_S:g}, or {ENGINE_GRACE_DEFAULT_S:g} for continuous self-play.",
         fix="write seconds, without a unit",
     ),
     "max_attempts": Field(ATTEMPTS, f"How often an item is tried. Default: {ATTEMPTS_DEFAULT}."),
@@ -301,6 +316,8 @@ class Stage:
     """For ``selfplay``: whether the command plays until it is stopped."""
     report_s: float = REPORT_S_DEFAULT
     secrets: tuple[str, ...] = ()
+    files: tuple[str, ...] = ()
+    """The files and directories that it depends on. Empty means the whole bundle."""
 
     @property
     def asks_for_gpu(self) -> bool:
@@ -561,6 +578,7 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         stable_names=fields.get("stable_names", False),
         continuous=fields.get("continuous", False),
         report_s=fields.get("report_s", REPORT_S_DEFAULT),
+        files=tuple(fields.get("files", ())),
     )
 
 
@@ -641,6 +659,8 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         for variable in (*_map_at(game, "env"), *_map_at(stage, "env")):
             if isinstance(stage.get("secrets"), list) and variable in stage["secrets"]:
                 yield f"{name}.secrets", f"{variable} is also under env, which would replace it; remove it there"
+        if "files" in stage and "setup" in game and "setup_files" not in game:
+            yield f"{name}.files", "has no effect while the setup depends on all files; list its own in setup_files"
         gpu = _map_at(stage, "requirements").get("gpu")
         if isinstance(gpu, str):
             # Read as a name, "gpu: 1" would wait forever for a GPU model called "1".

@@ -37,7 +37,16 @@ ADDED_IN: Final = {
     ),
     7: ("selfplay.parallel_games", "match.parallel_games", "points", "match.deals_per_round", "train.stable_names"),
     8: ("selfplay.continuous", "selfplay.report_s", "selfplay.{models_dir}"),
-    9: ("selfplay.secrets", "train.secrets", "match.secrets", "tune.secrets"),
+    9: (
+        "selfplay.secrets",
+        "train.secrets",
+        "match.secrets",
+        "tune.secrets",
+        "selfplay.files",
+        "train.files",
+        "match.files",
+        "tune.files",
+    ),
 }
 """The fields and placeholders that each release added. The settings under ``loop`` declare their own ``since``."""
 _RELEASE_OF: Final = {

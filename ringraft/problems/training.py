@@ -12,13 +12,22 @@ from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, Severity
 from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LeagueMember, LoopRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import default_size, key_of, listed, source_of, window_of
+from ringraft.state.training.boards import game_of_variant, registered_name
+from ringraft.state.training.datasets import (
+    WINDOW_FILES_MAX,
+    default_size,
+    games_of,
+    key_of,
+    listed,
+    source_of,
+    window_of,
+)
 from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.failed_items import failures_view
 from ringraft.state.training.health import GamesUse, health_of
+from ringraft.state.training.stage_code import is_stage_unchanged
 from ringraft.training.history.league import proven_fault
-from ringraft.training.history.loops import run_or_id
+from ringraft.training.history.loops import run_or_id, settings_of
 
 ENDED_SHOWN_MS: Final = 86_400_000
 """The problems of a loop that finished or failed stay this long, so that its owner sees them the next morning."""
@@ -33,6 +42,12 @@ EXCLUDED_MIN: Final = 20
 REPEATS_MIN: Final = 3
 REPEATED_SHARE_MIN: Final = 1 / 3
 """A small game repeats by chance now and then."""
+KILL_SHOWN_MS: Final = 86_400_000
+WINDOW_FULL_SHARE: Final = 0.8
+FILES_MEASURED: Final = 1000
+"""The games of a file are the mean over this many of the newest files."""
+READERS: Final = {"model": "selfplay", "league_opponent": "selfplay", "games": "training"}
+"""The work type that should open each input. Matches open the others."""
 CAMPAIGN_FLAGS: Final = {"num_games": "--min-games", "window_games": "--window-games"}
 UNREAD: Final = {
     "model": "self-play never opened its model",
@@ -67,6 +82,10 @@ class Training:
         """The current version of its game; 0 unless that is registered."""
         game = game_of_variant(self.tables, self.key)
         return 0 if game is None else game.version
+
+    def still_runs(self, work_type: str, version: int) -> bool:
+        """Return whether a stage is now as it was in this version of the game."""
+        return is_stage_unchanged(self.tables, registered_name(self.tables, self.key), work_type, version, self.version)
 
     @property
     def window_games(self) -> int:
@@ -108,13 +127,17 @@ def of_training(tables: Tables) -> Iterator[Problem]:
     """The problems that the state shows."""
     checks = (
         _input_ignored, _diverged, _bad_file, _items_failing, _games_excluded, _games_repeat, _games_wasted,
-        _games_worn_out,
+        _games_worn_out, _engine_killed, _window_near_limit,
     )  # fmt: skip
     return filter(None, (check(one) for one in trainings(tables) for check in checks))
 
 
 def _input_ignored(training: Training) -> Problem | None:
-    found = [one for one in training.health.unread if one.game_version == training.version]
+    found = [
+        one
+        for one in training.health.unread
+        if training.still_runs(READERS.get(one.subject, "evaluation"), one.game_version)
+    ]
     if not found:
         return None
     cause = ", and ".join(f"{UNREAD[one.subject]} ({one.work_id})" for one in found)
@@ -222,6 +245,36 @@ def _games_worn_out(training: Training) -> Problem | None:
         fix += f"train less often: {training.setting('num_games', games)}{lead}"
     cause = f"each game is trained on about {times:,.0f} times, so the model may learn them by heart"
     return training.problem(Kind.GAMES_WORN_OUT, WARNING, "wears its games out", cause, fix)
+
+
+def _engine_killed(training: Training) -> Problem | None:
+    engines = None if training.loop is None else training.tables.loop_usage[training.loop.loop_id].engines
+    if engines is None or not engines.killed_item or training.tables.wall_ms - engines.killed_wall_ms > KILL_SHOWN_MS:
+        return None
+    cause = (
+        f"self-play on {engines.killed_node} had not exited at the end of its grace_s, so finished games may be lost "
+        f"({engines.killed:,} so far)"
+    )
+    fix = f"make it exit after SIGTERM, or raise selfplay.grace_s; read ringraft work logs {engines.killed_item}"
+    return training.problem(Kind.ENGINE_KILLED, WARNING, "had an engine killed", cause, fix, engines.killed_wall_ms)
+
+
+def _window_near_limit(training: Training) -> Problem | None:
+    """The newest files tell how many a full window will have, long before it is full."""
+    tables, dataset = training.tables, games_of(training.tables, training.key)
+    if not training.is_running or dataset.totals.files < FILES_MEASURED:
+        return None
+    if training.loop is not None:
+        games = settings_of(training.loop).window_games or 0
+    else:
+        games, _, _ = tables.datasets[training.key].window or default_size(tables)
+    newest = window_of(tables, dataset, (0, 0, FILES_MEASURED)).totals
+    if not newest.games or (files := games * newest.files // newest.games) <= WINDOW_FULL_SHARE * WINDOW_FILES_MAX:
+        return None
+    cause = f"{games:,} games take about {files:,} files, and a training gets only the newest {WINDOW_FILES_MAX:,}"
+    fitting = max(1, int(WINDOW_FULL_SHARE * WINDOW_FILES_MAX) * newest.games // newest.files)
+    fix = f"write more games into each file, or narrow the window: {training.setting('window_games', fitting)}"
+    return training.problem(Kind.WINDOW_NEAR_LIMIT, WARNING, "nears the limit of files in a window", cause, fix)
 
 
 def of_leagues(tables: Tables) -> Iterator[Problem]:

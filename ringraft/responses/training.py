@@ -122,6 +122,8 @@ class Window(Totals):
     end: int
     total_games: int
     total_rows: int
+    abandoned_games: NotRequired[int]
+    """In a training's window: the games that rollbacks have taken out of ``total_games``."""
 
 
 class Generation(TypedDict):
@@ -296,6 +298,10 @@ class GameAdded(TypedDict):
     """The unfinished loops, whose new items run this version."""
     failed_loops: NotRequired[list[str]]
     """The loops that failed in the last day, and can be resumed with this version."""
+    engines: NotRequired[int]
+    """The game's engines of continuous self-play that run now, if there are any."""
+    engines_restarting: NotRequired[int]
+    """Those of them that run other code than this version's, and so start again at their next report."""
     warnings: list[str]
 
 
@@ -521,6 +527,8 @@ class LoopFigures(Report, Outcome, total=False):
     files: int
     campaigns: list[str]
     is_held_back: bool
+    awaits_first_model: bool
+    """Only if self-play is held back because the loop has no model to play with."""
     setups: list[LoopSetup]
     """Only while there are any, the longest first."""
     trainer_plays: bool
@@ -594,7 +602,40 @@ class LoopFailures(TypedDict):
     error: str
 
 
+class EngineStopsRow(TypedDict):
+    cause: str
+    count: int
+    lost_s: float
+
+
+class LoopEngines(TypedDict):
+    """The stops of a loop's engines of continuous self-play."""
+
+    stops: int
+    killed: int
+    """Those at which the engine had not exited after its ``grace_s``."""
+    lost_s: float
+    """An estimate of the time that the games in flight had taken: one warm-up for each stop."""
+    lost_share: float
+    """That time over all of self-play's."""
+    causes: list[EngineStopsRow]
+    """The costliest first."""
+
+
+class LoopPace(TypedDict):
+    """What limits an endless loop, by its last trainings."""
+
+    bottleneck: Literal["self-play", "training", "gate"]
+    training_s: float
+    playing_slots: int
+    """The items of self-play that run now."""
+    trainer_slots: float
+    """About how many of those the trainer can keep up with."""
+
+
 class Loop(Plan, LoopReport, LoopUsage):
+    engines: NotRequired[LoopEngines]
+    pace: NotRequired[LoopPace]
     failures: NotRequired[list[LoopFailures]]
     unfinished_runs: NotRequired[list[str]]
     """In the status of a loop that has ended: the other runs of its game that have an unfinished loop."""

@@ -173,10 +173,10 @@ def _of_campaigns(tables: Tables) -> Iterator[Queue]:
 
 
 def _items_wanted(tables: Tables, campaign: CampaignRecord) -> float:
-    """Return an upper bound, because an item's size may depend on its worker."""
+    """Return an upper bound, because an item's size may depend on its worker. A loop's engines count no items."""
     order = campaign.order
     units = campaigns.units_wanted(tables, campaign, tables.tallies[campaign.name])
-    if units is None:
+    if units is None or (order.loop and plays_continuously(tables, order.work_type, order.class_key)):
         return math.inf
     game = game_of(tables, order.work_type, order.class_key)
     engine_games = game.declaration.item_games.get(order.work_type) if game and game.is_continuous else None

@@ -373,6 +373,8 @@ class NewItem:
     """Whether it begins with the checkpoint and the progress of ``rerun_of``."""
     git: Annotated[tuple[str, bool] | None, Since(13, is_hint=True)] = None
     """The commit of its working directory, and whether that had changes."""
+    abandoned: Annotated[StoredTotals | None, Since(13)] = None
+    """The sums over the items before the end of ``span`` that rollbacks have taken out of the run's totals."""
 
 
 @dataclass(frozen=True, slots=True)

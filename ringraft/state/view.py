@@ -242,14 +242,17 @@ def totals_view(totals: Totals) -> training.Totals:
 def window_view(window: Window) -> training.Window:
     """A window: its size, its positions in the dataset, and the dataset's totals at its end."""
     born, start, end = window.span
-    return {
+    shown: training.Window = {
         **totals_view(window.totals),
         "born": born,
         "first": start.items,
         "end": end.items,
-        "total_games": end.games,
-        "total_rows": end.rows,
+        "total_games": end.games - window.abandoned.games,
+        "total_rows": end.rows - window.abandoned.rows,
     }
+    if window.abandoned.games:
+        shown["abandoned_games"] = window.abandoned.games
+    return shown
 
 
 def item_with_copy(one: Item, copy: CopyRecord, token: int | None) -> WorkItem:

@@ -90,7 +90,7 @@ def test_one_engine_plays_through_promotions_and_a_pause_loses_no_file(go):
     go.add_engine()
     go.player("w1")
     go.player("w2", types=("training", "evaluation"))
-    loop = go.loop("go", "endless=true", "num_games=10", "judge_games=2", "window_games=100000")
+    loop = go.loop("go", "endless=true", "num_games=10", "judge_games=2", "window_games=100000", "lead_games=0")
     eventually(lambda: len(go.events("model")) >= 2)
     go.cli("loop", "set", loop, 'params={"rate": 2}')  # Self-play does not use it.
     go.await_reports(3)

@@ -26,7 +26,7 @@ def test_matches_take_turns_on_the_rest_of_a_card_and_the_engine_plays_on(go):  
     card = {"gpus": [{"name": "card", "vram_gb": 24}]}
     go.player("w1", f"worker.capabilities={json.dumps(card)}", types=("selfplay", "evaluation"), slots=4)
     go.player("w2", types=("training",))
-    sizes = ("num_games=10", "gate=true", "judge_games=12", "games_per_item=2")
+    sizes = ("num_games=10", "gate=true", "judge_games=12", "games_per_item=2", "lead_games=0")
     go.loop("go", "endless=true", *sizes, 'stage_requirements={"match": {"gpu": {"count": 0.25}}}')
     eventually(lambda: len(go.events("model")) >= 2 or go.events("end"))
 
@@ -35,7 +35,7 @@ def test_matches_take_turns_on_the_rest_of_a_card_and_the_engine_plays_on(go):  
 
 
 def test_the_last_files_count_if_the_next_item_arrives_while_the_worker_stops(go):  # noqa: F811
-    go.add_engine(grace_s=300)
+    go.add_engine()
     worker = go.player("w1")
     go.loop("go", *NEVER_TRAINS)
     go.await_reports(1)
@@ -51,3 +51,21 @@ def test_the_last_files_count_if_the_next_item_arrives_while_the_worker_stops(go
 
     assert worker.wait() == 0
     assert go.events("end") and go.games() == 2 * len(go.events("file"))
+
+
+@pytest.mark.long
+def test_an_engine_outlives_a_change_to_another_file_and_its_kill_is_reported(go):  # noqa: F811
+    game = go.add_engine(files=["engine_program.py"], grace_s=1)
+    go.player("w1")
+    loop = go.loop("go", *NEVER_TRAINS)
+    go.await_reports(1)
+    (game / "train.sh").write_text("# A comment.")
+    assert "restarts 0 of 1 running engine" in go.cli("game", "add", str(game)).stdout
+    eventually(lambda: any(item["game"]["version"] == 2 for item in go.items("COMPLETED")))
+    go.order(SLOW_TO_STOP)
+    eventually(lambda: go.events("slow"))
+    go.cli("loop", "pause", loop)
+    eventually(lambda: any("raise selfplay.grace_s" in str(item["result"]) for item in go.items("COMPLETED")))
+
+    assert len(go.events("start")) == 1
+    assert "1 had to be killed" in go.cli("loop", "status", loop).stdout

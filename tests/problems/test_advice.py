@@ -29,7 +29,7 @@ from ringraft.problems.pools import of_pools
 from ringraft.state import commands as ops
 from ringraft.state import records
 from ringraft.state.model import Command, Done
-from ringraft.state.training.records import Finding, Health, Mixing, Suspect
+from ringraft.state.training.records import EngineUsage, Finding, Health, Mixing, Suspect
 from ringraft.state.training.totals import Totals
 from ringraft.training.history import workers
 from tests import forking
@@ -216,6 +216,20 @@ async def useless_trainings(run):
     end = run.tables.datasets[KEY].totals[0] + training.EXCLUDED_MIN
     await run.until(lambda _: run.tables.datasets[KEY].totals[0] >= end)
     yield listed(run, "games_excluded")
+
+
+@example("engine_killed", "window_near_limit")
+async def large_runs(run):
+    loop = (await run.start("endless"))["id"]
+    name = (await run.until_after(1, "selfplay"))["work_id"]
+    engines = EngineUsage(killed=1, killed_item=name, killed_node="w1", killed_wall_ms=run.tables.wall_ms)
+    put(run, "usage", loop, replace(run.tables.loop_usage[loop], engines=engines))
+    yield listed(run, "engine_killed")
+    with mock.patch.object(training, "FILES_MEASURED", 1):
+        await run.post("/loop/set", id=loop, window_games=160_000)
+        assert "window_near_limit" not in [problem.kind for problem in training.of_training(run.tables)]
+        await run.post("/loop/set", id=loop, window_games=170_000)
+        yield listed(run, "window_near_limit")
 
 
 @example("lineage_shared", "lineage_mixed", "lineage_restarted", "abandoned_best")

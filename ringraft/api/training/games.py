@@ -28,6 +28,7 @@ from ringraft.games import manifest
 from ringraft.games.arguments import CONTENT
 from ringraft.games.description import Description
 from ringraft.games.points import Rounds
+from ringraft.games.stage_hashes import hash_stages
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.problems.training import trainings
 from ringraft.responses.parts import Items, Page
@@ -43,9 +44,11 @@ from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
 from ringraft.state.training import declaration
 from ringraft.state.training.boards import game_named, registered_name
+from ringraft.state.training.continuous import running_engines
 from ringraft.state.training.datasets import has_games
 from ringraft.state.training.decide.game import VERSIONS_KEPT, as_record, restoring
 from ringraft.state.training.games import loops_of, merged, versions_of, with_game
+from ringraft.state.training.stage_code import code_of_item, code_of_stage
 from ringraft.state.view import git_view, rfc3339
 from ringraft.training import catalog
 from ringraft.training.controller.versions import check as check_version
@@ -86,16 +89,20 @@ async def add(call: Call) -> GameAdded:
     sha256 = call.body["bundle"]
     await _require_approval(call, sha256)
     await at_leader(call)
-    game = await _manifest(call, sha256)
+    game, stage_hashes = await _manifest(call, sha256)
     replaced = call.node.replica.machine.tables.games.get(game.name)
     is_new = replaced is None
-    op = registration(game, sha256, call.principal, call.node.replica.machine.tables.version)
+    op = registration(game, sha256, call.principal, call.node.replica.machine.tables.version, stage_hashes)
     op = replace(op, git=stored_commit(call.body.get("git")))
     returning = _taken_back(call.node.replica.machine.tables, op)
     of_boards = _board_warnings(call.node.replica.machine.tables, game)
     of_work = _check_work(call.node.replica.machine.tables, as_record(op, version=0, wall_ms=0))
     added: GameAdded = await commit(call, call.command(ADDED, op), ADDED)
     tables = call.node.replica.machine.tables
+    if engines := running_engines(tables, game.name):
+        code = code_of_stage(tables, as_record(op, version=0, wall_ms=0), "selfplay")
+        restarting = sum(code_of_item(tables, item.spec.new) != code for item in engines)
+        added = {**added, "engines": len(engines), "engines_restarting": restarting}
     warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else returning) + of_boards + of_work
     newest = (one.loop for one in trainings(tables) if one.loop and registered_name(tables, one.key) == game.name)
     loops, failed = loops_of(tables, game.name), [one.loop_id for one in newest if one.state == FAILED]
@@ -140,13 +147,14 @@ def _check_work(tables: Tables, version: GameRecord) -> list[str]:
     return verdict.warnings
 
 
-async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
-    """Fetch a bundle, replicate it to other nodes, and return its parsed game.yaml. Raises Problem."""
+async def _manifest(call: Call, sha256: str) -> tuple[manifest.Manifest, dict[str, str]]:
+    """Fetch a bundle, replicate it to other nodes, and return its game.yaml and its stages' hashes. Raises Problem."""
     node = call.node
     try:
         async with asyncio.timeout_at(call.end_s):
             game = await _read_manifest(call, sha256)
             _require_upgraded_voters(call, registration(game, sha256, call.principal))
+            stage_hashes = await asyncio.to_thread(hash_stages, game, node.files.store.path(sha256))
             await node.transfers.deliver(sha256)
     except TimeoutError:
         raise Problem("starting", f"bundle {sha256} is still being copied; send the request again") from None
@@ -159,7 +167,7 @@ async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
             f"{manifest.FILE_NAME}: name: {game.name} is a built-in game; choose another name, such as my_{game.name}"
         )
         raise Problem("invalid_field", message)
-    return game
+    return game, stage_hashes
 
 
 def _require_upgraded_voters(call: Call, op: AddGame) -> None:
@@ -169,7 +177,13 @@ def _require_upgraded_voters(call: Call, op: AddGame) -> None:
         raise problem_from_rejection(supported)
 
 
-def registration(game: manifest.Manifest, sha256: str, principal: Principal, version: int = COMMAND_VERSION) -> AddGame:
+def registration(
+    game: manifest.Manifest,
+    sha256: str,
+    principal: Principal,
+    version: int = COMMAND_VERSION,
+    stage_hashes: dict[str, str] | None = None,
+) -> AddGame:
     """Return the command that registers a game with voters of this command version. Raises Problem."""
     stages = tuple(
         (
@@ -191,7 +205,7 @@ def registration(game: manifest.Manifest, sha256: str, principal: Principal, ver
         bundle=bytes.fromhex(sha256),
         agents=game.agents,
         stages=stages,
-        description=declaration.encode(manifest.declaration_of(game)),
+        description=declaration.encode(replace(manifest.declaration_of(game), stage_hashes=stage_hashes or {})),
         by=principal.name,
         graces=graces,
         has_state=game.has_state,

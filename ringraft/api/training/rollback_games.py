@@ -18,8 +18,7 @@ from ringraft.duties.missing_files import Undecided
 from ringraft.state.records import Exclusion, GenerationRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations, volumes
-from ringraft.state.training.decide.rollback import WHY
-from ringraft.state.training.exclusions import Filter
+from ringraft.state.training.exclusions import ROLLED_BACK, Filter
 from ringraft.state.training.generations import Ranges, is_within
 from ringraft.state.training.pages import items_of, players_of
 from ringraft.state.training.totals import Totals
@@ -57,7 +56,7 @@ async def counts(
     tables = call.node.replica.machine.tables
     if (dataset := tables.datasets.get(key)) is None:
         return 0, 0
-    own = [one for one in after if one.why == WHY]
+    own = [one for one in after if one.why == ROLLED_BACK]
     filters = [Filter(one.selection for one in own)]
     filters += (exclusions.filter_with(tables, rules) for rules in (before, [*before, *own]))
     (abandoned, earlier, both), uncounted = await exclusions.count(call, dataset, *filters, wait_s=older_games.SHOW_S)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 from ringraft.api.server.leader import at_leader, commit
@@ -13,10 +14,11 @@ from ringraft.base.schema import ID, Boolean, Checker, Field, Integer, Number, O
 from ringraft.responses.work import Successor
 from ringraft.scheduling import engines
 from ringraft.state.commands import GrantSuccessor
-from ringraft.state.model import RUNNING, Rejected
+from ringraft.state.model import RUNNING, Command, Rejected
 from ringraft.state.queue.decide.item import check_token
 from ringraft.state.records import Item
 from ringraft.state.training.continuous import is_continuous
+from ringraft.training.controller.surplus import cancel_surplus
 
 WARM_UP_S_MAX: Final = 10**8
 BODY: Final = Object(
@@ -37,6 +39,7 @@ VERB: Final = Verb("successor", Role.WORKER, True, False, Checker(BODY))
 async def successor(call: Call) -> Successor:
     await at_leader(call)
     replica, body = call.node.replica, call.body
+    await _cancel_surplus(call)
     _, verdict = _decide(call)
     if verdict.action == "stop":
         await replica.log_reservations()
@@ -48,6 +51,18 @@ async def successor(call: Call) -> Successor:
     if following is None or following["lease"] is None or following["lease"]["token"] != granted["tokens"][0]:
         return {"action": "stop", "why": "the next item has ended already", "item": None}
     return {"action": "next", "why": None, "item": following}
+
+
+async def _cancel_surplus(call: Call) -> None:
+    """This comes before the answer, or the engine's slot would go to an item that its round no longer needs."""
+    replica, body = call.node.replica, call.body
+    item = check_token(replica.machine.tables, body["work_id"], body["token"], call.principal.node_id, "renew")
+    if isinstance(item, Rejected) or item.has_exited or not is_continuous(replica.machine.tables, item):
+        return
+    commands = cancel_surplus(replica.machine.tables, item, body["games"])
+    # An item that could not be cancelled is played, or cancelled at the next request.
+    submitted = (replica.submit(Command(op), deadline_s=call.left_s() / 2) for op in commands)
+    await asyncio.gather(*submitted, return_exceptions=True)
 
 
 def _decide(call: Call) -> tuple[Item, engines.Verdict]:

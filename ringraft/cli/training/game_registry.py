@@ -98,8 +98,18 @@ async def add(target: Target, directory: Path) -> None:
     render(
         {**added, "files": bundle.files, "size_bytes": bundle.size_bytes},
         lambda _: echo(f"{game.name} version {added['version']} {change} ({plural(bundle.files, 'file')})"),
+        lambda _: _print_restarts(added, game),
         hint,
     )
+
+
+def _print_restarts(added: GameAdded, game: manifest.Manifest) -> None:
+    if "engines" not in added or added["status"] != "added":
+        return
+    text = f"this restarts {added['engines_restarting']:,} of {plural(added['engines'], 'running engine')}"
+    if game.is_continuous and not game.stages["selfplay"].files:
+        text += "; list selfplay.files in game.yaml, so that changes to other files restart none"
+    echo(text)
 
 
 async def _register(client: Client, sha256: str, git: Answer = None) -> GameAdded:
@@ -126,11 +136,13 @@ def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:
     """Validate and pack the game. Raises CommandFailed with every problem found."""
     from ringraft.base.bundle import BundleError, pack, read_member
     from ringraft.games import manifest
+    from ringraft.games.stage_hashes import hash_stages
 
     try:
         game = manifest.load(directory)
         bundle = pack(directory, archive, setup_files=game.setup_files)
         read_member(archive, manifest.FILE_NAME, manifest.BYTES_MAX)
+        hash_stages(game, archive)
     except (manifest.ManifestError, BundleError) as error:
         raise CommandFailed(ExitCode.USAGE, str(error)) from None
     except OSError as error:

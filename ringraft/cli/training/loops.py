@@ -84,6 +84,7 @@ SCREEN_LINES = 23
 TABLE_FRAME_LINES = 3
 """The empty line above a table, its headings, and the note on hidden columns."""
 GENERATIONS_SHOWN_MIN = 3
+STOP_CAUSES_SHOWN = 3
 DETAILS = ("items", "use", "run time", "traffic", "settings", "params", "changed", "league")
 """The fields that a terminal gets only with ``-o wide``."""
 
@@ -174,6 +175,8 @@ def _shown(report: Report) -> Report:
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
         "setup": "\n".join(plans.setup_lines(report)),
         "self-play": _held_back_text(report) if report.get("is_held_back") else None,
+        "bottleneck": report.get("pace") and _pace_text(report["pace"]),
+        "engines": report.get("engines") and _engines_text(report["engines"]),
         "best": _best_text(report.get("best"), rated),
         "gate": _gate_text(report),
         "final": final and _final_text(report, final),
@@ -255,7 +258,25 @@ def _void_text(final: Report) -> str:
 def _held_back_text(report: Report) -> str:
     if report.get("settings", {}).get("max_lag") == 0:
         return "starts no more games until the next model (max_lag=0)"
+    if report.get("awaits_first_model"):
+        return "starts no more games until the first model"
     return "waits for the next training (lead_games)"
+
+
+def _pace_text(pace: Report) -> str:
+    slots = pace["trainer_slots"]
+    enough = f"about {plural(round(slots), 'slot')}" if slots >= 1 else "less than 1 slot"
+    return f"{pace['bottleneck']}; the trainer keeps up with {enough} of self-play ({pace['playing_slots']:,} now)"
+
+
+def _engines_text(engines: Report) -> str:
+    total = f"{plural(engines['stops'], 'stop')} cost about {format_duration(engines['lost_s'])}"
+    total += f" ({engines['lost_share']:.1%} of self-play)"
+    if engines["killed"]:
+        total += f"; {engines['killed']:,} had to be killed"
+    causes = engines["causes"][:STOP_CAUSES_SHOWN]
+    lines = [f"{row['count']:,} because {row['cause']} ({format_duration(row['lost_s'])})" for row in causes]
+    return "\n".join([total, *lines])
 
 
 def _games_text(report: Report) -> str | None:

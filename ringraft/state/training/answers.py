@@ -44,6 +44,7 @@ from ringraft.state.training.loops import CONTROLLER_SINCE, loop_of, purpose_of,
 from ringraft.state.training.outliers import MATCH_TYPES, OUTLIER, is_outlier
 from ringraft.state.training.records import TrainingTables
 from ringraft.state.training.results import RATING_GAMES_SINCE
+from ringraft.state.training.stage_code import code_of_item, code_of_stage
 
 SHARED_VARIANTS_SINCE = 11
 
@@ -149,7 +150,8 @@ class Answers(TrainingTables):
         game = game_of(self, new.work_type, new.class_key)
         if game is None:
             return False
-        return grant.started_log_ms is None or (new.game is not None and new.game[2] != game.bundle)
+        is_replaced = new.game is not None and code_of_item(self, new) != code_of_stage(self, game, new.work_type)
+        return grant.started_log_ms is None or is_replaced
 
     def _has_loop_or_campaign(self, variant: str) -> bool:
         if any(loop.class_key == variant and not loop.has_ended for loop in self.loops.values()):

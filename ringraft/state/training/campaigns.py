@@ -22,10 +22,13 @@ from ringraft.state.queue.records import ACTIVE, ClassKey, Item, ShapeKey, with_
 from ringraft.state.queue.scheduling.policy import is_quarantined, unsatisfiable_because
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training import lag, loops
+from ringraft.state.training.continuous import plays_continuously
 from ringraft.state.training.cycle import Cycle
 from ringraft.state.training.datasets import USABLE_SINCE, games_of, key_of, source_of
 from ringraft.state.training.games import game_of, requirements_of, state_holder, states_needed
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, LoopRecord, TallyRecord, TrainingTables
+
+REPORTED_GAMES_SINCE = 13
 
 
 def units_wanted(tables: TrainingTables, campaign: CampaignRecord, tally: TallyRecord) -> int | None:
@@ -81,16 +84,27 @@ def _games_left_in_lead(tables: TrainingTables, play: CampaignOrder, play_tally:
 
     The number is rounded up to whole items.
     """
-    endless = tables.loops[play.loop].order
-    if endless is None or not (endless.lead_games or endless.max_lag == 0):
+    loop = tables.loops[play.loop]
+    endless, is_first = loop.order, awaits_first_model(tables, loop)
+    if endless is None or not (endless.lead_games or endless.max_lag == 0 or is_first):
         return None
     cycle = cycle_of(tables, endless.train, tables.tallies[loops.campaign_id(endless.train)])
-    games = cycle._replace(playing_games=play_tally.open).games_wanted
+    playing_games = play_tally.open
+    if tables.version >= REPORTED_GAMES_SINCE and plays_continuously(tables, play.work_type, play.class_key):
+        playing_games = 0  # An engine's item promises no number of games, so only the reported ones count.
+    games = cycle._replace(playing_games=playing_games, awaits_first_model=is_first).games_wanted
     if games is None:
         return None
     item_games = play.item_units or 1
     items = (games + item_games - 1) // item_games
     return items * item_games
+
+
+def awaits_first_model(tables: TrainingTables, loop: LoopRecord) -> bool:
+    """Return whether an endless loop has no model to play with, and so plays only the games of one training."""
+    if loop.order is None or not (loop.order.awaits_first_model and loop.has_opening):
+        return False
+    return not lag.model_to_train(tables, loop)
 
 
 def cycle_of(tables: TrainingTables, train: CampaignOrder, tally: TallyRecord) -> Cycle:
@@ -143,7 +157,7 @@ def awaits_selfplay(tables: TrainingTables, loop: LoopRecord, selfplay: Item) ->
 
 
 def is_held_back(tables: TrainingTables, order: CampaignOrder) -> bool:
-    """Return whether this is an endless loop's self-play that waits, because of ``lead_games`` or ``max_lag``."""
+    """Return whether this is an endless loop's self-play that waits for a training or for its model."""
     if not order.is_loop_play or _uses_games_of_other_run(tables, order):
         return False
     return _games_left_in_lead(tables, order, tables.tallies[loops.campaign_id(order)]) == 0
@@ -250,6 +264,8 @@ def idle_because(tables: TrainingTables, campaign: CampaignRecord) -> str:
         endless = tables.loops[order.loop].order
         if endless is not None and endless.max_lag == 0:
             return "its loop has max_lag=0, so it waits for the next training and its gate"
+        if awaits_first_model(tables, tables.loops[order.loop]):
+            return "the games for its loop's first training are played or being played, and it waits for that model"
         return "its loop's lead_games are played or being played, and it waits for the next training"
     if tally.open:
         return ""

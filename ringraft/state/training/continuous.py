@@ -21,6 +21,7 @@ from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.records import GameRecord, TrainingTables
 from ringraft.state.training.results import PLAYED_BY, UNPLAYED_GAMES, games_played, stored_artifacts
+from ringraft.state.training.stage_code import code_of_item
 
 CONTINUOUS_SINCE = 12
 SELFPLAY = "selfplay"
@@ -53,6 +54,13 @@ def is_report(tables: TrainingTables, item: Item) -> bool:
     return item.spec.campaign is not None and is_continuous(tables, item)
 
 
+def running_engines(tables: TrainingTables, name: str) -> list[Item]:
+    """Return the items that the engines of a registered game are filling."""
+    leased = (tables.items[work_id] for work_ids in tables.indexes.leases.values() for work_id in work_ids)
+    of_game = (item for item in leased if item.spec.new.game is not None and item.spec.new.game[0] == name)
+    return [item for item in of_game if not item.has_exited and is_continuous(tables, item)]
+
+
 def _version_of(tables: TrainingTables, new: NewItem) -> GameRecord | None:
     """Return the version of the game that an item runs, or the current one if that is no longer kept."""
     if new.game is None:
@@ -68,7 +76,7 @@ def why_other_engine(tables: TrainingTables, item: Item, following: NewItem) -> 
     own = item.spec.new
     if following.work_type != SELFPLAY or following.gang_size or key_of(following) != key_of(own):
         return "the next item is of other work"
-    if own.game is None or following.game is None or following.game[2] != own.game[2]:
+    if own.game is None or code_of_item(tables, following) != code_of_item(tables, own):
         return "its game has other code"
     if following.requirements != own.requirements or _settings(tables, following) != _settings(tables, own):
         return "its run has other parameters"

@@ -26,13 +26,15 @@ class Cycle(NamedTuple):
     max_lag: int | None = None
     has_aging_games: bool = False
     """Whether games are being played that would exceed ``max_lag`` in any training but the next, which awaits them."""
+    awaits_first_model: bool = False
+    """Whether games would be played without a model. More than one training's would crowd out the better ones."""
 
     @property
     def games_wanted(self) -> int | None:
         """The games that may start now; None if there is no limit."""
         if self.trainings_left == 0:
             return 0
-        if self.max_lag == 0:
+        if self.max_lag == 0 or self.awaits_first_model:
             # A training or a gate is about to replace the model that would play.
             if self.is_training or self.gates:
                 return 0

@@ -22,11 +22,12 @@ from ringraft.run_key import RunKey
 from ringraft.state.model import NewItem, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.records import Item
-from ringraft.state.training.exclusions import Excluded, Filter, FreshFilter, filter_of
+from ringraft.state.training import generations
+from ringraft.state.training.exclusions import ROLLED_BACK, Excluded, Filter, FreshFilter, filter_of, rules_of
 from ringraft.state.training.generations import fresh_models
 from ringraft.state.training.pages import COUNT_MAX as COUNT_MAX
 from ringraft.state.training.pages import Played as Played
-from ringraft.state.training.pages import games_by_model, items_of
+from ringraft.state.training.pages import games_by_model, items_of, totals_of
 from ringraft.state.training.records import (
     CampaignOrder,
     DatasetRecord,
@@ -37,12 +38,13 @@ from ringraft.state.training.records import (
 )
 from ringraft.state.training.totals import NO_TOTALS, Span, Totals
 from ringraft.state.training.totals import TOTAL_MAX as TOTAL_MAX
-from ringraft.state.training.volumes import is_all_excluded, opened_pages
+from ringraft.state.training.volumes import concerning, is_all_excluded, opened_pages, selected_in, volumes_of
 
 DATASETS_SINCE = 7
 """The command version that introduced datasets."""
 USABLE_SINCE = 11
 """The command version since which only usable games count as new, and a window skips the games that are too old."""
+ABANDONED_SINCE = 13
 WINDOW_FILES_MAX = 100_000
 CONFIG_FILES_MAX = 256
 """The most files that a training's config lists, for programs that read ``files`` there."""
@@ -58,6 +60,8 @@ class Window(NamedTuple):
     span: Span
     left_out: Totals | None = None
     """The sums over the others."""
+    abandoned: Totals = NO_TOTALS
+    """For a training's window: the sums that ``abandoned_before`` gave."""
 
     @property
     def totals(self) -> Totals:
@@ -77,9 +81,8 @@ def fixed_window(training: NewItem | GenerationRecord) -> Window | None:
     span = span_of(training)
     if span is None:
         return None
-    if training.left_out is None:
-        return Window(span)
-    return Window(span, Totals(*training.left_out))
+    left_out = None if training.left_out is None else Totals(*training.left_out)
+    return Window(span, left_out, Totals(*training.abandoned or ()))
 
 
 def key_of(of: NewItem | CampaignOrder) -> str:
@@ -375,6 +378,39 @@ def excluded_games(
     return games
 
 
+def last_window(tables: TrainingTables, key: str) -> Window | None:
+    """Return the window of a run's newest training that no rollback has abandoned."""
+    for number in reversed(generations.numbers(tables, key)):
+        window = fixed_window(tables.generations[key, number])
+        if window is not None and not generations.is_abandoned(tables, key, number):
+            return window
+    return None
+
+
+def abandoned_before(tables: TrainingTables, key: str, end: Totals) -> Totals:
+    """Return the sums over the items before ``end`` that do not count for a run's trainer, because of rollbacks.
+
+    A trainer takes the growth of the totals for its new data. So what its last training has counted stays counted.
+    """
+    dataset, last = games_of(tables, key), last_window(tables, key)
+    first, abandoned = 0, NO_TOTALS
+    if last is not None and last.span.born == dataset.born and last.span.end <= end:
+        first, abandoned = last.span.end.items, last.abandoned
+    rules = Filter(rule.selection for rule in rules_of(tables, dataset.key) if rule.why == ROLLED_BACK)
+    if not rules:
+        return abandoned
+    for volume in volumes_of(tables, dataset):
+        if first < volume.after.items <= end.items and not opened_pages(dataset, volume.number):
+            # A volume's summary has generations, but no positions.
+            selections = [replace(rule, first=0, end=None) for rule in concerning(volume, rules.selections)]
+            abandoned = abandoned.joined(selected_in(volume, selections) or NO_TOTALS)
+    for page in pages_of(tables, dataset, first, end.items):
+        flags, totals = rules.of_page(page, totals_after(tables, page))
+        within = bytes(flag and first <= at < end.items for at, flag in enumerate(flags, page.before.items))
+        abandoned = abandoned.joined(totals if within == flags else totals_of(page, within))
+    return Totals(*map(min, abandoned, end))
+
+
 def newest_first(tables: TrainingTables, dataset: DatasetRecord) -> Iterator[Played]:
     """All listed items, newest first. Entries may be applied meanwhile."""
     for number in reversed(range(dataset.first_page, dataset.end_page)):
@@ -464,6 +500,9 @@ def with_window(tables: TrainingTables, new: NewItem, end: Totals | None = None)
     assert size is not None
     window = window_for(tables, new, end)
     new = replace(new, span=window.span, left_out=window.left_out)
+    if tables.version >= ABANDONED_SINCE:
+        abandoned = abandoned_before(tables, key_of(new), window.span.end)
+        new = replace(new, abandoned=abandoned if abandoned.items else None)
     if not any(size[1:]):
         return new
     files = []
@@ -494,4 +533,4 @@ def with_current_window(tables: TrainingTables, item: Item) -> Item:
 def without_window(stored: NewItem, asked: NewItem) -> NewItem:
     """Undo ``with_window`` on a stored item, to compare it with a repeated request."""
     is_same = unpacked_map(stored.config) | {"files": None} == unpacked_map(asked.config) | {"files": None}
-    return replace(stored, span=None, left_out=None, config=asked.config if is_same else stored.config)
+    return replace(stored, span=None, left_out=None, abandoned=None, config=asked.config if is_same else stored.config)

@@ -56,6 +56,8 @@ class Declaration:
     """The games that are really played for each round. Release 0.7 did not store it."""
     is_continuous: bool = False
     """Whether self-play runs until it is stopped."""
+    stage_hashes: Mapping[str, str] = field(default_factory=dict)
+    """By work type, a hash of all that its stage depends on. A stage that does not name its files is left out."""
 
     def plays_in_batches(self, stage: str) -> bool:
         """Return whether the stage plays several games at once, so that a small item wastes its machine."""

@@ -28,6 +28,8 @@ from ringraft.state.training.totals import TOTAL_MAX, Totals
 ORIGINS_SINCE = 8
 """The command version that introduced origins and exclusions."""
 POSITIONS_SINCE = 9
+ROLLED_BACK = "abandoned by a rollback"
+"""Marks the exclusions that rollbacks make. Only those are lifted by a later rollback."""
 SEARCHES_MAX = 8
 """Up to this many files and items are searched for in a page's bytes. With more, decoding the page is quicker."""
 PAGES_SPARE = 256

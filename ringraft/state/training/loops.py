@@ -18,7 +18,7 @@ from ringraft.state.queue.records import Item, ItemSpec, is_for_leader
 from ringraft.state.times import rfc3339
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import COUNT_MAX, excluded_games, games_of, span_of
+from ringraft.state.training.datasets import COUNT_MAX, excluded_games, games_of, last_window
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, is_untrained
 from ringraft.state.training.records import CampaignOrder, LoopRecord, TrainingTables
@@ -184,11 +184,10 @@ def with_new_games(tables: TrainingTables, loop: LoopRecord, size: WindowSize) -
 
 def _games_at_last_training(tables: TrainingTables, key: str, born: int) -> int | None:
     """Return a dataset's games up to the end of the run's last window. None if the run has not trained on it."""
-    for number in reversed(generations.numbers(tables, key)):
-        span = span_of(tables.generations[key, number])
-        if span is not None and not generations.is_abandoned(tables, key, number):
-            return span.end.games if span.born == born else None
-    return None
+    window = last_window(tables, key)
+    if window is None or window.span.born != born:
+        return None
+    return window.span.end.games
 
 
 def next_generation(tables: TrainingTables, loop: LoopRecord) -> int:

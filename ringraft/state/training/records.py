@@ -191,6 +191,8 @@ class EndlessOrder:
     """No self-play starts while this many games wait for their first training or are being played. 0 is no limit."""
     max_lag: Annotated[int | None, Since(10)] = None
     """The most ``Lag`` of a game that its trainings get. None is no limit."""
+    awaits_first_model: Annotated[bool, Since(13, is_hint=True)] = False
+    """Whether self-play without a model stops at the games of one training."""
 
 
 @record
@@ -519,6 +521,31 @@ class CostRecord(Stored):
     cost: Cost = NO_COST
 
 
+@record
+class EngineStops:
+    """The stops of a loop's engines that had one cause (``training.engine_stops``)."""
+
+    cause: str
+    count: int = 0
+    lost_ms: int = 0
+    """The time of play that their games in flight had taken, as an estimate."""
+
+
+@record
+class EngineUsage:
+    """What became of the engines of a loop's continuous self-play."""
+
+    stops: tuple[EngineStops, ...] = ()
+    warm_up_ms: int = 0
+    """The time from an engine's start to its first games, as last reported."""
+    killed: int = 0
+    """The engines that had not exited at the end of their grace period."""
+    killed_item: str = ""
+    """The item of the last one. It is cleared when that worker's next engine exits in time."""
+    killed_node: str = ""
+    killed_wall_ms: int = 0
+
+
 @stored("usage", key=lambda one: one.loop_id, since=7, part_of=PartOf.LOOP)
 class UsageRecord(Stored):
     """What a loop has cost. It changes with every item, so it is not part of the larger ``LoopRecord``."""
@@ -532,6 +559,9 @@ class UsageRecord(Stored):
     attempts_ms: Annotated[tuple[tuple[int, ...], ...], Since(12)] = ()
     """For the same stages, the times of the last attempts that completed. Negative for one that lost its machine."""
     failed_items: Annotated[tuple[FailedItems, ...], Since(12)] = ()
+    engines: Annotated[EngineUsage | None, Since(13)] = None
+    play_marks: Annotated[tuple[tuple[int, int], ...], Since(13)] = ()
+    """(``games``, self-play's ``busy_ms``) at the end of each of the last trainings, oldest first."""
 
 
 class RunEnd(StrEnum):
@@ -945,6 +975,8 @@ class GenerationRecord(Stored):
     left_out: StoredTotals | None = None
     """As in ``NewItem``."""
     lag: Annotated[Lag | None, Since(10)] = None
+    abandoned: Annotated[StoredTotals | None, Since(13)] = None
+    """As in ``NewItem``."""
 
 
 @stored("play_stats", key=lambda one: (one.key, one.generation), since=9, part_of=PartOf.RUN)

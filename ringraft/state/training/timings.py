@@ -23,6 +23,7 @@ from ringraft.state.training.datasets import TOTAL_MAX, fixed_window, key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.league import LEAGUES_SINCE
 from ringraft.state.training.records import PaceRecord, StageRecord, Timing, TimingEnd, TrainingTables
+from ringraft.state.training.stage_code import code_of_item
 
 TIMINGS_SINCE = 9
 SELFPLAY = "selfplay"
@@ -48,7 +49,7 @@ class Size(NamedTuple):
 def size_of(tables: TrainingTables, item: Item) -> Size:
     """Changed parameters or code make a new kind, because they may change the time by any factor."""
     new = item.spec.new
-    bundle = b"" if new.game is None else new.game[2]
+    bundle = code_of_item(tables, new)
     ignores_changes, has_leagues = legacy_kinds.ignores_changes(tables), tables.version >= LEAGUES_SINCE
     size = _size_in_config(key_of(new), new.work_type, new.config, bundle, ignores_changes, has_leagues)
     if new.work_type != TRAINING:

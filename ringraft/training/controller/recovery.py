@@ -26,6 +26,7 @@ from ringraft.state.training.decide.loop import WHY_CHARS_MAX
 from ringraft.state.training.decide.protection import recover_loop
 from ringraft.state.training.games import code_number, versions_of
 from ringraft.state.training.runs import is_deleted_since
+from ringraft.state.training.stage_code import is_stage_unchanged
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.versions import check as check_version
 from ringraft.training.planners.loop import Loop
@@ -176,8 +177,11 @@ def _exclusion(tables: Tables, loop: LoopRecord, target: GenerationRecord, by: s
         return None
 
     def changes_self_play(change: RunChange) -> bool:
+        name = registered_name(tables, loop.class_key)
+        if change.versions is not None and not is_stage_unchanged(tables, name, "selfplay", *change.versions):
+            return True
         settings = changes.differences_in(change)
-        return change.versions is not None or any(_reaches_self_play(tables, loop, one) for one in settings)
+        return any(_reaches_self_play(tables, loop, one) for one in settings)
 
     first = next(filter(changes_self_play, changes.changes_after(tables, target)), None)
     selection = Selection(generations=(0, target.number), since_wall_ms=(first or target).wall_ms)

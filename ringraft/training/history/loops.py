@@ -21,7 +21,7 @@ from ringraft.state.records import ACTIVE, FAILED, League, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import board_of, game_of_variant
-from ringraft.state.training.campaigns import is_held_back
+from ringraft.state.training.campaigns import awaits_first_model, is_held_back
 from ringraft.state.training.datasets import Window, games_of, size_of, window_of
 from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.decide.loop import LOOPS_MAX, STAGES
@@ -33,6 +33,7 @@ from ringraft.state.training.loops import campaign_id, live_items, why_delayed, 
 from ringraft.state.view import cost_view, rfc3339, seconds, traffic_view
 from ringraft.training.history.generations import abandoned_view
 from ringraft.training.history.league import league_view
+from ringraft.training.history.pace import engines_view, pace_view
 from ringraft.training.history.plans import Lookup, progress_of
 from ringraft.training.planners import gate
 from ringraft.training.planners.loop_progress import AFTER_GATE, AFTER_PLAY, AFTER_TRAINING
@@ -144,7 +145,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         del report["warning"]
     if final := report.get("final"):
         final["scaled_score"] = scaled_score(final.get("score", {}).get("value"), record)
-    return {
+    view: Loop = {
         "id": record.loop_id,
         "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
         **complete_report(config_of(record), report),
@@ -167,6 +168,11 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "created_at": rfc3339(record.created_wall_ms),
         "ended_at": rfc3339(record.changed_wall_ms if record.has_ended else None),
     }
+    if engines := engines_view(usage):
+        view["engines"] = engines
+    if pace := pace_view(tables, record):
+        view["pace"] = pace
+    return view
 
 
 def _changeable(settings: LoopSettings) -> Json:
@@ -249,6 +255,8 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
         "campaigns": list(map(campaign_id, orders)),
         "is_held_back": record.state == ACTIVE and is_held_back(tables, orders[0]),
     }
+    if found["is_held_back"] and awaits_first_model(tables, record):
+        found["awaits_first_model"] = True
     if warning := report.get("warning"):
         found["warning"] = warning
     if error:

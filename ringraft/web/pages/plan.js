@@ -124,10 +124,11 @@ function setupNotices(setups) {
   return lines.map((line) => notice("blue", line));
 }
 
-const whyHeldBack = ({ settings }) =>
-  settings?.max_lag === 0
-    ? "Self-play starts no more games until the next model, as max_lag=0 asks."
-    : "Self-play waits for the next training, as lead_games asks.";
+function whyHeldBack(report) {
+  if (report.settings?.max_lag === 0) return "Self-play starts no more games until the next model, as max_lag=0 asks.";
+  if (report.awaits_first_model) return "Self-play starts no more games until the first model.";
+  return "Self-play waits for the next training, as lead_games asks.";
+}
 
 /** The text, with a link in place of the item's id, or else after it. */
 function linked(text, workId) {
@@ -214,6 +215,16 @@ function loop(report) {
         games > 0 && ["Self-play games", count(games), `all items ran ${duration(busyS)}, uploads included`],
         report.match_share > 0 && ["Matches", `${Math.round(100 * report.match_share)}%`, "of the items' time"],
         ...useFigures(report.use),
+        report.pace && [
+          "Bottleneck",
+          capitalize(report.pace.bottleneck),
+          `the trainer keeps up with about ${report.pace.trainer_slots} slots (${report.pace.playing_slots} now)`,
+        ],
+        report.engines && [
+          "Engine stops",
+          count(report.engines.stops),
+          `cost about ${duration(report.engines.lost_s)}, most because ${report.engines.causes[0].cause}`,
+        ],
         Number.isFinite(report.dollars) && [
           "Cost",
           cost(report.dollars),

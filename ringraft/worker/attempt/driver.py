@@ -305,7 +305,11 @@ class Attempt:
         trace.serve(span.context)
         CAUSE.set(self.loop_id)
         try:
-            with contextlib.nullcontext() if self._bundle is None else bundles.in_use(self._bundle):
+            with contextlib.ExitStack() as held:
+                # An engine may go on with the files of an earlier version.
+                for sha256 in (self._bundle, None if self._engine is None else self._engine.bundle):
+                    if sha256 is not None:
+                        held.enter_context(bundles.in_use(sha256))
                 while self.state.phase is not Phase.DONE:
                     self.handle(await self._perform(self.state.phase))
             if self._bundle is not None:

@@ -24,6 +24,7 @@ from ringraft.games import manifest, points, viewer
 from ringraft.games.document import Plain
 from ringraft.games.loop_settings import LoopSettings
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, data_matcher
+from ringraft.games.stage_hashes import hash_stages
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.training import play_stats
 from ringraft.state.training.match_counts import COUNTS
@@ -161,10 +162,11 @@ def check(source: Path, options: Options) -> Report:
     with check_directory(wanted, lambda: report.directory is not None) as (root, why_temporary):
         try:
             packed = bundle.pack(source, root / "bundle.tar", setup_files=game.setup_files)
+            hash_stages(game, root / "bundle.tar")
             bundle.read_member(root / "bundle.tar", FILE_NAME, manifest.BYTES_MAX)
             bundle.unpack(root / "bundle.tar", root / "bundle")
             stage.stage_in.cache_clear()  # An earlier check may have had other code at this path.
-        except (bundle.BundleError, OSError) as error:
+        except (bundle.BundleError, ManifestError, OSError) as error:
             report.steps += _failed_steps(error)
             return report
         report.steps.append(Step("bundle", "ok", f"{packed.files} files, {packed.size_bytes} bytes"))
@@ -665,6 +667,8 @@ class _Trial:
         if result is None:
             return []
         self._selfplay_s, self._selfplay_row = self._report.steps[-1].seconds, len(self._report.steps) - 1
+        if self._game.is_continuous and result["engine"].get("killed"):
+            self._report.warnings.append(result["warning"])
         rows = result.get("rows")
         self._totals["total_games"] += result["games"]
         self._totals["total_rows"] += rows if type(rows) is int and rows > 0 else 0

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from ringraft.base import invocation
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed, raised
-from ringraft.base.item_fields import GRACE_DEFAULT_S
+from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S, GRACE_DEFAULT_S
 from ringraft.state.training.results import UNPLAYED_GAMES
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.scratch import in_thread
@@ -39,6 +39,8 @@ from ringraft.worker.reporting.logs import ItemLog
 ASK_AGAIN_S: Final = 1.0
 OVERDUE_REPORTS: Final = 10
 """An engine is suspended when its item has been due for this many times ``report_s``, because it cannot be sent."""
+EARLY_REPORTS: Final = 10
+EARLY_REPORT_S_MIN: Final = 5.0
 TIMEOUT_SHARE: Final = 0.8
 """An item with games ends after this share of its time limit, because a timeout would lose them."""
 SILENCE_FACTOR: Final = 5
@@ -77,6 +79,13 @@ class Succession(Protocol):
 def silence_limit_s(longest_silence_s: float | None) -> float:
     """Return when an engine without a time limit hangs. ``longest_silence_s`` is None until its first games."""
     return FIRST_SILENCE_S if longest_silence_s is None else max(SILENCE_S_MIN, SILENCE_FACTOR * longest_silence_s)
+
+
+def report_interval_s(item: Mapping[str, Any], stream: Stream) -> float:
+    """Return the length of a report. Games without a model are fast, and a loop wants few, so it hears sooner."""
+    if stream.model is not None or not (item.get("origin") or {}).get("loop"):
+        return stream.report_s
+    return min(stream.report_s, max(EARLY_REPORT_S_MIN, stream.report_s / EARLY_REPORTS))
 
 
 async def is_continuous(executor: Executor, context: RunContext) -> bool:
@@ -122,7 +131,7 @@ class ContinuousProgram(Program):
         self._pool, context, is_new = pool, self.context, self._engine is None
         try:
             await pool.admit(self._executor, self._item, context, self._gpus, is_warm=False)
-            self._engine = self._engine or Engine(context)
+            self._engine = self._engine or Engine(context, self._executor.bundle_of(self._item))
             self.context = replace(context, workdir=self._engine.context.scratch)
             make_directories(self.context)
             await prepare_item(self._executor, self._item, context, surroundings)
@@ -228,7 +237,7 @@ class ContinuousProgram(Program):
         """Wait until the item has a successor, which is returned, or the engine has exited."""
         begun_s, due_since_s = self._loop.time(), math.inf
         limit_s = TIMEOUT_SHARE * (self._item.get("timeout_s") or math.inf)
-        report_s = min(stream.report_s, limit_s / 2) if self._is_report else math.inf
+        report_s = min(report_interval_s(self._item, stream), limit_s / 2) if self._is_report else math.inf
         ask_at_s = begun_s + report_s
         while engine.exit_code is None or self._asking is not None:
             now_s = self._loop.time()
@@ -291,8 +300,13 @@ class ContinuousProgram(Program):
         self._stopper.attach(engine, lambda: None)
         if self._hang is not None:
             self._stopper.print_stacks(engine.pid, self._log.note)
-        grace_s = self._item.get("grace_s")
-        self._stopper.stop(GRACE_DEFAULT_S if grace_s is None else grace_s)
+        self._stopper.stop(self._grace_s)
+
+    @property
+    def _grace_s(self) -> float:
+        if (grace_s := self._item.get("grace_s")) is not None:
+            return float(grace_s)
+        return ENGINE_GRACE_DEFAULT_S if self._hang is None else GRACE_DEFAULT_S
 
     def _check_silence(self, engine: Engine) -> None:
         """The time limits of its items do not end a hung engine, because each new model begins another item."""
@@ -327,11 +341,19 @@ class ContinuousProgram(Program):
             about["warms_up"] = True
         else:
             about["game_us"] = round(1e6 * run_s / games)
+        about["warm_up_ms"] = round(1000 * (engine.first_games_s or run_s))
         if self._why_stopped or self._is_signalled:
             about["stopped"] = self._why_stopped or "its worker was told to stop"
         if fault is not None and not has_successor:
             about["crashed"] = True
         warning = {} if fault is None else {"warning": fault.error[:ERROR_CHARS_MAX]}
+        if engine.was_killed and fault is None:
+            about["killed"] = True
+            warning["warning"] = (
+                f"selfplay was killed, because it had not exited {self._grace_s:g} s after SIGTERM, so finished games "
+                "may be lost; make it exit sooner, or raise selfplay.grace_s in game.yaml"
+            )
+            self._log.note(f"warning: {warning['warning']}")
         return {"engine": about, "seed": engine.command.seed, **warning}
 
     def _unplayed(self, games: int) -> dict[str, int]:

@@ -45,7 +45,7 @@ _BROKEN_LINE: Final = re.compile(rb"""^[ \t]*\{\s*["']?file\b.*""", re.MULTILINE
 class Engine:
     """The process and its announced files. Its owner must ``end`` it."""
 
-    def __init__(self, context: RunContext) -> None:
+    def __init__(self, context: RunContext, bundle: str | None = None) -> None:
         """Create its directories beside those of its first item, which has ``context``. Raises OSError."""
         directory = context.run.with_name(f"engine-{secrets.token_hex(6)}.process")
         self.context = replace(
@@ -53,6 +53,10 @@ class Engine:
         )
         self.command: Command | None = None
         """The one that it was started with."""
+        self.bundle = bundle
+        """The SHA-256 of the code that it was started from."""
+        self.was_killed = False
+        """Whether it got SIGKILL, because it had not exited after SIGTERM."""
         self.items = 0
         self.earlier_games = 0
         """Those of its items that have ended."""
@@ -155,6 +159,7 @@ class Engine:
             self._session.terminate()
 
     def kill(self) -> None:
+        self.was_killed |= self._is_stopping and self.pid is not None
         if self._session is not None:
             self._session.kill()
 

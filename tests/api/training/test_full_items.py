@@ -93,7 +93,7 @@ async def test_a_match_on_a_share_of_a_card_starts_beside_self_play(run):
     match = '{command: [match, "{candidate}", "{opponent}"], requirements: {gpu: {count: 0.25}}}'
     await run.add(selfplay=selfplay("requirements: {gpu: {count: 0.75}}"), match=match)
     await run.join("w1", slots=2, gpus=1)
-    await run.post("/loop/start", **TOY, **ENDLESS, num_games=FULL)
+    await run.post("/loop/start", **TOY, **ENDLESS, num_games=FULL, lead_games=0)
     training = await run.until(lambda item: item["work_type"] == "training")
     await run.take("w1", "selfplay")
     await run.finish(training)

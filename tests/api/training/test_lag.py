@@ -169,6 +169,8 @@ async def test_rejected_models_do_not_age_the_games_of_the_best(run, kind):
 async def test_max_lag_holds_and_wastes_no_game_with_rejections_failures_and_too_little_data(run, kind, max_lag, seed):
     fleet = Fleet(run, seed, wins=0.4, faults=0.1)
     await fleet.start(kind, max_lag=max_lag)
+    await fleet.until(2)
+    fleet.idle_slots = 0  # Self-play has waited for the first model.
     await fleet.until(6)
     played = set(fleet.players)
     await fleet.until(8)
@@ -221,7 +223,7 @@ async def test_slots_that_wait_for_the_next_model_are_explained_and_ask_for_no_m
 
 async def test_a_training_waits_for_an_item_that_hangs_only_when_its_games_would_get_too_old(run):
     fleet = Fleet(run, wins=1)
-    await fleet.start("endless", max_lag=1)
+    await fleet.start("endless", max_lag=1, lead_games=0)
     await fleet.fill()
     hung = fleet.running.pop()
     await fleet.until(1)

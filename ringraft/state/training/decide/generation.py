@@ -154,6 +154,7 @@ def with_trained(
             is_from_state=resumes,
             span=new.span,
             left_out=new.left_out,
+            abandoned=new.abandoned,
             lag=lag.measure(tables, item, given or b""),
             position=span.end.items if (span := span_of(new)) else after.totals.items,
             has_state=has_state,

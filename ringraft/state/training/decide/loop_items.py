@@ -23,9 +23,9 @@ from ringraft.state.model import (
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent
 from ringraft.state.queue.records import Item
-from ringraft.state.training import failed_items, generations, loops
+from ringraft.state.training import engine_stops, failed_items, generations, loops
 from ringraft.state.training.campaign_workers import fails_alone
-from ringraft.state.training.continuous import CONTINUOUS_SINCE
+from ringraft.state.training.continuous import CONTINUOUS_SINCE, is_continuous
 from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of, span_of
 from ringraft.state.training.decide import league
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
@@ -33,7 +33,7 @@ from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.history_entries import POINTS_SINCE, GateMatch, gate_fields, new_entry
 from ringraft.state.training.league import has_failed_against_member
 from ringraft.state.training.match_counts import COUNTS, MATCH_DETAILS_SINCE
-from ringraft.state.training.records import CANCELLED, DONE, FAILED, Failures, TrainingTables
+from ringraft.state.training.records import CANCELLED, DONE, FAILED, EngineUsage, Failures, TrainingTables
 from ringraft.state.training.results import games_played, trained_model, wants_more_games
 
 HISTORY_MAX = 100
@@ -44,6 +44,8 @@ NO_MODEL = "it completed without a model: write exactly one artifact, or name th
 
 LOST_OUTCOMES = ("expired", "released", "superseded")
 ATTEMPTS_KEPT = 32
+PLAY_MARKS_SINCE = 13
+PLAY_MARKS_KEPT = 3
 
 
 def by_loop(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> list[list[Change]]:
@@ -70,6 +72,7 @@ class LoopFollower(LoopChanges):
                 loop.count_time(old)
                 loop.count_attempt(old, new)
                 loop.count_failure(old, new)
+                loop.count_engine(old, new)
             if old is not None and not old.is_leased and new.is_leased:
                 loop.take_back_time(old, new)
             if new.end is None and (old is None or old.end is not None):
@@ -94,6 +97,8 @@ class LoopFollower(LoopChanges):
         old, new = pending.grant, leased.grant
         if old is not None and new is not None and old.token == new.token and old.started_log_ms is not None:
             self._add_time(leased, old.started_log_ms - old.expires_log_ms)
+            if self._usage.engines is not None and is_continuous(self._tables, leased):
+                self._usage = replace(self._usage, engines=engine_stops.take_back_loss(self._usage.engines))
             attempts_ms = self._attempts_ms(leased)
             if lost := [place for place, time_ms in enumerate(attempts_ms) if time_ms < 0]:
                 self._set_attempts(leased, attempts_ms[: lost[-1]] + attempts_ms[lost[-1] + 1 :])
@@ -112,6 +117,11 @@ class LoopFollower(LoopChanges):
     def count_failure(self, leased: Item, after: Item) -> None:
         counts = failed_items.with_attempt(self._tables, self.record, self._usage.failed_items, leased, after)
         self._usage = replace(self._usage, failed_items=counts)
+
+    def count_engine(self, leased: Item, after: Item) -> None:
+        if self._tables.version >= engine_stops.ENGINE_STOPS_SINCE and is_continuous(self._tables, leased):
+            engines = engine_stops.count_attempt(self._usage.engines or EngineUsage(), leased, after, self._at.wall_ms)
+            self._usage = replace(self._usage, engines=engines)
 
     def _attempts_ms(self, item: Item) -> tuple[int, ...]:
         return dict(zip(STAGES, self._usage.attempts_ms, strict=False)).get(item.spec.new.work_type, ())
@@ -238,6 +248,9 @@ class LoopFollower(LoopChanges):
             entry = new_entry(number - 1, number, model.hex(), games=games, positions=positions, losses=losses)
             self._report(history=[*self._history(), entry][-HISTORY_MAX:])
             self.record = replace(self.record, trained=number, trained_games=seen, gates=record.gates + 1)
+            if self._tables.version >= PLAY_MARKS_SINCE:
+                marks = (*self._usage.play_marks, (self._usage.games, self._usage.busy_ms[STAGES.index(GAMES)]))
+                self._usage = replace(self._usage, play_marks=marks[-PLAY_MARKS_KEPT:])
         elif not wants_more_games(result):
             self.record = replace(record, avoided=item.grant.node_id.lower() if item.grant else "")
             self._count_try(Purpose.TRAIN, item, item.error or NO_MODEL)

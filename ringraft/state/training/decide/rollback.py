@@ -23,7 +23,7 @@ from ringraft.state.training.decide.dataset import with_state
 from ringraft.state.training.decide.exclusion import with_rules
 from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
 from ringraft.state.training.decide.promotion import promote_in
-from ringraft.state.training.exclusions import excluding, including, rules_of
+from ringraft.state.training.exclusions import ROLLED_BACK, excluding, including, rules_of
 from ringraft.state.training.generations import Ranges, abandoned_by, is_within
 from ringraft.state.training.health import health_of
 from ringraft.state.training.pages import summary_of
@@ -44,8 +44,6 @@ GAPS_MAX = 16
 """The most stretches of such games that one range of generations spares. Each costs a rule."""
 ROLLBACKS_MAX = 100
 """The most rollbacks of a variant or an experiment that were followed by a new generation."""
-WHY = "abandoned by a rollback"
-"""Marks the exclusions that rollbacks make. Only those are lifted by a later rollback."""
 
 Records = dict[RecordId, Any]
 
@@ -152,8 +150,8 @@ def _exclusions(
         if not {one.selection for one in own}.issuperset(parts):
             own = including(own, Selection(generations=(first, last)))
             for selection in parts:
-                own = excluding(own, Exclusion(selection, wall_ms, op.by, WHY))
-    kept = [one for one in rules if one.why != WHY or one in own]
+                own = excluding(own, Exclusion(selection, wall_ms, op.by, ROLLED_BACK))
+    kept = [one for one in rules if one.why != ROLLED_BACK or one in own]
     return (*kept, *(one for one in own if one not in kept))
 
 
@@ -191,7 +189,7 @@ def _without_namesakes(tables: TrainingTables, dataset: DatasetRecord, whole: Se
 
 def _still_abandoned(rules: Sequence[Exclusion], abandoned: Ranges, to: int) -> tuple[Exclusion, ...]:
     """The rules that rollbacks have made, without the generations that lead to ``to``."""
-    own = tuple(one for one in rules if one.why == WHY)
+    own = tuple(one for one in rules if one.why == ROLLED_BACK)
     for last, first in zip((0, *(one[1] for one in abandoned)), (*(one[0] for one in abandoned), to + 1), strict=True):
         own = including(own, Selection(generations=(last + 1, first - 1))) if last + 1 < first else own
     return own
@@ -206,7 +204,7 @@ def rules_for_copy(tables: TrainingTables, key: str, number: int | None = None) 
     if number is not None:
         abandoned = abandoned_by((*ancestry.rollbacks, Rollback(number, ancestry.newest, number, 0)))
         rules = _exclusions(tables, ops.RollBack(key, number), ancestry.abandoned, abandoned, tables.wall_ms)
-    return tuple(replace(one, why=f"{WHY} of {key}") if one.why == WHY else one for one in rules)
+    return tuple(replace(one, why=f"{ROLLED_BACK} of {key}") if one.why == ROLLED_BACK else one for one in rules)
 
 
 def _without_fresh_games(tables: TrainingTables, key: str) -> Records:
@@ -225,7 +223,9 @@ def _answer(
 ) -> dict[str, Any]:
     key = target.key
     best = tables.best_model(key)
-    excluded = sorted(one.selection.generations for one in rules if one.why == WHY and one.selection.generations)
+    excluded = sorted(
+        one.selection.generations for one in rules if one.why == ROLLED_BACK and one.selection.generations
+    )
     if tables.version >= EXACT_SINCE:
         excluded = list(dict.fromkeys(excluded))
     return {

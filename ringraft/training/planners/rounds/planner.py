@@ -137,7 +137,7 @@ class LoopStep:
             progress.repeats += 1
 
     def _replace_unplayed_games(self) -> None:
-        """Play the games that the generation lacks because workers were stopped."""
+        """Play the games that the generation lacks because workers were stopped, or engines played too few."""
         progress = self._progress
         if progress.is_short and self._has_games and self._plays and progress.played < self._settings.num_games:
             self._has_games = False
@@ -279,6 +279,7 @@ class LoopStep:
         played = self._finished(Purpose.PLAY)
         files: list[str] = []
         games = 0
+        has_cancelled = any(item.state == "CANCELLED" for item in played.values())
         for item in played.values():
             own_files = game_files(item.result, item.artifacts)
             if own_files and item.state == "COMPLETED":
@@ -286,6 +287,7 @@ class LoopStep:
                 if data_files(item.result, item.artifacts):
                     games += games_played(item.result, item.config)
                 self._progress.is_short |= UNPLAYED_GAMES in item.reported
+                self._progress.is_short |= has_cancelled and "engine" in item.reported  # See ``controller.surplus``.
         if played and not files:
             return None
         progress = self._progress
@@ -310,7 +312,8 @@ class LoopStep:
         if training.window is not None:
             progress.window_files = training.window["files"]
         if wants_more_games(training.reported) and self._settings.games_from:
-            total_games = (training.window or {}).get("total_games", 0)
+            window = training.window or {}
+            total_games = window.get("total_games", 0) + window.get("abandoned_games", 0)
             return self._wait_for_others_games(work_id, total_games, training.finished_wall_ms)
         progress.waited = None
         if wants_more_games(training.reported):
