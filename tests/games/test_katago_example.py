@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from ringraft.games import viewer
+from ringraft.games import manifest, viewer
 from ringraft.worker.inherited import search_path
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "katago"
@@ -76,6 +76,7 @@ def game(tmp_path):
 def output(game, script, *arguments):
     environment = {"PATH": search_path(), "PYTHONDONTWRITEBYTECODE": "1", "TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD": "1"}
     environment["OMP_NUM_THREADS"] = "1"
+    environment["RINGRAFT_CHECKPOINT_DIR"] = str(game / "saves")
     return subprocess.check_output(["bash", script, *map(str, arguments)], cwd=game, env=environment, text=True)
 
 
@@ -83,13 +84,14 @@ def result(game, script, *arguments):
     return json.loads(output(game, script, *arguments).splitlines()[-1])
 
 
-def train(game, files, total_rows, network="b2c16"):
+def train(game, files, total_rows, network="b2c16", samples_max=10**6, epoch_samples=10**6):
     """One training with batches of 8 and 3 samples for each row, in a directory as clean as an item's."""
     for name in ("shuffled", "scratch", "out"):
         shutil.rmtree(game / name, ignore_errors=True)
-    for name in ("state", "out"):
+    for name in ("state", "out", "saves"):
         (game / name).mkdir(exist_ok=True)
-    return result(game, "train.sh", "state", files, total_rows, "out", "metrics", 5, network, 3, 8, 1)
+    params = (5, network, 3, 8, 1, samples_max, epoch_samples, 2)
+    return result(game, "train.sh", "state", files, total_rows, "out", "metrics", *params)
 
 
 @pytest.fixture
@@ -152,6 +154,37 @@ def test_a_training_is_as_long_as_the_new_rows_in_its_window_allow(trainer):
     """The rows of a training that had too few count for the next. Fewer rows than before mean an imported state."""
     samples = [train(trainer, "window", total).get("samples") for total in (5000, 5010, 5040, 50)]
     assert samples == [300, None, 120, 150]
+
+
+COUNTS_EPOCHS = """
+import os
+from pathlib import Path
+state = Path(options["-traindir"])
+(state / "checkpoint_prev0.ckpt").touch()
+saved = json.loads((state / "checkpoint.ckpt").read_text()) if (state / "checkpoint.ckpt").exists() else {}
+samples += saved.get("global_step_samples", 0)
+if os.path.exists(f"dies-at-{samples}"):
+    sys.exit(1)
+"""
+
+
+def test_a_training_has_a_limit_and_resumes_after_its_last_epoch(trainer):
+    put(trainer / "KataGo/python/train.py", TRAIN.replace("sums = {", COUNTS_EPOCHS + "sums = {"))
+    (trainer / "dies-at-240").touch()
+    with pytest.raises(subprocess.CalledProcessError):
+        train(trainer, "window", 100, samples_max=240, epoch_samples=100)
+    assert os.listdir(trainer / "saves") == ["epoch-2"]
+    shutil.rmtree(trainer / "state")
+    (trainer / "dies-at-240").rename(trainer / "dies-at-80")
+    assert train(trainer, "window", 100, samples_max=240, epoch_samples=100)["samples"] == 240
+    assert sorted(os.listdir(trainer / "state")) == ["checkpoint.ckpt", "network", "rows"]
+
+
+def test_the_real_run_calls_the_same_scripts_on_gpus():
+    small, real = (manifest.parse((EXAMPLE / name).read_bytes()) for name in ("game.yaml", "real.yaml"))
+    for name, stage in real.stages.items():
+        assert tuple(word for word in stage.command if word != "full") == small.stages[name].command
+        assert stage.asks_for_gpu and stage.files == small.stages[name].files
 
 
 def test_a_state_is_not_continued_under_the_name_of_another_network(trainer, capfd):

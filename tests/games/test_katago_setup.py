@@ -102,4 +102,4 @@ def test_an_arm_processor_needs_an_engine_and_downloads_nothing_without_one(mach
 def test_no_stage_falls_back_to_the_cpu(machine):
     bash(machine, "setup.sh")
     for script in ("selfplay.sh", "match.sh", "train.sh"):
-        assert "this stage has a GPU" in bash(machine, script, *["1"] * 12, code=1, CUDA_VISIBLE_DEVICES="0")
+        assert "this stage has a GPU" in bash(machine, script, *["1"] * 13, code=1, CUDA_VISIBLE_DEVICES="0")
