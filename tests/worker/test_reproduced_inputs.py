@@ -52,7 +52,7 @@ async def test_the_present_state_serves_only_if_it_is_older_than_the_attempt():
     [(3, None, "no longer lists 2 of"), (2, None, "which games"), (2, {"positions": [[0, 2]]}, "no longer lists 1 of")],
 )
 async def test_a_window_with_fewer_games_is_not_used(items, inputs, fault):
-    page = {"items": [{"position": 1, "time_ms": 1, "files": [{"sha256": BEST}]}], "next": None}
+    page = {"items": [{"position": 1, "time_ms": 1, "files": [{"sha256": BEST, "bytes": 1}]}], "next": None}
     training = item("training", window={"first": 0, "end": 3, "born": 1, "items": items, "files": items})
     with pytest.raises(InputsGone, match=fault):
         await find_window(Windows(None, Answers(page), ""), Original(training, ATTEMPT, inputs))

@@ -37,7 +37,7 @@ def _planned_games(item: Item) -> int:
 
 
 def _expected_games(tables: Tables, item: Item, games_if_running: int) -> int:
-    if item.is_leased:
+    if item.is_leased and not item.has_exited:
         return games_if_running
     if item.state is COMPLETED:
         games = games_counted(tables, item)

@@ -8,12 +8,11 @@ from typing import Final
 
 from ringraft.responses.training import EngineStopsRow, LoopEngines, LoopPace
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.records import ACTIVE, LoopRecord
+from ringraft.state.records import ACTIVE, LoopRecord, UsageRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import cycle_of, is_held_back
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.loops import campaign_id, live_items
-from ringraft.state.training.records import UsageRecord
 
 PLAY, TRAIN = STAGES.index("selfplay"), STAGES.index("training")
 TRAININGS_READ: Final = 3

@@ -32,7 +32,9 @@ class Trainer:
 
     def play(self, content, name="games.bin"):
         sha256 = self.remote.put([content], len(content), name, FileName(name)).sha256
-        self.items.append({"time_ms": 1000 * (len(self.items) + 1), "files": [{"sha256": sha256}]})
+        self.items.append(
+            {"time_ms": 1000 * (len(self.items) + 1), "files": [{"sha256": sha256, "bytes": len(content)}]}
+        )
         return sha256
 
     async def play_one_file_a_game(self):
@@ -45,7 +47,7 @@ class Trainer:
         files = Files(self.remote)
         kept = await Staging(files).keep(None, Sources(self.root, self.root, out, collect=True), lambda _: None)
         files.close()
-        listed = [{"sha256": sha256.hex()} for sha256, _ in data_files({}, kept.artifacts)]
+        listed = [{"sha256": sha256.hex(), "bytes": size} for sha256, size in data_files({}, kept.artifacts)]
         self.items.append({"time_ms": 1000 * (len(self.items) + 1), "files": listed})
         assert kept.artifacts[-1]["packed"] > 1
         return kept.artifacts[-1]["sha256"]
@@ -87,6 +89,19 @@ async def test_only_new_files_are_fetched_and_a_copy_that_a_program_changed_is_r
     assert [path.read_text() for path in second] == ["1", "2", "3", "4"] and second[1].stat().st_ino == inode
     assert [path.stat().st_mtime for path in second] == [2, 3, 4, 5] and {one.name for one in second} == {"games.bin"}
     assert hashes[2] not in trainer.fetched and trainer.files.store.path(hashes[1]).read_text() == "1"
+
+
+async def test_small_files_are_fetched_in_parts_and_one_that_a_part_lacks_is_fetched_alone(trainer, monkeypatch):
+    async def fetch_small(sizes):
+        for sha256 in list(sizes)[1:]:
+            await trainer.fetch(sha256)
+
+    monkeypatch.setattr(window, "PART_FILES", 3)
+    monkeypatch.setattr("ringraft.worker.files.staging.MANY_FILES", 2)
+    trainer.fetch_small = fetch_small
+    hashes = [trainer.play(b"%d" % number) for number in range(6)]
+    assert [path.read_text() for path in await trainer.stage(0, 6)] == list("012345")
+    assert [hashes.index(sha256) for sha256 in trainer.fetched] == [1, 2, 4, 5, 0, 3] and not trainer.missing
 
 
 async def test_copies_go_when_they_leave_the_window_but_not_while_a_training_reads_them(trainer, monkeypatch):
