@@ -8,6 +8,7 @@
     python -m bench.engine fifty            one run on 50 cards, for the lag
     python -m bench.engine one_gpu          the large network with its trainings and matches on one card; 20 minutes
     python -m bench.engine one_machine      the same on one machine of four cards; 7 minutes
+    python -m bench.engine week             KataGo's real run for a week of virtual time; see bench/week.py
 
 The engine is a stand-in that sleeps as a GPU computes (``stand_in.py``), many times as fast as it would. An endless
 loop with default settings runs it as continuous self-play, or with --items as ordinary items. Each slot stands for one
@@ -49,7 +50,7 @@ from typing import Any, NamedTuple
 
 from rich.console import Console
 
-from bench import stand_in
+from bench import stand_in, week
 from bench.cluster import plan_nodes, run_command
 from chaos.live.processes import NodeProcess
 from chaos.machine import machine_line
@@ -260,6 +261,8 @@ def show(figures: dict[str, Any]) -> None:
 
 
 def main() -> None:
+    if sys.argv[1:2] == ["week"]:
+        return week.main(sys.argv[2:])
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("case", choices=CASES)
     parser.add_argument("--seconds", type=float, help="how long the loops run; by default 200, or what the case needs")

@@ -63,7 +63,7 @@ class _VerdictOf(Verdicts):
 
 
 class Leader:
-    def __init__(self, example: str) -> None:
+    def __init__(self, example: str, file_name: str = manifest.FILE_NAME) -> None:
         """Start an endless loop with the settings of an example's game.yaml, and with ``SAFEGUARDS``."""
         self.machine = StateMachine(strict=True, version=COMMAND_VERSION)
         self.now_ms = 0
@@ -72,7 +72,7 @@ class Leader:
         self._fits: dict[bytes, Fitted] = {}
         self._watch = Watch(NOTIFY.clear_s)
         self._of_ratings: list[Problem] = []
-        self.game = manifest.parse((EXAMPLES / example / manifest.FILE_NAME).read_bytes())
+        self.game = manifest.parse((EXAMPLES / example / file_name).read_bytes())
         self.apply(ops.Begin("v1"))
         self.do(ops.Configure(Limits(lease_default_ms=LEASE_MS, lease_max_ms=LEASE_MS)))
         self.do(ops.SetReceiver("owner", (b"",), DEFAULT_TOPICS))
