@@ -141,10 +141,10 @@ async def _read_manifest(call: Call, sha256: str) -> manifest.Manifest:
 
 def _check_work(tables: Tables, version: GameRecord) -> list[str]:
     """Return the warnings for the game's loops, campaigns and schedules. Raises Problem if one cannot follow."""
-    verdict = check_version(tables, version)
-    if verdict.refusal is not None:
-        raise Problem("conflict", verdict.refusal)
-    return verdict.warnings
+    compatibility = check_version(tables, version)
+    if compatibility.refusal is not None:
+        raise Problem("conflict", compatibility.refusal)
+    return compatibility.warnings
 
 
 async def _manifest(call: Call, sha256: str) -> tuple[manifest.Manifest, dict[str, str]]:

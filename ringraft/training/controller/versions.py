@@ -42,7 +42,7 @@ NAMED_MAX: Final = 10
 """The most obstacles in a refusal, and the most warnings in an answer."""
 
 
-class Verdict(NamedTuple):
+class Compatibility(NamedTuple):
     refusal: str | None
     """Names the work that runs now and could not run on the version, each with its way out."""
     warnings: list[str]
@@ -86,7 +86,7 @@ def follow(tables: Tables, loop: LoopRecord) -> ChangeLoop | None:
 # -- checking a version ------------------------------------------------------------------------------------------
 
 
-def check(tables: Tables, version: GameRecord, *, besides: str = "") -> Verdict:
+def check(tables: Tables, version: GameRecord, *, besides: str = "") -> Compatibility:
     """Hold a version against its game's unfinished loops, except ``besides``, and its campaigns and schedules.
 
     Work that cannot run on the current version either only gets a warning, so that it never holds up a repair.
@@ -111,7 +111,7 @@ def check(tables: Tables, version: GameRecord, *, besides: str = "") -> Verdict:
     refusal = None
     if obstacles:
         refusal = f"{version.name} keeps its current version. {'. '.join(_first(obstacles))}"
-    return Verdict(refusal, _first(warnings))
+    return Compatibility(refusal, _first(warnings))
 
 
 def _first(texts: Sequence[str]) -> list[str]:

@@ -1,6 +1,8 @@
-"""What a loop with an end has done so far. It is stored in the config of its next step, beside its settings.
+"""What a loop with an end has done so far.
 
-During an upgrade, workers of earlier releases read and write the same fields.
+Such a loop is a chain of *steps*. Each is a work item that waits for a round of other items, records how they ended,
+and adds the next round and the next step (``rounds/planner.py``). ``Progress`` is all that one step hands to the next,
+in that step's config. Earlier releases read and write the same fields during an upgrade, so their names cannot change.
 """
 
 from __future__ import annotations
@@ -22,16 +24,25 @@ AFTER_LAST_MATCHES: Final = "end"
 class Progress(ConfigPart):
     ALWAYS_STORED = ("generation", "best", "first", "tries", "positions", "promoted")
 
+    # -- where the loop is --
+
     loop: str = ""
     """The loop's id, which is that of its first step."""
     step: str = START
+    """The round that this step waits for."""
     plan: int = 0
-    """The number of the step."""
+    """The number of this step, which ends its id."""
+    resumed: bool = False
+    """Whether this step repeats one that has failed."""
     generation: int = 0
-    """How many models the loop has judged."""
+    """How many models this loop has judged. The run may have had others before."""
     first_generation: int = 0
-    """The run's number of the current generation, less ``generation``. Release 0.2 left it at 0."""
+    """Added to ``generation``, it gives the run's number of the current generation. Release 0.2 left it at 0."""
     history: Sequence[Mapping[str, Any]] = ()
+    """A report on each of the newest judged models, oldest first."""
+
+    # -- its models, each as a SHA-256 --
+
     best: str | None = None
     """The loop's best model, which need not be the run's."""
     promoted: str | None = None
@@ -39,42 +50,59 @@ class Progress(ConfigPart):
     first: str | None = None
     """The opponent of the final match."""
     earlier: Earlier | None = None
+    """The former best models that are opponents in rating games."""
     choices: int = 0
-    """How often the best model had been set from outside when the last step was taken."""
-    resumed: bool = False
-    """Whether this step repeats one that has failed."""
+    """The run's rollbacks and promotions by hand up to the last step. After another, the round is dropped."""
+
+    # -- what makes ids and seeds differ --
+
     repeats: int = 0
-    """How often work was repeated, which needs new ids and seeds."""
+    """How often a round was added again. Its items then need new ids and seeds."""
     past: Sequence[int] = ()
-    """``RunGames.past`` at the start of a loop with a ``seed``, unless its run was new. It is a part of the seeds."""
+    """(generations, self-play items) of the run before a loop with a ``seed``, so that it replays no earlier games."""
+    retrained: Sequence[int] = ()
+    """Mixed into the training's seed. It changes after a model that could not play, and after a timeout."""
+
+    # -- self-play and training --
 
     played: int = 0
+    """The self-play games of the current generation."""
     ahead: int = 0
-    """The games that were played for the current generation, and for the next one."""
+    """The games that were played for the next generation during this one's training."""
     is_short: bool = False
-    """Whether one of their items was stopped before it had its games."""
+    """Whether a self-play item was stopped before it had all its games."""
     window_files: int | None = None
+    """The number of files in the last training's window."""
     files: Sequence[str] | None = None
+    """The window itself, only in a loop without a dataset (``legacy.file_lists``)."""
     files_left_out: int = 0
-    """The size of the last window. A loop without a dataset has the other two instead (``legacy.file_lists``)."""
+    """The files that did not fit into ``files``."""
     tries: int = 0
-    """The failed trainings since the last repeat."""
-    retrained: Sequence[int] = ()
-    """A part of the training's seed, which changes after a model that could not play, and after a timeout."""
+    """The failed trainings of this round."""
     waited: Sequence[int] | None = None
-    """With ``games_from``: the waits for games, those since the last new game, and the games so far."""
+    """While it waits for the games of ``games_from``: (waits, waits since the last new game, games so far)."""
+
+    # -- the gate --
 
     candidate: str | None = None
+    """The model that is being judged."""
     positions: float | None = None
+    """The positions that its training reported."""
     losses: Sequence[float | None] | None = None
+    """(policy loss, value loss) of its training."""
     judged: Sequence[Any] = ()
+    """The gate's games in earlier steps, as the fields of a ``Tally``."""
     by_worker: Mapping[str, Any] | None = None
-    """The games of the candidate's gate in earlier steps, as a ``Tally`` and as a ``Ledger``."""
+    """The same games by worker, as a stored ``checking.Ledger``."""
     checked: Sequence[str] = ()
-    """While both models play themselves: the id and the error of the gate's item that failed."""
+    """(id, error) of a failed item of the gate, while both models play themselves to show which one is broken."""
+
+    # -- for the status --
 
     first_error: str | None = None
+    """The first failure among the newest rating games."""
     warning: str | None = None
+    """A doubt about the last gate or the final match, such as repeated games."""
 
     @property
     def number(self) -> int:
