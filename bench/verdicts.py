@@ -1,14 +1,18 @@
 """Checks the ratings and the verdict against known strengths, with the product's own rules. Only games are simulated.
 
-    python -m bench.verdicts                       ten worlds, in most of which Elo does not add up; about 4 minutes
+    python -m bench.verdicts                       every world of worlds.py
     python -m bench.verdicts --only bonus --runs 20
-    python -m bench.verdicts --scatter 0 30 62             false answers if models scatter, for wins and points
     python -m bench.verdicts --planners --generations 20   loops and campaigns through their planners, where Elo holds
     python -m bench.verdicts --tables --generations 20     2, 3 and 4 players, with unequal seats, ties and void games
 
-Each world (``worlds.py``) has 100 seeded runs of 60 generations, and the first 40 go on to 300. ``held`` is the share
-of the runs whose 95 % interval had the true gain at 10, 60 and 300 generations. It should be 90 % or more, and at most
-5 % of the runs without a gain should ever read "Yes".
+For a world, the first four figures are shares of the time from generation 20 on, in percent:
+
+    yes      the trend reads "Yes", while the last third of the run truly gained 100 Elo; the aim is 80
+    wrong    the trend's answer is false for the generations that it names; the aim is at most 5
+    late     the trend reads "Yes", although the last third gained less than 10 Elo
+    held     the 95 % interval of the gain over the first model has the truth
+    behind   the promotions since the model that this gain is about
+    games    all games of a run
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ from typing import Any, Final
 from rich.console import Console
 from rich.progress import track
 
-from bench import scatter, world_runs
+from bench import world_runs
 from bench.worlds import WORLDS
 from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.state.training.match_counts import count_places
@@ -38,10 +42,10 @@ from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.fit import rate_sums
-from ringraft.training.ratings.statistics import ELO_SCALE, ELO_SHOWN_MAX, elo_of, expected_score
+from ringraft.training.ratings.run_matches import Run as Models
+from ringraft.training.ratings.statistics import ELO_SCALE, elo_of, expected_score
 from ringraft.training.ratings.sums import ResultSums
-from ringraft.training.ratings.verdict import Run as Models
-from ringraft.training.ratings.verdict import verdict
+from ringraft.training.ratings.verdict import examine
 from ringraft.training.stages.results import result_of
 
 GAME: Final = {"board_type": "toy", "num_players": 2, "source": "executor"}
@@ -51,9 +55,7 @@ SELFPLAY_GAMES: Final = 200
 """Games for each training: the default of a loop. A campaign's default is ten times that, with more rating games."""
 EVERY_LOOK_UNTIL, LOOK_EVERY = 20, 50
 RUNS: Final = {10: 200, 50: 100, 200: 40}
-WORLD_RUNS: Final = 100
-LONG_SHARE: Final = 0.4
-"""The share of a world's runs that go on to 300 generations."""
+WORLD_RUNS: Final = 40
 CURVES: Final = ("none", "steady", "stops")
 FIRST_SEAT_ELO: Final = 100.0
 """At a table, the first seat has this advantage over the last, and the others lie evenly between."""
@@ -178,7 +180,7 @@ class Run:
             generations = {self.models[-1]: len(self.models)} if has_table else {}
             standing = Standing(best=self.best, earlier=self.earlier, generations=generations, **self.facts)
             if self.best is not None:
-                schedule = Schedule.of(self.models, self.bests, self.models[0], self.best, self.last_milestone)
+                schedule = Schedule.of(self.models, self.bests, self.models[0], self.last_milestone)
                 standing = replace(standing, milestones=schedule)
             step = PLANNERS[plan["config"]["planner"]](plan["work_id"], plan["config"], done, standing)
             if "promote" in step.result:
@@ -254,14 +256,16 @@ def simulate(case: Case, seed: int) -> Outcome:
         is_due = generation <= EVERY_LOOK_UNTIL or generation % LOOK_EVERY == 0 or is_after_milestone
         if generation == case.generations or (is_due and first_yes is None):
             ratings = rate_sums(run.sums, {ANCHOR: ANCHOR_ELO})
-            shown = verdict(ratings, Models(run.models[:generation], run.best, run.bests, is_training=True))
+            shown = examine(ratings, Models(run.models[:generation], run.best, run.bests, is_training=True))
             first_yes = first_yes or (generation if shown.state == "gaining" else None)
             was_uneven |= ratings.uneven_score is not None
     row = ratings.of(run.best) if run.best else None
     gain, true_gain = None, 0.0
-    if shown.model is not None and shown.gain is not None:
-        gain = shown.gain.score.elo
-        true_gain = min(ELO_SHOWN_MAX, run.true_elo(shown.gain.model, shown.gain.opponent))
+    if shown.gain is not None:
+        gain = shown.gain.lead.elo
+        true_gain = sum(run.true_elo(match.model, match.opponent) for match in shown.gain.matches)
+        if any(match.lead.elo.is_lower_bound for match in shown.gain.matches):
+            true_gain = min(true_gain, gain.high)
     return Outcome(
         None if row is None else abs(row.elo - ANCHOR_ELO - run.true_elo(row.model, ANCHOR)) <= row.error,
         None if row is None else abs(row.elo - run.strength[row.model]) <= row.error,
@@ -326,21 +330,10 @@ def _seeds(name: str, runs: int, first: int = 0) -> Iterable[int]:
 def measure_worlds(options: argparse.Namespace) -> Iterator[tuple[str, int, Mapping[str, Any]]]:
     """Yield the name, the number of runs and the figures of each world."""
     runs = options.runs or WORLD_RUNS
-    _, short, long = world_runs.CHECKED
     for name, world in WORLDS.items():
         if options.only in name:
-            lengths = ((seed, long if seed < LONG_SHARE * runs else short) for seed in _seeds(name, runs))
-            seen = [world_runs.watch(world, seed, length, options.options) for seed, length in lengths]
-            yield name, runs, world_runs.summarize(world, seen)
-
-
-def measure_scatter(options: argparse.Namespace) -> Iterator[tuple[str, int, Mapping[str, Any]]]:
-    """Yield the same for each world with each scatter, for wins and for points."""
-    runs = options.runs or WORLD_RUNS
-    for name, world in scatter.worlds(options.scatter):
-        if options.only in name:
-            seen = [scatter.watch(world, seed, options.options) for seed in _seeds(name, runs, options.first_seed)]
-            yield name, runs, scatter.summarize(world, seen)
+            seen = [world_runs.watch(world, seed, options.options) for seed in _seeds(name, runs, options.first_seed)]
+            yield name, runs, world_runs.summarize(seen)
 
 
 def measure_cases(options: argparse.Namespace) -> Iterator[tuple[str, int, Mapping[str, Any]]]:
@@ -358,13 +351,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--options", type=json.loads, default={}, help='loop settings, such as {"rating_share": 0.1}')
     parser.add_argument("--planners", action="store_true", help="run the cases that go through the planners instead")
     parser.add_argument("--tables", action="store_true", help="run those that are played seat by seat instead")
-    parser.add_argument("--scatter", type=float, nargs="+", metavar="ELO", help="only count answers, at these scatters")
-    parser.add_argument("--first-seed", type=int, default=0, help="of the runs with --scatter")
+    parser.add_argument("--first-seed", type=int, default=0, help="of the runs in each world")
     parser.add_argument("--generations", type=int, nargs="+", default=list(RUNS), help="of these two kinds of cases")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     measure = measure_cases if options.planners or options.tables else measure_worlds
-    for name, runs, figures in (measure_scatter if options.scatter else measure)(options):
+    for name, runs, figures in measure(options):
         text = f"{name:<34}" + "  ".join(f"{key} {value!s:>5}" for key, value in figures.items())
         print(json.dumps({"case": name, "runs": runs, **figures}) if options.json else text, flush=True)
     return 0

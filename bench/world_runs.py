@@ -1,41 +1,43 @@
 """An endless loop with default settings in a simulated world, and what a user who keeps looking at it is told.
 
-The gate, the choice of matches, the fit and the verdict are the product's. The planners' steps are left out, because
-they would take four times as long as all the rest.
+The gate, the choice of matches and the verdict are the product's. The planners' steps and the fit of the ratings are
+left out, because they would take most of the time, and neither answer uses a rating.
 """
 
 from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import numpy as np
 
 from bench.worlds import Player, World
-from ringraft.responses.ratings import Verdict
 from ringraft.state.training.results import with_replaced
-from ringraft.training.history.lines import Line, run_of, verdict_of
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.milestones import Schedule
-from ringraft.training.ratings import decline
-from ringraft.training.ratings.elo import Ratings
-from ringraft.training.ratings.fit import rate_sums
+from ringraft.training.ratings import trend
+from ringraft.training.ratings.elo import Rating, Ratings
+from ringraft.training.ratings.gain import Gain
 from ringraft.training.ratings.results import GameResult
-from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Decision, Tally
+from ringraft.training.ratings.run_matches import Run
+from ringraft.training.ratings.statistics import Decision, Tally
 from ringraft.training.ratings.sums import ResultSums
-from ringraft.training.ratings.verdict import has_outclassed_first
+from ringraft.training.ratings.verdict import Findings, State, examine
 
 ANCHOR: Final = "random"
 ANCHOR_SKILL: Final = 200.0
-CHECKED: Final = (10, 60, 300)
-"""The generations at which the intervals are compared with the truth."""
-LOOKS: Final = frozenset((*CHECKED, 2, 3, 4, 6, 9, 14, 21, 32, 48, 72, 108, 162, 243))
-"""From one look to the next, the run grows by about half."""
-EVERY_LOOK_UNTIL: Final = 21
-"""Until its first "Yes", a run that gains is looked at after each of so many generations."""
+FIRST_LOOK: Final = 20
+LOOKS: Final = 15
+"""The looks at one run. They are evenly spaced, and each seed starts them at another generation."""
+GAINING_ELO: Final = 100.0
+STOPPED_ELO: Final = 10.0
+"""A run is gaining if its level rose by the former over its last third, and has stopped below the latter."""
+LEAGUE_MEMBERS: Final = 4
+LONG_ROUNDS: Final = 60
+"""With several deals a round, a generation's self-play costs as much as this many rounds."""
 ITEM_GAMES: Final = 2000
 """Each match is one item."""
 
@@ -54,7 +56,7 @@ class WorldRun:
         self._bests: list[str] = []
         self._earlier: tuple[tuple[int, str], ...] = ()
         self._last_milestone: tuple[int, str] | None = None
-        self.is_first_outclassed = False
+        self._is_first_outclassed = False
         self.games = 0
 
     def add_generation(self) -> None:
@@ -75,103 +77,112 @@ class WorldRun:
         if gate.decide(tally) is Decision.BETTER:
             self._earlier = with_replaced(self._earlier, best)
             self._bests.append(model)
-        for item in self._make_matches(generation, games + tally.games):
+        size = games + tally.games if self._world.deals == 1 else LONG_ROUNDS
+        for item in self._make_matches(generation, size):
             config = item["config"]
             self._play(item["work_id"], config["candidate"], config["opponent"], config["num_games"])
+        if self._last_milestone is not None and self._last_milestone[0] == generation:
+            self._is_first_outclassed = self.look().is_first_outclassed
 
     def _make_matches(self, generation: int, games: int) -> list[dict[str, Any]]:
         best = self._bests[-1]
-        schedule = Schedule.of(self._models, set(self._bests), self._bests[0], best, self._last_milestone)
-        schedule = replace(schedule, is_first_outclassed=self.is_first_outclassed)
-        judge = replace(self._judge, standing=replace(self._judge.standing, best=best, milestones=schedule))
+        schedule = Schedule.of(self._models, set(self._bests), self._bests[0], self._last_milestone)
+        schedule = replace(schedule, is_first_outclassed=self._is_first_outclassed)
+        league = self._bests[-LEAGUE_MEMBERS:] if self._world.has_league else []
+        standing = replace(self._judge.standing, best=best, milestones=schedule, league=league)
+        judge = replace(self._judge, standing=standing)
         if milestone := judge.milestone_matches("", best, games, None):
             self._last_milestone = generation, best
-        return judge.rating_matches("", best, self._earlier, games, generation, None) + milestone
+        return judge.rating_matches("", self._models[-1], best, self._earlier, games, generation, None) + milestone
 
     def _play(self, work_id: str, candidate: str, opponent: str, games: int, *, is_gate: bool = False) -> Tally:
-        tally = self._draw(candidate, opponent, games)
+        tally = self._world.play(self._players[candidate], self._players[opponent], games, self._random)
         self.games += games
         agents, counts = (candidate, opponent), (tally.wins, tally.draws, tally.losses)
         result = GameResult(work_id, self._variant, work_id, "evaluation", self.games, agents, counts, gate=is_gate)
         self._sums.add([replace(result, point_sums=tally.points)])
         return tally
 
-    def _draw(self, candidate: str, opponent: str, games: int) -> Tally:
-        return self._world.play(self._players[candidate], self._players[opponent], games, self._random)
+    def look(self) -> Findings:
+        sums = self._sums
+        rows = [Rating(self._variant, model, 0, 0, 0, 0, 0, 0, is_pinned=False) for model in self._models]
+        ratings = Ratings(rows, pairings=sums.copy_pairings(), milestones=sums.milestones, players=sums.players)
+        return examine(ratings, Run(self._models, self._bests[-1], set(self._bests), is_training=True))
 
-    def look(self) -> Verdict:
-        """Return the verdict, and tell the planner which opponents are distant, as the leader does."""
-        ratings = rate_sums(self._sums)
-        opponents = [ANCHOR, *(model for _, model in self._earlier)]
-        distant = decline.distant_opponents(ratings, self._bests[::-1], opponents)
-        self._judge = replace(self._judge, standing=replace(self._judge.standing, distant=distant))
-        return self._verdict_on(ratings)
+    def _level(self, model: str) -> Player:
+        return self._players[model].without_scatter
 
-    def _verdict_on(self, ratings: Ratings) -> Verdict:
-        numbers = {model: number for number, model in enumerate(self._models, 1)}
-        rated = {row.model: row for row in ratings.rows if row.model in numbers}
-        line = Line(numbers, [], self._bests[-1], ratings, None, rated)
-        line = replace(line, bests=frozenset(self._bests), is_training=True)
-        self.is_first_outclassed = has_outclassed_first(ratings, run_of(line))
-        return verdict_of(line)
+    def recent_gain(self) -> float:
+        """Return the skill by which the level has truly risen over the last third of the run."""
+        older = self._models[trend.opponent_place(len(self._models) - 1)]
+        return self._level(self._models[-1]).skill - self._level(older).skill
 
-    def true_elo(self, generation: int, older: int) -> float:
-        player, opponent = (self._players[self._models[number - 1]] for number in (generation, older))
-        return self._world.true_elo(player, opponent)
+    def is_wrong(self, findings: Findings) -> bool:
+        """Return whether the levels of the generations that the trend names are on the other side of its limit."""
+        if findings.trend is None:
+            return False
+        pairs = ((self._level(match.model), self._level(match.opponent)) for match in findings.trend.matches)
+        margin = statistics.fmean(self._world.true_margin(*pair) for pair in pairs)
+        flat = findings.trend.flat_margin
+        holds = {State.GAINING: margin > flat, State.PLATEAU: margin < flat, State.LOSING: margin < -flat}
+        return not holds.get(findings.state, True)
+
+    def holds(self, gain: Gain) -> bool:
+        """Return whether the interval has what endless matches between the same models would show."""
+        measure = self._world.true_margin if self._world.has_points else self._world.true_elo
+        truth = sum(measure(self._players[match.model], self._players[match.opponent]) for match in gain.matches)
+        lead = gain.lead.interval
+        has_no_high = any(match.lead.interval.is_lower_bound for match in gain.matches)
+        return lead.low <= truth and (has_no_high or truth <= lead.high)
+
+    def promotions_since(self, model: str) -> int:
+        return self._bests[::-1].index(model)
 
 
 @dataclass(slots=True)
 class Seen:
-    """What a user saw of one run."""
+    """What a user saw of one run. Each list has an entry for each look at which it applies."""
 
-    holds: dict[int, bool] = field(default_factory=dict)
-    """By generation: whether the gain's interval had the truth. Absent if the first model does not play."""
-    holds_recent: dict[int, bool] = field(default_factory=dict)
-    games: dict[int, int] = field(default_factory=dict)
-    first_yes: int | None = None
-    has_false_yes: bool = False
+    yes: list[bool] = field(default_factory=list)
+    wrong: list[bool] = field(default_factory=list)
+    late: list[bool] = field(default_factory=list)
+    held: list[bool] = field(default_factory=list)
+    behind: list[int] = field(default_factory=list)
+    games: int = 0
 
 
-def watch(world: World, seed: int, generations: int, settings: Mapping[str, Any]) -> Seen:
+def watch(world: World, seed: int, settings: Mapping[str, Any]) -> Seen:
     run, seen = WorldRun(world, seed, settings), Seen()
-    for generation in range(1, generations + 1):
+    every = math.ceil((world.generations - FIRST_LOOK) / LOOKS)
+    for generation in range(1, world.generations + 1):
         run.add_generation()
-        awaits_yes = world.gain > 0 and seen.first_yes is None and generation <= EVERY_LOOK_UNTIL
-        if generation not in LOOKS and not awaits_yes:
+        if generation < FIRST_LOOK or (generation + seed) % every:
             continue
-        verdict = run.look()
-        if verdict["state"] == "gaining":
-            seen.first_yes = seen.first_yes or generation
-            seen.has_false_yes |= world.has_no_gain(generation)
-        if generation not in CHECKED:
-            continue
-        seen.games[generation] = run.games
-        played = verdict["generation"]
-        for holds, shown, older in (
-            (seen.holds, None if run.is_first_outclassed else verdict["gain"], verdict["first_generation"]),
-            (seen.holds_recent, verdict["recent_gain"], verdict["since_generation"]),
-        ):
-            if shown and played and older and older != played:
-                high = math.inf if shown["high"] == ELO_SHOWN_MAX else shown["high"]
-                holds[generation] = shown["low"] <= run.true_elo(played, older) <= high
+        findings = run.look()
+        is_yes = findings.trend is not None and findings.state is State.GAINING
+        if round(run.recent_gain()) >= GAINING_ELO:
+            seen.yes.append(is_yes)
+        seen.wrong.append(run.is_wrong(findings))
+        seen.late.append(is_yes and run.recent_gain() < STOPPED_ELO)
+        if findings.gain is not None:
+            seen.held.append(run.holds(findings.gain))
+            seen.behind.append(run.promotions_since(findings.gain.model))
+    seen.games = run.games
     return seen
 
 
-def summarize(world: World, runs: Sequence[Seen]) -> dict[str, Any]:
-    """Return the shares of runs in percent. A median of None means that most runs never read "Yes"."""
+def summarize(runs: Sequence[Seen]) -> dict[str, Any]:
+    """Return the figures that ``bench.verdicts`` explains."""
 
-    def held(by_run: Sequence[Mapping[int, bool]]) -> list[int | None]:
-        columns = ([holds[generation] for holds in by_run if generation in holds] for generation in CHECKED)
-        return [round(100 * statistics.fmean(column)) if column else None for column in columns]
+    def mean(by_run: Iterable[Sequence[int]], factor: int = 100) -> float | None:
+        looks = [look for of_run in by_run for look in of_run]
+        return round(factor * statistics.fmean(looks), 1) if looks else None
 
-    never = max(LOOKS) + 1
-    first_yes = statistics.median_low(run.first_yes or never for run in runs)
-    false_yes = round(100 * statistics.fmean(run.has_false_yes for run in runs), 1)
-    games = ([run.games[generation] for run in runs if generation in run.games] for generation in CHECKED)
     return {
-        "held": held([run.holds for run in runs]),
-        "recent_held": held([run.holds_recent for run in runs]),
-        "false_yes": false_yes if world.has_no_gain(max(LOOKS)) else None,
-        "median_first_yes": None if first_yes == never else first_yes,
-        "games": [round(statistics.fmean(column)) for column in games if column],
+        "yes": mean(run.yes for run in runs),
+        "wrong": mean(run.wrong for run in runs),
+        "late": mean(run.late for run in runs),
+        "held": mean(run.held for run in runs),
+        "behind": mean((run.behind for run in runs), factor=1),
+        "games": round(statistics.fmean(run.games for run in runs)),
     }

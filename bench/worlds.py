@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
-from typing import Final, NamedTuple
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from bench.month.truth import elo_on
 from ringraft.games.points import PointSums, Sums
 from ringraft.training.ratings.statistics import ELO_SCALE, Tally, elo_of, expected_score
 
@@ -35,6 +37,10 @@ class Player(NamedTuple):
     style: int = 0
     """1 if its rare rounds are wins, and -1 if they are losses."""
 
+    @property
+    def without_scatter(self) -> Player:
+        return self._replace(skill=self.skill - self.offset, offset=0.0)
+
 
 @dataclass(frozen=True, slots=True)
 class World:
@@ -53,6 +59,16 @@ class World:
     scatter: float = 0.0
     """The standard deviation of the models around the run's level, in Elo."""
     has_points: bool = False
+    curve: Callable[[int], float] | None = None
+    """The level at each generation, for a trainer that goes on from its own state whatever the gate says."""
+    correlation: float = 0.0
+    """That of a model's scatter with its parent's."""
+    deals: int = 1
+    """Those of a round for points. They shrink its luck, and leave fewer rounds."""
+    draws: float = 0.0
+    """The share of games that are drawn whoever plays."""
+    has_league: bool = False
+    generations: int = 120
 
     def train(self, parent: Player | None, generation: int, random: np.random.Generator) -> Player:
         offset = self.scatter * float(_heavy_tailed(random, 1)[0]) if self.scatter else 0.0
@@ -61,6 +77,9 @@ class World:
             return Player(FIRST_SKILL + offset, 0, offset, style)
         is_gaining = self.gains_until is None or generation <= self.gains_until
         level = parent.skill - parent.offset + self.gain * is_gaining
+        if self.curve is not None:
+            level = FIRST_SKILL + self.curve(generation) - self.curve(1)
+        offset = self.correlation * parent.offset + math.sqrt(1 - self.correlation**2) * offset
         return Player(level + offset, (parent.depth or 0) + 1, offset, style)
 
     def play(self, player: Player, opponent: Player, games: int, random: np.random.Generator) -> Tally:
@@ -68,13 +87,17 @@ class World:
             return Tally(*random.multinomial(games, self.chances(player, opponent)).tolist())
         rare = (random.random((2, games)) < RARE_CHANCE) - RARE_CHANCE
         styles = (player.style * rare[0] - opponent.style * rare[1]) / math.sqrt(RARE_CHANCE * (1 - RARE_CHANCE))
-        leads = self._lead(player, opponent) / ELO_PER_POINT + styles + _heavy_tailed(random, games)
+        luck = (styles + _heavy_tailed(random, games)) / math.sqrt(self.deals)
+        leads = self._lead(player, opponent) / ELO_PER_POINT + luck
         lead, wins = Sums(games, float(leads.sum()), float(leads @ leads)), int((leads > 0).sum())
         return Tally(wins, 0, games - wins, points=PointSums(lead, Sums(games), lead))
 
-    def has_no_gain(self, generation: int) -> bool:
-        """Return whether a "Yes" at this generation is false: no skill was gained in the newer half of the run."""
-        return self.gain <= 0 or (self.gains_until is not None and generation >= 2 * self.gains_until)
+    def true_margin(self, player: Player, opponent: Player) -> float:
+        """Return what the player earns per game beyond an even result."""
+        if self.has_points:
+            return self._lead(player, opponent) / ELO_PER_POINT
+        win, draw, _ = self.chances(player, opponent)
+        return win + (draw - 1) / self.players
 
     def chances(self, player: Player, opponent: Player) -> tuple[float, float, float]:
         """Return the chances of a win, a draw and a loss, with one seat against all others."""
@@ -85,11 +108,11 @@ class World:
             win, loss = gets_blunder * (1 - blunders), blunders * (1 - gets_blunder)
             return win, 1 - win - loss, loss
         win = (1 - self.luck) * expected_score(self._lead(player, opponent), self.players) + self.luck / self.players
-        return win, 0.0, 1 - win
+        return (1 - self.draws) * win, self.draws, (1 - self.draws) * (1 - win)
 
     def true_elo(self, player: Player, opponent: Player) -> float:
         """Return the Elo that an endless match would show."""
-        if not (self.luck or self.has_blunders):
+        if not (self.luck or self.has_blunders or self.draws):
             return self._lead(player, opponent)  # ``elo_of`` would clamp it.
         win, draw, _ = self.chances(player, opponent)
         return elo_of(win + draw / self.players, self.players)
@@ -108,14 +131,30 @@ def _heavy_tailed(random: np.random.Generator, count: int) -> NDArray[np.float64
     return random.standard_t(TAIL_FREEDOM, count) * math.sqrt(1 - 2 / TAIL_FREEDOM)
 
 
+STEADY: Final = World(curve=lambda generation: 10 * generation, scatter=62, has_gate=False)
+"""Its last third gains 100 Elo until generation 30, and 400 at the end."""
+FLAT: Final = World(scatter=62, has_gate=False)
+HARD_CASES: Final[dict[str, dict[str, Any]]] = {
+    "": {},
+    ", gate": {"has_gate": True},
+    ", gate and league": {"has_gate": True, "has_league": True},
+    ", four players": {"players": 4},
+    ", points": {"has_points": True},
+    ", 50 deals": {"has_points": True, "deals": 50},
+    ", scatter 120": {"scatter": 120},
+    ", correlated": {"correlation": 0.8},
+    ", 90% draws": {"draws": 0.9},
+}
 WORLDS: Final = {
-    "Elo holds, fast": World(gain=30),
-    "Elo holds, slow": World(gain=12, has_gate=False),
-    "four players": World(gain=30, players=4),
+    "KataGo's g170": replace(STEADY, curve=lambda generation: elo_on(generation / 10), generations=300),
+    "small game": World(curve=lambda generation: -1200 * math.exp(-generation / 20), scatter=62),
+    "slow, gate": World(curve=lambda generation: 2 * generation, scatter=62, generations=300),
+    **{f"steady{name}": replace(STEADY, **changes) for name, changes in HARD_CASES.items()},
+    **{f"flat{name}": replace(FLAT, **changes) for name, changes in HARD_CASES.items()},
+    "from the best model": World(gain=30),
     "luck": World(gain=30, luck=0.2),
+    "blunders": World(gain=30, has_blunders=True, has_gate=False),
     "bonus": World(gain=12, bonus=80),
-    "draws": World(gain=30, has_blunders=True, has_gate=False),
-    "no gain": World(),
     "bonus alone": World(bonus=80),
     "bonus after the gain": World(gain=30, gains_until=20, bonus=80),
     "forgetting": World(gain=-2, bonus=80, has_gate=False),

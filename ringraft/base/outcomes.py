@@ -10,13 +10,6 @@ from ringraft.run_key import UNNAMED
 ELO_SHOWN_MAX: Final = 1200.0
 """The Elo of a score is clamped to this. No practical number of games can measure a larger one."""
 RUNS_SHOWN: Final = 5
-AHEAD_OF_FIRST: Final = "Clearly stronger than generation"
-NO_GAIN_SHOWN: Final = "No gain was shown"
-EXACT_ANSWERS: Final = {AHEAD_OF_FIRST: "Stronger, recent gain not confirmed", NO_GAIN_SHOWN: "No gain shown"}
-"""A verdict's detail that begins with one of these keys is its own answer, and the value is its short form.
-
-The ``answer`` of its state would mislead there, but programs may rely on it.
-"""
 
 ACTIVITY_BEFORE_STEP = {"judge": "training", "promote": "gate", "end": "final match"}
 """A loop's ``step`` is the one that runs next. The other steps wait for games."""
@@ -68,9 +61,11 @@ def failures_text(row: Mapping[str, Any], *, is_recent: bool) -> str:
 def elo_text(elo: Mapping[str, Any], unit: str = " Elo", sign: str = "+") -> str:
     """The Elo of a score with its interval. A perfect score sets only one bound."""
     value, low, high = (f"{round(elo[part]):{sign}d}" for part in ("value", "low", "high"))
-    if elo["high"] == ELO_SHOWN_MAX and elo["value"] in (elo["low"], elo["high"]):
+    if elo["low"] == -ELO_SHOWN_MAX and elo["high"] == ELO_SHOWN_MAX:
+        return f"{value}{unit} (no bounds)"
+    if elo["high"] >= ELO_SHOWN_MAX and elo["value"] in (elo["low"], elo["high"]):
         return f"at least {low}{unit}"
-    if elo["low"] == -ELO_SHOWN_MAX and elo["value"] in (elo["low"], elo["high"]):
+    if elo["low"] <= -ELO_SHOWN_MAX and elo["value"] in (elo["low"], elo["high"]):
         return f"at most {high}{unit}"
     if elo["high"] == ELO_SHOWN_MAX:
         return f"{value}{unit} ({low} or more)"
@@ -112,7 +107,7 @@ def points_text(points: float, sign: str = "-") -> str:
 
 def gain_text(verdict: Mapping[str, Any]) -> str | None:
     """The figure beside a verdict's answer. A voter of release 0.7 sends no ``lead``."""
-    if verdict.get("fall") or not verdict["gain"]:
+    if not verdict["gain"] or (verdict.get("fall") and "stronger" not in verdict):
         return None
     if (lead := verdict.get("lead")) is None:
         return f"{elo_text(verdict['gain'])} at generation {verdict['generation']}"
@@ -127,26 +122,43 @@ def score_text(score: Mapping[str, Any]) -> str:
     return f"{mean_text(score['points'])} at generation {score['generation']}"
 
 
-def short_answer(verdict: Mapping[str, Any]) -> str:
-    """Return the answer to whether the models are getting stronger, in a few words."""
-    exact = (answer for start, answer in EXACT_ANSWERS.items() if verdict.get("detail", "").startswith(start))
-    return next(exact, str(verdict["answer"]))
+def first_answer(verdict: Mapping[str, Any]) -> Mapping[str, str]:
+    """Return ``answer`` and ``detail`` on whether the best model is stronger. A voter of release 0.8 has only one."""
+    words: Mapping[str, str] = verdict.get("stronger", verdict)
+    return words
 
 
 def answer_text(verdict: Mapping[str, Any]) -> str:
-    """The answer to whether the models are getting stronger, with the gain and the generation that has it."""
-    parts = [short_answer(verdict), gain_text(verdict)]
-    if (score := verdict.get("mean_score")) and not verdict.get("fall"):
+    """Whether the best model is stronger than the first, with the gain and the generation that has it."""
+    parts = [first_answer(verdict)["answer"], gain_text(verdict)]
+    if score := verdict.get("mean_score"):
         parts.append(f"a mean score of {score_text(score)}")
     return ", ".join(filter(None, parts))
 
 
 def verdict_text(verdict: Mapping[str, Any]) -> str:
     """That answer, and its reason."""
-    if verdict["detail"].startswith(tuple(EXACT_ANSWERS)):
-        score = verdict.get("mean_score")
-        return str(verdict["detail"]) + (f" Its mean score is {score_text(score)}." if score else "")
-    return f"{answer_text(verdict)}. {verdict['detail']}"
+    return f"{answer_text(verdict)}. {first_answer(verdict)['detail']}"
+
+
+def trend_text(verdict: Mapping[str, Any]) -> str | None:
+    """Whether training is still gaining, and the reason. None while it is too early."""
+    trend = verdict.get("trend")
+    return None if trend is None else f"{trend['answer']}. {trend['detail']}"
+
+
+def both_answers(verdict: Mapping[str, Any]) -> str:
+    """The answers without their reasons, for a table's cell."""
+    trend = f"; still gaining: {verdict['trend']['answer']}" if "trend" in verdict else ""
+    return answer_text(verdict) + trend
+
+
+def verdict_lines(verdict: Mapping[str, Any]) -> list[str]:
+    """The questions with their answers."""
+    lines = [f"Stronger than the first model? {verdict_text(verdict)}"]
+    if "trend" in verdict:
+        lines.append(f"Still gaining? {trend_text(verdict)}")
+    return lines
 
 
 def record_text(counts: Mapping[str, Any]) -> str:

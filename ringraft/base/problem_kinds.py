@@ -271,7 +271,8 @@ class Kind(StrEnum):
         "models_collapsed",
         Area.TRAINING,
         "The run has [collapsed](../safeguards.md#how-a-collapse-is-found), or {collapsed_min} models in a row scored"
-        " at most {collapsed_score_max:.0%} in their gates and no check can decide.",
+        " at most {collapsed_score_max:.0%} in their gates and no check can decide, or void games leave a check"
+        " undecided.",
     )
     ROLLED_BACK = "rolled_back", Area.TRAINING, "A loop [went back by itself](../safeguards.md#going-back)."
     GATE_REJECTS = "gate_rejects", Area.TRAINING, "The gate has rejected {rejections_min} or more models in a row."

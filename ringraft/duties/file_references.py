@@ -19,7 +19,7 @@ from ringraft.state.model import COMPLETED, RUN_TYPE, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item, needs_code
 from ringraft.state.tables import Tables
-from ringraft.state.training import datasets
+from ringraft.state.training import datasets, generations, protection
 from ringraft.state.training.deletions import models_of_remains
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.pages import items_of
@@ -247,6 +247,11 @@ def _of_records(tables: Tables) -> Iterator[Reference]:
     for key, lineage in list(tables.lineages.items()):
         yield Reference(MODEL, f"a recent model of {key}", _hex(lineage.models))
         yield _possible(_hex(lineage.files))
+    for key in list(tables.strengths):
+        if first := protection.opponents_from(tables, key):
+            numbers = range(first, generations.newest(tables, key) + 1)
+            opponents = filter(None, (generations.generation(tables, key, number) for number in numbers))
+            yield _possible(_hex([opponent.model for opponent in opponents]))
     for key, dataset in list(tables.datasets.items()):
         yield Reference(STATE, f"the trainer's state of {key}", _hex(dataset.state))
         for volume in volumes_of(tables, dataset):

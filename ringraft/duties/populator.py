@@ -16,12 +16,14 @@ from ringraft.base.run_name import players_of
 from ringraft.duties import weights as factors
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.gpu_throughput import vram_gb
+from ringraft.run_key import RunKey
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state.commands import EndCampaign, HoldCampaigns, SetFactors
 from ringraft.state.queue.decide.control import WEIGHTS_MAX
 from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, worker_refused_because
 from ringraft.state.records import ACTIVE, CampaignRecord, ShapeKey
 from ringraft.state.tables import Tables
+from ringraft.state.training import generations
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.waiting.unmet_demand import runnable_items
 from ringraft.training.campaign_view import counted_games
@@ -92,6 +94,8 @@ class Populator(Duty):
                 if self._tables.deleted_runs:
                     hidden = await self._results.hidden_models(self._tables, config)
                     ratings = [rating for rating in ratings if model_of(rating.model)[0] not in hidden]
+                rejected = never_promoted(self._tables, config)
+                ratings = [rating for rating in ratings if model_of(rating.model)[0] not in rejected]
                 found[config] = ratings, await self._results.first_seen(config)
             except (ArchiveBusy, sqlite3.Error) as fault:
                 log.info("Elo ratings cannot be read now action=populator_waits config=%s fault=%s", config, fault)
@@ -173,6 +177,18 @@ def differs(tables: Tables, types: tuple[tuple[str, int], ...], configs: Factors
         if known[key].weight != weight or moved > POINTS_NOISE:
             return True
     return False
+
+
+def never_promoted(tables: Tables, variant: str) -> set[str]:
+    """Return the models that the gates of a variant's runs have not promoted. A lucky rating of one is no progress."""
+    trained: set[bytes] = set()
+    bests: set[bytes] = set()
+    for key, config in tables.configs.items():
+        if RunKey.of(key).variant == variant:
+            bests.update((config.model, *config.former))
+            if config.promoted_by:
+                trained.update(tables.generations[key, number].model for number in generations.numbers(tables, key))
+    return {model.hex() for model in trained - bests}
 
 
 def only_models(ratings: list[Rating]) -> list[Rating]:

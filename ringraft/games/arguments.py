@@ -66,7 +66,7 @@ DEFAULT_GAMES_MIN, DEFAULT_GAMES_MAX = 400, 10_000
 ELO0, ELO1 = 0.0, 50.0
 ALPHA, BETA = 0.05, 0.05
 RATING_SHARE: Final = 0.2
-"""With 0.1, a default loop that gains 15 Elo a generation has no "Yes" after 20 of them in a quarter of the runs."""
+"""It gives a default loop trend matches of 30 games, whose luck is about as large as the scatter of models."""
 
 SPRT_FIELDS: Final[Mapping[str, Field]] = {
     "num_games": Field(

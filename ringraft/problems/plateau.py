@@ -11,7 +11,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
 from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES
 from ringraft.training.controller.safeguards import BILLION
-from ringraft.training.ratings.decline import FLAT_ELO
+from ringraft.training.ratings.trend import FLAT_ELO
 
 HOUR_MS: Final = 3_600_000
 FLAT: Final = f"the newest third of its models is less than {FLAT_ELO:.0f} Elo stronger than the third before"

@@ -21,26 +21,18 @@ from ringraft.state.records import DONE, PAUSED, Check, LoopRecord, StopCause
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
 from ringraft.training.controller import recovery, safeguards
-from ringraft.training.history.changes import before_changes
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.history.loops import run_or_id, settings_of
-from ringraft.training.ratings.decline import (
-    FLAT_ELO,
-    RECENT_MIN,
-    WARM_UP_GENERATIONS,
-    is_slight,
-    recent_generations,
-)
+from ringraft.training.ratings import trend
+from ringraft.training.ratings.decline import WARM_UP_GENERATIONS, is_slight
 from ringraft.training.ratings.statistics import between_two
 from ringraft.training.ratings.verdict import State
 
 RATINGS_EVERY_S: Final = 10.0
-REJECTIONS_MIN: Final = RECENT_MIN
+REJECTIONS_MIN: Final = trend.SPAN_MIN
 COLLAPSED_MIN: Final = 5
 COLLAPSED_SCORE_MAX: Final = 0.1
 """About 380 Elo below the best model. The models of a plateau score near 0.5."""
-NEW_CHANGE_GENERATIONS: Final = 10
-"""A bad change may give good models for this long, because their windows still hold mostly good games."""
 CHECK_STARTS_S: Final = 90.0
 """A loop's "No" is told after this time, so that a collapse which is about to be confirmed is told only once."""
 BUDGET_FACTOR: Final = 1.5
@@ -75,11 +67,11 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
         return None if _is_being_handled(training) else _collapse(training, loop, cause, fall.strongest)
     if protection.stop_cause(loop) is StopCause.PLATEAU:
         cause = f"{plateau.cause_of_loop(tables, key)}, so its loop has paused itself, as on_plateau says"
-        more = recent_generations(protection.stopped_at(loop, StopCause.PLATEAU))
+        more = trend.span(protection.stopped_at(loop, StopCause.PLATEAU))
         fix = f"to try {more} more generations, run ringraft loop resume {run_or_id(tables, loop)}"
         told, state = f"paused:{protection.stopped_at(loop, StopCause.PLATEAU)}", State.PLATEAU
         strength = protection.strength_of(tables, key)
-        if strength is not None and strength.strongest and strength.recent_gain_elo <= -FLAT_ELO:
+        if strength is not None and strength.strongest and strength.recent_gain_elo <= -trend.FLAT_ELO:
             state, (cause, fix) = State.LOSING, _with_way_back(training, cause, strength.strongest[0])
         return training.problem(Kind.NOT_IMPROVING, WARNING, STALLED[state], cause, fix, loop.changed_wall_ms, told)
     rejected = last_rejected(tables, loop)
@@ -90,7 +82,20 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
         return _collapse(training, loop, cause, _best_generation(tables, key))
     if not training.is_running or gate_problem(training) is not None:
         return None
-    return _plateau_of_loop(training, loop) or _rejections(training, len(rejected))
+    return _undecided_check(training) or _plateau_of_loop(training, loop) or _rejections(training, len(rejected))
+
+
+def _undecided_check(training: Training) -> Problem | None:
+    check = protection.check_of(training.tables, training.key)
+    strength = protection.strength_of(training.tables, training.key)
+    if check is None or not check.void_percent or strength is None or strength.is_level:
+        return None
+    cause = (
+        f"generation {check.generation} seems much weaker than generation {check.opponent}, but on_collapse cannot "
+        f"act, because {check.void_percent}% of the games that should confirm it had no result"
+    )
+    cause, fix = _with_way_back(training, cause, check.strongest)
+    return training.problem(Kind.MODELS_COLLAPSED, ERROR, "may have collapsed", cause, fix, None, "undecided")
 
 
 def _lacks_check(tables: Tables, key: str) -> bool:
@@ -114,9 +119,9 @@ def generation_to_recover(tables: Tables, loop: LoopRecord) -> int | None:
     """The generation that the problem of a collapse advises, or else the strongest. None if no model is rated."""
     advised = 0
     if (fall := protection.fall_of(tables, loop.key)) is not None:
-        advised, _ = _last_good(tables, loop, fall.strongest)
+        advised, _ = recovery.last_good(tables, loop, fall.strongest)
     elif len(_far_weaker(tables, loop, last_rejected(tables, loop))) >= COLLAPSED_MIN:
-        advised, _ = _last_good(tables, loop, _best_generation(tables, loop.key))
+        advised, _ = recovery.last_good(tables, loop, _best_generation(tables, loop.key))
     generation = generations.generation(tables, loop.key, advised)
     if generation is not None and protection.can_go_back_to(tables, generation):
         return advised
@@ -162,18 +167,8 @@ def _collapse(training: Training, loop: LoopRecord, cause: str, strongest: int) 
 def _with_way_back(training: Training, cause: str, strongest: int) -> tuple[str, str]:
     """Return the cause with the change that is suspected, and the step that takes it back."""
     loop = training.loop
-    number, changed = (strongest, "") if loop is None else _last_good(training.tables, loop, strongest)
+    number, changed = (strongest, "") if loop is None else recovery.last_good(training.tables, loop, strongest)
     return cause + (f", after a change of {changed}" if changed else ""), _way_back(training, number)
-
-
-def _last_good(tables: Tables, loop: LoopRecord, strongest: int) -> tuple[int, str]:
-    """Return the generation to go back to, and what has changed since. If nothing has, a recent change is suspected."""
-    earlier = before_changes(tables, loop.key)
-    for number in (strongest, *(one for one in earlier if 0 < strongest - one <= NEW_CHANGE_GENERATIONS)):
-        generation = generations.generation(tables, loop.key, number)
-        if generation is not None and (changed := recovery.changed_since(tables, loop, generation)):
-            return number, changed
-    return strongest, ""
 
 
 def _way_back(training: Training, number: int) -> str:
@@ -202,7 +197,7 @@ def _look(training: Training) -> str:
 def _ends_soon(loop: LoopRecord) -> bool:
     """Such a loop may have ended before its owner reads the advice to pause it."""
     report = unpacked_map(loop.report)
-    return not loop.is_endless and (report.get("generations") or 0) - report.get("generation", 0) < RECENT_MIN
+    return not loop.is_endless and (report.get("generations") or 0) - report.get("generation", 0) < trend.SPAN_MIN
 
 
 def _way_out(training: Training) -> str:
@@ -253,7 +248,8 @@ async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
             continue
         verdict = await verdicts.of(tables, training.key)
         known = None if loop is None else _decline(training, loop)
-        if verdict["state"] == State.LOSING.value and (verdict["generation"] or 0) > WARM_UP_GENERATIONS:
+        is_warmed_up = "trend" in verdict or (verdict["generation"] or 0) > WARM_UP_GENERATIONS
+        if verdict["state"] == State.LOSING.value and is_warmed_up:
             if not _is_being_handled(training) and (known is None or known.severity is not ERROR):
                 found.append(_losing(training, verdict))
         elif loop is None and verdict["state"] == State.PLATEAU.value:
@@ -272,7 +268,10 @@ def still_open(tables: Tables, problems: Sequence[Problem]) -> list[Problem]:
 
 
 def _losing(training: Training, verdict: Verdict) -> Problem:
-    cause = f'the answer to "Getting stronger?" is "{verdict["answer"]}" at generation {verdict["generation"]}'
+    cause = f"generation {verdict['generation']} is weaker than generation {verdict['first_generation']}"
+    if "trend" in verdict:
+        sentence = verdict["trend"]["detail"]
+        cause = sentence[0].lower() + sentence[1:].removesuffix(".")
     strongest = protection.strongest_of(training.tables, training.key)
     cause, fix = _with_way_back(training, cause, strongest[0] if strongest else verdict["first_generation"] or 0)
     keys = State.PLATEAU.value, State.LOSING.value
@@ -281,7 +280,7 @@ def _losing(training: Training, verdict: Verdict) -> Problem:
         return problem
     strength = protection.strength_of(training.tables, training.key)
     if strength is not None and not strength.is_suspect:
-        return replace(problem, notice=None)  # The verdict compares two models, and either may be an outlier.
+        return replace(problem, notice=None)  # One model may be an outlier, and a slow decline is told as a plateau.
     return replace(problem, notice=problem.notice._replace(after_s=CHECK_STARTS_S))
 
 

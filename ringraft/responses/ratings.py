@@ -213,8 +213,14 @@ class VerdictLead(Interval):
 
 
 class Verdict(Words):
+    """`state` and `answer` are those of `trend`. Until there is one, they follow `stronger`."""
+
+    stronger: Words
+    """Is the best model stronger than the first? The answer is `Yes`, `No`, `Not clear` or `Too early`."""
+    trend: NotRequired[Words]
+    """Is training still gaining? `Yes`, `Not lately`, `No` or `Not clear`. From generation 20 on, or with a `fall`."""
     lead: NotRequired[VerdictLead]
-    """The figure to show beside the answer: the gain, or the recent step if that says more. Not after a `fall`."""
+    """The figure to show beside `stronger`."""
     mean_score: NotRequired[MeanPoints]
     """In a game of one player: that of the best model, or else of the newest earlier one that has played."""
     state: Literal["too_early", "unconfirmed", "unclear", "gaining", "plateau", "losing"]
@@ -223,17 +229,17 @@ class Verdict(Words):
     gain: Interval | None
     """From its games against `first_generation`. A perfect score has its `low` as `value`, and 1200 as `high`.
 
-    Once the first model no longer scores, this stays as it was last measured.
+    Once the first model hardly scores, this is a sum of matches. A lower bound above 1200 is also its `high`.
     """
     first_generation: int | None
     recent_gain: Interval | None
-    """The same against `since_generation`. Without a gate, a few models before each of the two count too."""
+    """The trend: the newest third of the models against those up to `since_generation`. Without one, `gain`."""
     since_generation: int | None
     newer_models: int
     uneven_score: NotRequired[float]
     """The score of agents against themselves, if it is clearly not the even 0.5. No rating holds then."""
     fall: NotRequired[Literal["suspected", "confirmed"]]
-    """A model is far below its strongest ancestor. `detail` then begins with that, and includes the gain."""
+    """A model is far below its strongest ancestor. `detail` then begins with that."""
 
 
 class MilestoneScore(TypedDict):

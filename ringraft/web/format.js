@@ -39,12 +39,12 @@ export const percent = (value) => (Number.isFinite(value) ? `${Math.round(value)
 const ELO_SHOWN_MAX = 1200;
 /** Whether an Elo interval is that of a perfect score, or of no point at all. */
 export const isOneBound = ({ value, low, high }) =>
-  (high === ELO_SHOWN_MAX || low === -ELO_SHOWN_MAX) && (value === low || value === high);
+  (high >= ELO_SHOWN_MAX || low <= -ELO_SHOWN_MAX) && (value === low || value === high);
 
 /** The Elo of a score and its interval: "+120" and " (+55 to +186)", or "at least +687" and nothing. */
 export function eloParts({ value, low, high }) {
   if (isOneBound({ value, low, high })) {
-    return [high === ELO_SHOWN_MAX ? `at least ${signed(low)}` : `at most ${signed(high)}`, ""];
+    return [high >= ELO_SHOWN_MAX ? `at least ${signed(low)}` : `at most ${signed(high)}`, ""];
   }
   if (high === ELO_SHOWN_MAX) return [signed(value), ` (${signed(low)} or more)`];
   if (low === -ELO_SHOWN_MAX) return [signed(value), ` (${signed(high)} or less)`];

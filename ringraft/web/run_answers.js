@@ -30,9 +30,10 @@ function answerCard(id, question, answer, headline, ...details) {
 }
 
 function strengthCard(progress) {
-  const { answer, color, headline, range, detail } = strengthVerdict(progress);
+  const { answer, color, headline, range, detail, trend } = strengthVerdict(progress);
   const figure = [headline, range && muted(range)];
-  return answerCard("verdict", "Is it getting stronger?", badge(answer, color), figure, h("p.detail", withCode(detail)));
+  const why = h("p.detail", withCode(detail));
+  return answerCard("verdict", "Has it become stronger?", badge(answer, color), figure, why, trend);
 }
 
 /** What is wrong, as { color, text }, the worst first. The loop's own words count unless a problem has them. */

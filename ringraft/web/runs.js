@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 import { cost, count, duration, NONE, percent, plural, sum } from "./format.js";
 import { planBadge } from "./plans.js";
 import { variantOf } from "./run_key.js";
-import { verdictBadge } from "./strength.js";
+import { trendBadge, verdictBadge } from "./strength.js";
 import { card, meter, muted, table } from "./widgets.js";
 
 /**
@@ -19,7 +19,7 @@ import { card, meter, muted, table } from "./widgets.js";
  * @property {number | null} elo
  * @property {number | null} error
  * @property {boolean} is_provisional
- * @property {{ state: string, answer: string, detail: string, fall?: string }} verdict
+ * @property {{ state: string, answer: string, detail: string, fall?: string, trend?: object }} verdict
  * @property {number} running_items
  * @property {number | null} share
  * @property {number} item_hours
@@ -37,6 +37,7 @@ export function allRunsCard({ items, others }) {
     ["Loop", loopCell, "wide"],
     ["Generations", (run) => count(run.generations), "number wide"],
     ["Stronger?", (run) => verdictBadge(run.verdict)],
+    items.some((run) => run.verdict.trend) && ["Still gaining?", (run) => trendBadge(run.verdict), "wide"],
     ["Elo", eloCell, "number"],
     isBusy && ["Share now", shareCell, "number wide"],
     ["Time so far", (run) => timeCell(run, items), "number wide"],

@@ -7,20 +7,12 @@ import { h } from "./dom.js";
 import { count, duration, eloParts, isOneBound, meanParts, number, percent, plural } from "./format.js";
 import { badge, card, notice, withCode } from "./widgets.js";
 
-const VERDICT_COLORS = { gaining: "green", losing: "red", plateau: "amber", unclear: "amber" };
+const ANSWER_COLORS = { Yes: "green", No: "red", "Not lately": "amber", "Not clear": "amber" };
 const FALLS = { confirmed: ["Collapsed", "red"], suspected: ["Checking a fall", "amber"] };
 const UNEVEN = "Uneven matches";
 const AGE_NOTICED_S = 120;
 const PROBLEMS_S = 3;
 
-/** The same short answers as the command line's, by the start of a verdict's detail. */
-const EXACT_ANSWERS = {
-  "Clearly stronger than generation": "Stronger, recent gain not confirmed",
-  "No gain was shown": "No gain shown",
-};
-
-const shortAnswer = (answer, detail) =>
-  Object.entries(EXACT_ANSWERS).find(([start]) => detail.startsWith(start))?.[1] ?? answer;
 const isRated = (model) => model.elo !== null;
 
 /** The promoted model. Without one, the model with the highest rating. */
@@ -37,14 +29,17 @@ export function ancestry(model, models) {
 }
 
 /**
- * The server's verdict on whether the model is improving. A gain has a `range`.
- * @returns {{ color: string, answer: string, headline: string, detail: string, range?: string }}
+ * The server's verdict on whether the best model is stronger than the first. A gain has a `range`.
+ * `trend` is the line on whether training is still gaining.
+ * @returns {{ color: string, answer: string, headline: string, detail: string, range?: string, trend?: any }}
  */
 export function strengthVerdict(progress) {
   const { models, games } = progress;
   // A node that forwards the request to a voter of an earlier release gets no verdict.
-  const { state, answer, detail, gain, fall } = progress.verdict ?? { answer: "Unknown", detail: "Upgrade the voters." };
-  const shown = { color: VERDICT_COLORS[state] ?? "gray", answer: shortAnswer(answer, detail), detail };
+  const verdict = progress.verdict ?? { answer: "Unknown", detail: "Upgrade the voters." };
+  const { state, gain, fall } = verdict;
+  const { answer, detail } = (fall ? verdict.trend : verdict.stronger) ?? verdict;
+  const shown = { color: ANSWER_COLORS[answer] ?? "gray", answer, detail, trend: !fall && trendLine(verdict.trend) };
   const best = bestModel(progress);
   if (progress.verdict?.uneven_score !== undefined) return { ...shown, color: "red", headline: UNEVEN };
   if (fall) return { ...shown, headline: FALLS[fall][0] };
@@ -68,20 +63,30 @@ export function strengthVerdict(progress) {
   return { ...shown, headline: best && isRated(best) ? `${count(best.elo)} Elo` : "Not rated yet" };
 }
 
-/** The server's verdict in a few words. Uneven matches and a fall go before the gain. */
-export function verdictBadge({ state, answer, detail, fall = null, uneven_score: unevenScore = null }) {
+const answerBadge = ({ answer }) => badge(answer, ANSWER_COLORS[answer]);
+
+function trendLine(trend) {
+  return trend && h("p.detail", { id: "trend" }, "Still gaining? ", answerBadge(trend), " ", trend.detail);
+}
+
+/** Whether the best model is stronger than the first. Uneven matches and a fall go before that. */
+export function verdictBadge({ answer, detail, stronger = null, fall = null, uneven_score: unevenScore = null }) {
   if (unevenScore !== null) return h("span", { title: detail }, badge(UNEVEN, "red"));
-  const shown = fall ? badge(...FALLS[fall]) : badge(shortAnswer(answer, detail), VERDICT_COLORS[state]);
+  const shown = fall ? badge(...FALLS[fall]) : answerBadge(stronger ?? { answer });
   return h("span", { title: detail }, shown);
 }
+
+/** Whether training is still gaining; nothing while it is too early. */
+export const trendBadge = ({ trend = null }) => trend && h("span", { title: trend.detail }, answerBadge(trend));
 
 /** Says so if the ratings of a game with very many models are old. */
 export const ageNotice = ({ ratings_age_s: ageS }) =>
   ageS > AGE_NOTICED_S && notice("amber", `These ratings are ${duration(ageS)} old. New ones are being computed.`);
 
-export function verdictLine({ answer, color, headline, range, detail }) {
+export function verdictLine({ answer, color, headline, range, detail, trend }) {
   const gain = range !== undefined && [h("b", headline), `${range}. `];
-  return h("p", { id: "verdict" }, "Getting stronger? ", badge(answer, color), " ", gain, withCode(detail));
+  const question = "Stronger than the first model? ";
+  return [h("p", { id: "verdict" }, question, badge(answer, color), " ", gain, withCode(detail)), trend];
 }
 
 /** A chart of Elo by generation; null until a model is rated. `withBaselines` adds a line for each fixed opponent. */

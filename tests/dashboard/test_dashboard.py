@@ -10,7 +10,6 @@ import pytest
 import pytest_asyncio
 
 from chaos.providers.server import stand_in
-from ringraft.base.outcomes import EXACT_ANSWERS
 from ringraft.membership.base import Member, MemberState
 from ringraft.state.commands import RegisterNode, Tick
 from ringraft.state.model import Command
@@ -569,12 +568,12 @@ async def test_the_strength_answer_is_the_verdict_of_the_server(page, cluster):
     shown = await page.evaluate(script.format(json.dumps(progress)))
     assert (shown["color"], shown["headline"]) == ("green", f"{gain['value']:+.0f} Elo")
     assert shown["range"] == f" ({gain['low']:+.0f} to {gain['high']:+.0f}) at generation 6"
-    progress["verdict"] |= {"state": "unconfirmed", "answer": "Not confirmed", "gain": None}
+    progress["verdict"] |= {"state": "plateau", "trend": {"answer": "Not lately", "detail": "Why."}}
     shown = await page.evaluate(script.format(json.dumps(progress)))
-    assert (shown["color"], shown["answer"], shown["headline"]) == ("gray", "Not confirmed", "Gain unknown")
-    for start, short in EXACT_ANSWERS.items():
-        progress["verdict"]["detail"] = f"{start} 1."
-        assert (await page.evaluate(script.format(json.dumps(progress))))["answer"] == short
+    assert (shown["color"], shown["answer"]) == ("green", "Yes") and "Not lately" in json.dumps(shown["trend"])
+    progress["verdict"] |= {"state": "unconfirmed", "stronger": {"answer": "Too early", "detail": ""}, "gain": None}
+    shown = await page.evaluate(script.format(json.dumps(progress)))
+    assert (shown["color"], shown["answer"], shown["headline"]) == ("gray", "Too early", "Gain unknown")
     progress["verdict"]["uneven_score"] = 0.75
     shown = await page.evaluate(script.format(json.dumps(progress)))
     assert (shown["color"], shown["headline"]) == ("red", "Uneven matches")

@@ -107,7 +107,7 @@ async def test_the_first_screen_of_a_run_has_its_three_answers(lab, page, tmp_pa
     await page.go("#/run/toy_2p%3Awide")
     progress = await lab.get("/training/progress?config=toy:wide")
     loop = await lab.get(f"/loop/status?id={progress['loop']}")
-    assert await page.column(".answers .badge") == [progress["verdict"]["answer"], "No"]
+    assert await page.column(".answers .badge") == [progress["verdict"]["stronger"]["answer"], "No"]
     assert progress["dollars"] == loop["dollars"] > 0
     text = await page.text("#cost")
     share = re.search(r"Matches took (\d+)%", text)[1]

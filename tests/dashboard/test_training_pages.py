@@ -71,7 +71,7 @@ async def test_a_dozen_runs_fit_on_the_first_screen(run, page, tmp_path):
         assert len(rows) == 12 and max(row["right"] for row in rows) <= width
         assert width < 760 or rows[-1]["bottom"] < 720
     runs = (await ok(run.api.get("/training/runs")))["items"]
-    assert await page.column("#all-runs td:nth-child(4)") == [row["verdict"]["answer"] for row in runs]
+    assert await page.column("#all-runs td:nth-child(4)") == [row["verdict"]["stronger"]["answer"] for row in runs]
     assert {cell.split()[0] for cell in await page.column("#all-runs tbody td:last-child")} == {"$4.00"}
     await page.click("#all-runs a[href='#/training/hex5_2p']")
     await page.shows("#side-by-side", "wide-network-9")
@@ -154,7 +154,7 @@ async def test_a_perfect_score_is_a_bound_and_the_fixed_agents_have_a_chart(run,
     await run.until(lambda item: False)
     await archive(run.api.node)
     await page.go(f"#/training/{KEY}")
-    await page.shows("#verdict", "at least +687 Elo at generation 7")
+    await page.shows("#verdict", "at least +869 Elo at generation 7")
     await page.shows("#agents", "elo milestones")
     async for _ in each_look(page, tmp_path / "milestones"):
         assert len(await boxes(page, "#agents canvas")) == 1

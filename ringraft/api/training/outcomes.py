@@ -8,7 +8,7 @@ from ringraft.api.server.context import ServedNode
 from ringraft.api.training.progress import lines_of
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.problems import Problem
-from ringraft.base.outcomes import cost_text, match_lines, verdict_text
+from ringraft.base.outcomes import cost_text, match_lines, verdict_lines
 from ringraft.run_key import RunKey
 from ringraft.state.queue.decide.item import shortened
 from ringraft.state.records import NoticeRecord
@@ -31,7 +31,7 @@ async def outcome_of(node: ServedNode, notice: NoticeRecord) -> list[str]:
                 if (cost := cost_view(tables.loop_usage[name].cost))["dollars"] is not None:
                     lines.append(f"It cost {cost_text(cost)}.")
                 [line] = await lines_of(node, RunKey.of(loop.key).variant, [loop.key])
-                lines.insert(0, f"Getting stronger? {verdict_text(await asyncio.to_thread(verdict_of, line))}")
+                lines[:0] = verdict_lines(await asyncio.to_thread(verdict_of, line))
             elif notice.topic == "group_finished" and name.startswith(MATCH_PREFIX):
                 await node.replica.wait_archived()
                 lines = match_lines(match) if (match := await finished_match(node.archive, name)) else []

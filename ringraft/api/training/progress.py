@@ -131,9 +131,9 @@ def routes() -> list[Route]:
                   "at `simulations`, and `error` is half of its 95 % interval. A rating `is_provisional` if it "
                   "rests on games that decided a promotion. `verdict` says whether the models that are not abandoned "
                   "are getting stronger: `gain` is the Elo of `generation` over `first_generation`, from their games. "
-                  "`recent_gain` is that of a few models up to it over as many up to `since_generation`. `lead` is "
-                  "the figure to show, which is in points in a game for points. `milestones` has all such "
-                  "scores, and those against fixed agents. `games` counts self-play, "
+                  "`recent_gain` is that of the newest third of the models over those up to `since_generation`. "
+                  "`lead` is the gain in the game's unit, Elo or points. `milestones` has the scores against earlier "
+                  "models and fixed agents. `games` counts self-play, "
                   "and `stats` has the means of its results' `stats` for each generation that played. "
                   + AGE_DOC,
               query={"config": Field(NAME, variants.WHAT, required=True),

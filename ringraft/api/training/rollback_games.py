@@ -22,6 +22,7 @@ from ringraft.state.training.exclusions import ROLLED_BACK, Filter
 from ringraft.state.training.generations import Ranges, is_within
 from ringraft.state.training.pages import items_of, players_of
 from ringraft.state.training.totals import Totals
+from ringraft.training.controller.recovery import WHY_EXCLUDED
 
 
 class Stretch(NamedTuple):
@@ -49,14 +50,14 @@ class Stretch(NamedTuple):
 async def counts(
     call: Call, key: str, before: Sequence[Exclusion], after: Sequence[Exclusion]
 ) -> tuple[int, int] | tuple[None, None]:
-    """Of the games that rollbacks exclude: those that no rule had excluded before, and the others.
+    """Of the games that rollbacks or a new recovery exclude: those that no rule had excluded before, and the others.
 
     None if some volumes were not read in time.
     """
     tables = call.node.replica.machine.tables
     if (dataset := tables.datasets.get(key)) is None:
         return 0, 0
-    own = [one for one in after if one.why == ROLLED_BACK]
+    own = [rule for rule in after if rule.why == ROLLED_BACK or (rule.why == WHY_EXCLUDED and rule not in before)]
     filters = [Filter(one.selection for one in own)]
     filters += (exclusions.filter_with(tables, rules) for rules in (before, [*before, *own]))
     (abandoned, earlier, both), uncounted = await exclusions.count(call, dataset, *filters, wait_s=older_games.SHOW_S)

@@ -26,9 +26,10 @@ def warnings(call: Call, settings: LoopSettings) -> list[str]:
     has_prices = bool(tables.pools) or any(node.price is not None for node in tables.nodes.values())
     if settings.budget and not has_prices:
         found.append("budget counts nothing, because no worker has a price: set node.cost_per_hour on each")
-    if settings.rating_share == 0:
-        active = (name for name in ("on_collapse", "on_plateau") if settings.value_of(name) != "warn")
-        found += (f"with rating_share=0, {name} sees only the games of gates and milestones" for name in active)
+    if settings.rating_share == 0 and settings.on_collapse != "warn":
+        found.append("with rating_share=0, on_collapse sees only the games of gates and milestones")
+    if settings.rating_share == 0 and settings.on_plateau != "warn":
+        found.append("with rating_share=0, on_plateau has no games that could show a plateau: raise rating_share")
     return found
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from ringraft.base.outcomes import even_text, gain_text, points_text, score_text, short_answer
+from ringraft.base.outcomes import even_text, first_answer, gain_text, points_text, score_text, trend_text
 from ringraft.base.run_name import group_hint, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -171,11 +171,12 @@ async def leaderboard(target: Target, run: RunKey | None, limit: int) -> None:
 @cluster_command
 @watchable
 async def progress(target: Target, run: RunKey | None) -> None:
-    """Say whether a run's models are getting stronger.
+    """Say how strong a run is, and whether it still gains.
 
     The default is the most recently active run.
 
-    The gain and its 95 % interval are measured by the newest milestone. The dashboard shows the same answer.
+    The gain is the best model's lead over the first, with its 95 % interval. Whether training is still gaining shows
+    from generation 20 on. The dashboard has the same answers.
 
     \b
     Examples:
@@ -184,8 +185,15 @@ async def progress(target: Target, run: RunKey | None) -> None:
     found, known = await _progress_of(target, run)
     if (verdict := found.get("verdict")) is None:
         raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
-    gain = gain_text(verdict)
-    fields = [("run", found["config"]), ("stronger", short_answer(verdict)), ("gain", gain), ("why", verdict["detail"])]
+    stronger = first_answer(verdict)
+    fields = [
+        ("run", found["config"]),
+        ("stronger", stronger["answer"]),
+        ("gain", gain_text(verdict)),
+        ("why", stronger["detail"]),
+    ]
+    if "trend" in verdict:
+        fields.append(("gaining", trend_text(verdict)))
     if "mean_score" in verdict:
         fields.insert(3, ("mean score", score_text(verdict["mean_score"])))
     answer = {"config": found["config"], "best": found["best"], **verdict}

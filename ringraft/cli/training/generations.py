@@ -163,6 +163,9 @@ def rollback_lines(done: Mapping[str, Any]) -> list[str]:
 
 
 def _excluded_text(done: Mapping[str, Any]) -> str:
+    if done.get("excludes_changed_games") and done["excluded_games"] != 0:
+        count = "all" if done["excluded_games"] is None else f"{done['excluded_games']:,}"
+        return f"{count} that were played by abandoned models, or with the settings or code that were taken back"
     if not done["excluded"]:
         return "none"
     games, players = done["excluded_games"], generations_text(done["excluded"])

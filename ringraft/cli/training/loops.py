@@ -20,7 +20,9 @@ from ringraft.base.outcomes import (
     lead_text,
     outcome_of,
     record_text,
+    trend_text,
     use_text,
+    verdict_lines,
     verdict_text,
 )
 from ringraft.base.problem_kinds import Kind
@@ -161,6 +163,7 @@ def _shown(report: Report) -> Report:
     changes = report.get("run_changes", ())[-CHANGES_SHOWN:]
     return {
         "stronger": report.get("verdict") and verdict_text(report["verdict"]),
+        "gaining": report.get("verdict") and trend_text(report["verdict"]),
         "id": report.get("id"),
         "state": report["state"],
         "why": report.get("why"),
@@ -372,7 +375,7 @@ def _summary(report: Report) -> list[str]:
         record = record_text(final) + _void_text(final) + even_note(report.get("num_players"))
         lines.append(f"In the final match against {opponent}, the best {record}.")
     if report.get("verdict"):
-        lines.append(f"Getting stronger? {verdict_text(report['verdict'])}")
+        lines += verdict_lines(report["verdict"])
     elif history and report.get("config"):
         lines.append(f"To see the gain: ringraft elo progress {report['config']}")
     if report.get("ended_at"):
@@ -590,7 +593,8 @@ async def recover(target: Target, run: RunKey) -> None:
 
 
 def recovery_lines(answer: Report) -> list[str]:
-    lines = [] if answer["rollback"]["status"] == "unchanged" else rollback_lines(answer["rollback"])
+    rollback = {**answer["rollback"], "excludes_changed_games": answer["excludes_changed_games"]}
+    lines = [] if rollback["status"] == "unchanged" else rollback_lines(rollback)
     if answer["restored"]:
         excluded = ", and excluded the games that this affects" if answer["excludes_changed_games"] else ""
         lines.append(f"The recovery changed {answer['restored']}{excluded}. A rollback does not undo that.")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.outcomes import verdict_text
+from ringraft.base.outcomes import trend_text, verdict_text
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import (
@@ -88,6 +88,7 @@ def _print_run(run: Answer, progress: Answer) -> None:
     rollbacks = run.get("rollbacks", ())[-CHANGES_SHOWN:]
     fields = {
         "stronger": progress.get("verdict") and verdict_text(progress["verdict"]),
+        "gaining": progress.get("verdict") and trend_text(progress["verdict"]),
         "run": run["config"],
         "best model": best,
         "Elo": rating_text(rating),

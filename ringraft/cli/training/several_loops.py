@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from ringraft.base.outcomes import answer_text, first_few
+from ringraft.base.outcomes import both_answers, first_few
 from ringraft.cli.support import losses
 from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
@@ -351,4 +351,4 @@ async def _verdict(client: Client, kind: Kind, report: Report) -> Report | None:
 
 
 def _verdict_cell(row: Report) -> str | None:
-    return answer_text(row["verdict"]) if row.get("verdict") else None
+    return both_answers(row["verdict"]) if row.get("verdict") else None

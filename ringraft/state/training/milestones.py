@@ -1,10 +1,10 @@
-"""A *milestone* is a set of fresh games in which a run's newest best models play earlier ones and the fixed agents.
+"""A *milestone* is a set of fresh games in which a run's best model plays earlier ones and the fixed agents.
 
 Ratings add up small steps, which overstates the gain wherever Elo does not hold. A milestone measures it directly.
 
 - ``training/planners/milestones.py`` decides when one is due, and who plays how many games.
 - This module records the run's last one, from the items that a step adds.
-- ``training/ratings/sums.py`` sums their results, and ``training/ratings/verdict.py`` answers from them.
+- ``training/ratings/sums.py`` sums their results, and ``training/ratings/gain.py`` answers from them.
 """
 
 from __future__ import annotations

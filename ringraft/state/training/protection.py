@@ -21,6 +21,8 @@ TRENDS_SINCE = 11
 """The version since which the state has the rise after a fall, and the gain of a plateau."""
 OUTCLASSED_SINCE = 12
 """The version since which it knows that the first model no longer scores."""
+TREND_MATCHES_SINCE = 13
+"""The version since which rejected models are kept as opponents, and checks allow for draws and void games."""
 
 
 def strength_of(tables: TrainingTables, key: str) -> Strength | None:
@@ -66,7 +68,7 @@ def accepted_generation(tables: TrainingTables, key: str) -> int:
     """Return the generation from which a run is judged, because a user has resumed its loop after a fall; or 0."""
     record = tables.strengths.get(key)
     numbers = [0 if record is None else record.strength.accepted]
-    for loop in tables.loops.values():
+    for loop in list(tables.loops.values()):  # Threads call this too.
         if loop.key == key and not loop.has_ended and stop_cause(loop) is not StopCause.COLLAPSE:
             numbers.append(stopped_at(loop, StopCause.COLLAPSE))
     return max((number for number in numbers if not generations.is_abandoned(tables, key, number)), default=0)
@@ -80,6 +82,11 @@ def stopped_at(loop: LoopRecord, cause: StopCause) -> int:
 def lead_points(tables: TrainingTables, key: str) -> float:
     """Return the lead that a run has earned in a game for points, or 0."""
     return tables.strengths[key].strength.lead_points if key in tables.strengths else 0.0
+
+
+def opponents_from(tables: TrainingTables, key: str) -> int:
+    """Return the generation from which all models of a run are kept as opponents, or 0 if none is."""
+    return tables.strengths[key].strength.opponents_from if key in tables.strengths else 0
 
 
 def stop_cause(loop: LoopRecord) -> StopCause | None:

@@ -266,6 +266,10 @@ class Strength:
     """The run's first model no longer scores in milestones."""
     lead_millionths: Annotated[int, Since(12)] = 0
     """In a game for points: the largest sure lead of its models over the anchor or its first model."""
+    opponents_from: Annotated[int, Since(13)] = 0
+    """The files of all generations from this one on are kept for trend matches. It never falls."""
+    check_elo: Annotated[int, Since(13)] = 0
+    """With ``is_suspect``: the fall that a check looks for, which is smaller where games are drawn."""
 
     @property
     def lead_points(self) -> float:
@@ -292,6 +296,8 @@ class Check:
     """After a fall: the older and the newer generation of the last match for a rise. ``step`` is then that match's."""
     rise_elo: Annotated[int, Since(11)] = 0
     """What each generation has gained, if the last such match that has ended found them rising."""
+    void_percent: Annotated[int, Since(13)] = 0
+    """The share of games without a result, if they kept the last check that has ended from deciding."""
 
     @property
     def opponent(self) -> int:

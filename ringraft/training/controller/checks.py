@@ -8,6 +8,7 @@ Before such a fall is undone, a second gauntlet therefore plays the newest of th
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -49,6 +50,8 @@ def advance(tables: Tables, key: str) -> NoteCheck | None:
         if check.loop_id == loop.loop_id:
             return _watch_rise(tables, loop, strength, check)
     checked = 0 if check is None else check.generation
+    if check is not None and check.void_percent:
+        checked += decline.LASTING - 1  # The same models would leave it undecided again.
     too_early = max(decline.WARM_UP_GENERATIONS, protection.accepted_generation(tables, key), checked)
     if not strength.is_suspect or strength.generation <= too_early:
         return None
@@ -95,18 +98,34 @@ def _follow(tables: Tables, key: str, check: Check) -> Check:
     result = unpacked_map(step.end.result)
     if step.end.then is not None:
         return replace(check, step=step.end.then)
-    if result.get("decision", Decision.UNDECIDED) == Decision.UNDECIDED:
-        return replace(check, step="", rise_elo=0)
-    match = result["opponents"][0]
     if any(check.rise_between):
         older, newer = check.rise_between
-        return replace(
-            check, step="", rise_elo=round(match["elo"]["value"] / (newer - older)) if result["passed"] else 0
-        )
-    record = (match["losses"], match["draws"], match["wins"])
-    is_fall = result["passed"] and not decline.is_slight(match, protection.lead_points(tables, key))
-    fall_elo = round(match["elo"]["low"]) if is_fall else 0
-    return replace(check, step="", fall_elo=fall_elo, record=record)
+        rise_elo = result["opponents"][0]["elo"]["value"] / (newer - older) if result.get("passed") else 0
+        return replace(check, step="", rise_elo=round(rise_elo))
+    return _conclude(tables, key, replace(check, step="", void_percent=0), result)
+
+
+def _conclude(tables: Tables, key: str, check: Check, result: Mapping[str, Any]) -> Check:
+    """Return the check with the outcome of its gauntlet.
+
+    Many void games leave a gauntlet undecided. It is a fall all the same if the finished games pass the test, and the
+    suspects would be clearly weaker even if they had won every void game.
+    """
+    matches = result.get("opponents")
+    if not matches:
+        return check
+    if result["decision"] == Decision.UNDECIDED:
+        would_pass = all(match["llr"] >= match["bounds"][1] or not match["games"] for match in matches)
+        if not (would_pass and result["errors"]) or tables.version < protection.TREND_MATCHES_SINCE:
+            return check
+        if any(match["elo"]["low"] < 1 for match in matches):
+            void_share = result["errors"] / (result["errors"] + result["games"])
+            return replace(check, void_percent=math.ceil(100 * void_share))
+    newest = matches[0]
+    check = replace(check, record=(newest["losses"], newest["draws"], newest["wins"]))
+    if result["decision"] == Decision.NOT_BETTER or decline.is_slight(newest, protection.lead_points(tables, key)):
+        return check
+    return replace(check, fall_elo=round(newest["elo"]["low"]))
 
 
 def _start(tables: Tables, loop: LoopRecord, strength: Strength) -> NoteCheck | None:
@@ -120,7 +139,10 @@ def _start(tables: Tables, loop: LoopRecord, strength: Strength) -> NoteCheck | 
         return None
     work_id = f"{loop.loop_id}.g{strength.generation}.check"
     check = Check(loop.loop_id, strength.generation, strongest, work_id, reference=strength.reference)
-    step = _gauntlet(tables, loop, work_id, decline.CHECK, check.opponent, numbers)
+    if (last := protection.check_of(tables, loop.key)) is not None:
+        check = replace(check, void_percent=last.void_percent)
+    test = decline.CHECK | {"elo1": float(strength.check_elo or decline.FALL_ELO)}
+    step = _gauntlet(tables, loop, work_id, test, check.opponent, numbers)
     return NoteCheck(loop.key, tables.strengths[loop.key].check, check, step)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect
+from bisect import bisect, bisect_left
 from dataclasses import replace
 from typing import Any, Final
 
@@ -104,9 +104,14 @@ def _read_schedule(tables: Tables, best: ConfigRecord) -> Schedule | None:
     last = None
     if (milestone := milestones.last_of(tables, key)) is not None:
         last = bisect(list(numbers.values()), milestone.generation), milestone.model.hex()
-    schedule = Schedule.of(list(numbers), bests, first, best.model.hex(), last)
+    schedule = Schedule.of(list(numbers), bests, first, last)
+    kept_from = len(numbers)
+    if opponents_from := protection.opponents_from(tables, key):
+        kept_from = bisect_left(list(numbers.values()), opponents_from)
     strength = protection.strength_of(tables, key)
-    return replace(schedule, is_first_outclassed=strength is not None and strength.is_first_outclassed)
+    return replace(
+        schedule, kept_from=kept_from, is_first_outclassed=strength is not None and strength.is_first_outclassed
+    )
 
 
 def with_strength(standing: Standing, tables: Tables, loop: LoopRecord) -> Standing:

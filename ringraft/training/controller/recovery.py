@@ -29,9 +29,22 @@ from ringraft.state.training.runs import is_deleted_since
 from ringraft.state.training.stage_code import is_stage_unchanged
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.versions import check as check_version
+from ringraft.training.history.changes import before_changes
 from ringraft.training.planners.loop import Loop
 
 WHY_EXCLUDED: Final = "played with settings or code that were taken back"
+NEW_CHANGE_GENERATIONS: Final = 10
+"""A bad change may give good models for this long, because their windows still hold mostly good games."""
+
+
+def last_good(tables: Tables, loop: LoopRecord, strongest: int) -> tuple[int, str]:
+    """Return the generation to go back to, and what has changed since. If nothing has, a recent change is suspected."""
+    earlier = before_changes(tables, loop.key)
+    for number in (strongest, *(before for before in earlier if 0 < strongest - before <= NEW_CHANGE_GENERATIONS)):
+        generation = generations.generation(tables, loop.key, number)
+        if generation is not None and (change := changed_since(tables, loop, generation)):
+            return number, change
+    return strongest, ""
 
 
 def plan(tables: Tables, loop: LoopRecord, number: int, by: str) -> RecoverLoop | Rejected:

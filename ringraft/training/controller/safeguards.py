@@ -17,7 +17,7 @@ from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.games import loops_of
 from ringraft.training.controller import checks, recovery
 from ringraft.training.history.loops import first_generation_of, settings_of
-from ringraft.training.ratings.decline import recent_generations
+from ringraft.training.ratings import trend
 
 BY: Final = "on_collapse"
 """Stands for the user in the records of an automatic rollback."""
@@ -70,14 +70,15 @@ def _go_back(tables: Tables, loop: LoopRecord, fall: Check, now_wall_ms: int) ->
     last = loop.recovery
     if last is not None and not _has_got_over(loop, last.fall, fall):
         return stop(f"it has not passed generation {last.fall.strongest} since it went back there")
-    command = recovery.plan(tables, loop, fall.strongest, BY)
+    number, _ = recovery.last_good(tables, loop, fall.strongest)
+    command = recovery.plan(tables, loop, number, BY)
     if isinstance(command, Rejected):
         return stop(f"it cannot go back: {command.detail}")
     if command.code is not None and (others := _others_with_code(tables, loop)):
         return stop(f"going back would also change the code of {others[0]}")
     if (refusal := recovery.refusal(tables, command)) is not None:
         return stop(f"it cannot go back: {refusal.detail}")
-    return replace(command, recovery=Recovery(fall, now_wall_ms, command.restored))
+    return replace(command, recovery=Recovery(replace(fall, strongest=number), now_wall_ms, command.restored))
 
 
 def _has_got_over(loop: LoopRecord, earlier: Check, fall: Check) -> bool:
@@ -103,7 +104,7 @@ def _has_plateau(tables: Tables, loop: LoopRecord) -> bool:
     if unanswered_fall(tables, loop) is not None or protection.rise_elo(tables, loop.key):
         return False
     began = max(first_generation_of(loop), protection.stopped_at(loop, StopCause.PLATEAU))
-    return generations.head(tables, loop.key) >= began + recent_generations(began)
+    return generations.head(tables, loop.key) >= began + trend.span(began)
 
 
 def _stop(tables: Tables, loop: LoopRecord, cause: StopCause, why: str) -> StopLoop:

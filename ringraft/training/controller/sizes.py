@@ -11,7 +11,7 @@ from ringraft.games.item_sizes import ITEMS_PER_GENERATION, default_generation
 from ringraft.games.loop_settings import GENERATION_GAMES_MAX, LoopSettings
 from ringraft.state.training.declaration import Declaration, as_played
 from ringraft.training.planners import budget, milestones
-from ringraft.training.planners.judging import CONTROL_EVERY, CONTROL_GAMES
+from ringraft.training.planners.judging import CONTROL_EVERY
 
 SMALL_ITEM_SHARE: Final = 0.5
 """Items below this share of a full one lose enough time for a warning."""
@@ -107,7 +107,7 @@ def estimate_match_games(settings: LoopSettings, game: Declaration) -> int:
     total = settings.judge_games + (generations - 1) * (gate_size + budget.rating_size(size, settings.rating_share))
     if settings.rating_share and not game.seats and "agents" not in game.match_placeholders:
         controls = min(generations, CONTROL_EVERY).bit_length() + max(0, generations // CONTROL_EVERY - 1)
-        total += controls * min(CONTROL_GAMES, size + gate_size)
+        total += controls * budget.control_size(size, settings.rating_share)
     last, due = 0, milestones.FIRST_GENERATIONS
     while due < generations:
         total += milestones.count_games(size, due - last, budget.least_milestone(game.round_games, 0))

@@ -11,13 +11,16 @@ from ringraft.state.records import GenerationRecord, Strength
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
 from ringraft.state.training.boards import game_of_variant
+from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
 from ringraft.training import catalog
-from ringraft.training.history.lines import Line, run_of
-from ringraft.training.ratings import decline, points
+from ringraft.training.history.lines import Line, agents_of
+from ringraft.training.ratings import decline, points, trend
 from ringraft.training.ratings.results import model_of
-from ringraft.training.ratings.verdict import has_outclassed_first
+from ringraft.training.ratings.statistics import Tally
 
 LEAD_MILLIONTHS_MAX: Final = 2**62
+SPARE_OPPONENTS: Final = 10
+"""So many models are kept after their trend matches, for gates that end late and for a short rollback."""
 AGENTS_MAX: Final = 64
 """The most named agents that are listed as distant; as many as a game can have."""
 
@@ -29,7 +32,10 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
     if not rated or key not in tables.configs:
         return None
     elos = {one.number: line.rated[one.model.hex()].elo for one in rated}
-    found = decline.assess(list(elos.values()))
+    agents = [line.rated[generation.model.hex()].model for generation in rated]
+    is_current = tables.version >= protection.TREND_MATCHES_SINCE
+    scale = decline.draw_scale(_games_against_peak(line, agents)) if is_current else 1.0
+    found = decline.assess(list(elos.values()), scale)
     bests = _bests(tables, key, line, rated[-1].number)
     # A gate may reject every model for a long time after an accepted fall.
     peers = [one for one in bests.values() if one.number in elos] or rated
@@ -41,20 +47,22 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
         found.is_suspect,
         found.is_level,
         tuple(sorted(opponents[agent] for agent in distant)),
-        _plateau_since(tables, key, list(elos.values())),
+        _plateau_since(tables, key, line.findings.trend),
     )
     if tables.version < protection.LASTING_SINCE:
         return strength
     strength = replace(strength, accepted=start)
     if tables.version >= protection.TRENDS_SINCE:
-        strength = _with_trends(strength, found, elos)
+        strength = _with_trends(strength, found, line)
     if tables.version >= protection.OUTCLASSED_SINCE:
-        strength = replace(strength, is_first_outclassed=has_outclassed_first(line.ratings, run_of(line)))
-        agents = [line.rated[one.model.hex()].model for one in rated]
+        strength = replace(strength, is_first_outclassed=line.findings.is_first_outclassed)
         lead = round(1_000_000 * points.largest_lead(line.ratings, agents))
         strength = replace(strength, lead_millionths=min(lead, LEAD_MILLIONTHS_MAX))
         if found.is_suspect and _has_lost_few_points(line, agents, found.peak_elo, strength.lead_points):
             strength = replace(strength, is_suspect=False)
+    if is_current:
+        check_elo = round(scale * decline.FALL_ELO) if strength.is_suspect else 0
+        strength = replace(strength, opponents_from=_opponents_from(tables, key, line), check_elo=check_elo)
     if not strength.is_suspect:
         return strength
     suspects = [one.number for one in reversed(rated[-decline.LASTING :])]
@@ -70,13 +78,34 @@ def _has_lost_few_points(line: Line, agents: Sequence[str], peak_elo: float, run
     return decline.is_slight({"points": points.among(line.ratings, newest, of_peak)}, run_lead)
 
 
-def _with_trends(strength: Strength, assessment: decline.Assessment, elos: Mapping[int, float]) -> Strength:
+def _games_against_peak(line: Line, agents: Sequence[str]) -> Tally:
+    """Return the games between the newest models and those of the run's peak, from either side."""
+    newest, earlier = agents[-decline.LASTING :], agents[: -decline.LASTING]
+    if not earlier:
+        return Tally()
+    elos = {agent: line.ratings.elo_of(agent) for agent in earlier}
+    lowest = decline.peak_elo(list(elos.values())) - decline.DRAW_SCALE_MIN * decline.WOBBLE_ELO
+    pairings = line.ratings.pairings({*newest, *(agent for agent in earlier if elos[agent] >= lowest)})
+    across = (pairing.tally for pairing in pairings if (pairing.agent in newest) != (pairing.opponent in newest))
+    return sum(across, Tally())
+
+
+def _with_trends(strength: Strength, assessment: decline.Assessment, line: Line) -> Strength:
     strength = replace(strength, rise_elo=round(assessment.rise_elo))
-    if not strength.plateau_since:
+    recent = line.findings.trend
+    if recent is None or not strength.plateau_since:
         return strength
-    recent_after = list(elos)[-decline.recent_generations(len(elos)) - 1]
-    gain_elo = round(decline.recent_gain_elo(list(elos.values())))
-    return replace(strength, recent_after=recent_after, recent_gain_elo=gain_elo)
+    numbers = {agent: line.generations[model] for model, agent in agents_of(line).items()}
+    recent_after = numbers[recent.matches[0].opponent]
+    return replace(strength, recent_after=recent_after, recent_gain_elo=round(recent.lead.elo.value))
+
+
+def _opponents_from(tables: Tables, key: str, line: Line) -> int:
+    """Return the oldest generation that trend matches still need, among those whose files have been kept."""
+    numbers = [line.generations[model] for model in agents_of(line)] or [1]
+    needed = numbers[max(0, trend.opponent_place(len(numbers)) - SPARE_OPPONENTS)]
+    kept = protection.opponents_from(tables, key) or generations.newest(tables, key) - MODEL_HISTORY_MAX + 1
+    return max(needed, kept)
 
 
 def _rated_since(tables: Tables, key: str, line: Line, start: int) -> list[GenerationRecord]:
@@ -137,9 +166,11 @@ def _opponents(tables: Tables, key: str, line: Line) -> dict[str, str]:
     return rated | {agent: agent for agent in agents[:AGENTS_MAX]}
 
 
-def _plateau_since(tables: Tables, key: str, elos: Sequence[float]) -> int:
-    known = protection.strength_of(tables, key)
-    since = 0 if known is None else known.plateau_since
-    if not decline.is_flat(elos, was_flat=bool(since)):
+def _plateau_since(tables: Tables, key: str, recent: trend.Trend | None) -> int:
+    """A plateau begins with the trend's "Not lately" or "No". It lasts until the figure itself shows a gain."""
+    if recent is None or recent.margin.value >= recent.flat_margin:
         return 0
-    return since or generations.head(tables, key)
+    before = protection.strength_of(tables, key)
+    if before is not None and before.plateau_since:
+        return before.plateau_since
+    return generations.head(tables, key) if recent.margin.high < recent.flat_margin else 0

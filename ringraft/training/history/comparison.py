@@ -1,4 +1,8 @@
-"""Compares the experiments of a variant: their ratings by what each took, and the verdict on them."""
+"""Compares the runs of a variant, for ``elo compare``. The API calls a run an *experiment*.
+
+``entry`` copies what is needed of a run from the state. ``rate`` then runs in a thread: it picks one model of each run,
+ranks these *contenders*, and judges the top one by its direct games. ``groups.py`` compares groups of seeds instead.
+"""
 
 from __future__ import annotations
 
@@ -34,8 +38,25 @@ class Entry(NamedTuple):
     row: Experiment
     line: Line
     marks: Sequence[Milestone]
+    """The run's games, time and cost up to each training."""
     game: Description
     recipe: Recipe
+
+
+class Contender(NamedTuple):
+    """A run's row in the answer, and the rating of the model that stands for it."""
+
+    row: Experiment
+    rating: Rating
+
+    @property
+    def agent(self) -> str:
+        return self.rating.model
+
+    @property
+    def name(self) -> str:
+        """The run's name in a sentence."""
+        return label(self.row["name"])
 
 
 def entry(
@@ -94,39 +115,51 @@ def differences(rows: Sequence[Experiment]) -> Differences:
 
 def rate(entries: Sequence[Entry]) -> ExperimentsVerdict:
     """Add the ratings to the entries' rows, and return the verdict."""
-    rated: list[tuple[Experiment, Rating]] = []
     ratings = entries[0].line.ratings if entries else Ratings()
-    measured, anchor_games = [measured_models(one.line) for one in entries], against_anchor(ratings)
-    for (row, line, *_), models in zip(entries, measured, strict=True):
-        # A new best model has no rating games yet. Until it has, its newest measured predecessor stands in.
-        newest = line.generations.get(line.best or "", row["generations"])
-        if model := next((one for one in reversed(models) if line.generations[one] <= newest), None):
-            rating = line.rated[model]
-            row["rated_generation"], row["is_anchored"] = line.generations[model], rating.is_confirmed
-            row["elo"], row["error"] = rating.elo, rating.error
-            rated.append((row, rating))
-            until_best = reversed(models[: models.index(model) + 1])
-            if scored := next((one for one in until_best if line.rated[one].model in anchor_games), None):
-                row["points"] = match_view(anchor_games[line.rated[scored].model])
-                row["points_generation"] = line.generations[scored]
-    rated.sort(key=lambda pair: (not pair[1].is_confirmed, -pair[1].elo))
-    if ratings.points:
-        rated = _by_points(rated, ratings)
-    for (row, line, marks, *_), models in zip(entries, measured, strict=True):
-        if rated:
-            row["curve"] = _curve(line, models, marks, rated[0][1], anchor_games, is_priced=row["dollars"] is not None)
-    return _with_unequal_matches(_verdict(rated, ratings), entries)
+    anchor_games = against_anchor(ratings)
+    measured = [(run, measured_models(run.line)) for run in entries]
+    contenders = [_rate_run(run, models, anchor_games) for run, models in measured]
+    ranked = _rank([contender for contender in contenders if contender is not None], ratings)
+    if ranked:
+        top = ranked[0]
+        for rival in ranked[1:]:
+            rival.row["difference"] = interval_view(ratings.difference(rival.agent, top.agent))
+        for run, models in measured:
+            run.row["curve"] = _curve(run, models, top.rating, anchor_games)
+    return _with_unequal_matches(_judge(ranked, ratings), entries)
 
 
-def _by_points(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings) -> list[tuple[Experiment, Rating]]:
-    """Order the runs by how many others they trail in their own games, and then by their lead over the anchor."""
-    scores = direct_scores(ratings, {rating.model for _, rating in rated})
+def _rate_run(run: Entry, models: Sequence[str], anchor_games: Mapping[str, Tally]) -> Contender | None:
+    """Add the best model's rating and points to the run's row. Until it has played, its predecessor's count."""
+    row, line = run.row, run.line
+    best_generation = line.generations.get(line.best or "", row["generations"])
+    until_best = [model for model in models if line.generations[model] <= best_generation]
+    if not until_best:
+        return None
+    rating = line.rated[until_best[-1]]
+    row["rated_generation"] = line.generations[until_best[-1]]
+    row["is_anchored"] = rating.is_confirmed
+    row["elo"] = rating.elo
+    row["error"] = rating.error
+    if with_points := [model for model in until_best if line.rated[model].model in anchor_games]:
+        row["points"] = match_view(anchor_games[line.rated[with_points[-1]].model])
+        row["points_generation"] = line.generations[with_points[-1]]
+    return Contender(row, rating)
 
-    def place(row: Experiment, rating: Rating) -> tuple[int, float]:
-        trailed = sum(score.mean < 0 for score in scores.get(rating.model, {}).values())
-        return trailed, -row["points"]["lead"]["value"] if row["points"] else math.inf
 
-    return sorted(rated, key=lambda pair: place(*pair))
+def _rank(contenders: Sequence[Contender], ratings: Ratings) -> list[Contender]:
+    """Order the runs by Elo. In a game for points, their direct games go first, and then their lead over the anchor."""
+    by_elo = sorted(contenders, key=lambda contender: (not contender.rating.is_confirmed, -contender.rating.elo))
+    if not ratings.points:
+        return by_elo
+    scores = direct_scores(ratings, {contender.agent for contender in contenders})
+
+    def place(contender: Contender) -> tuple[int, float]:
+        lost_matches = sum(score.mean < 0 for score in scores.get(contender.agent, {}).values())
+        points = contender.row["points"]
+        return lost_matches, -points["lead"]["value"] if points else math.inf
+
+    return sorted(by_elo, key=place)
 
 
 def _hours(duration_ms: int) -> float:
@@ -134,62 +167,63 @@ def _hours(duration_ms: int) -> float:
 
 
 def measured_models(line: Line) -> list[str]:
-    """The models that have rating games, oldest first. Gate games alone flatter a model."""
-    own = [model for model in line.generations if line.rating_of(model) and model not in line.abandoned]
-    if (confirmed := [model for model in own if not line.rated[model].is_provisional]) or line.best not in line.rated:
+    """Return the models that have rating games, oldest first, without the rejected and the abandoned ones."""
+    left_out = line.abandoned | _rejected_models(line)
+    models = [model for model in line.generations if line.rating_of(model) and model not in left_out]
+    confirmed = [model for model in models if not line.rated[model].is_provisional]
+    if confirmed or line.best not in line.rated:
         return confirmed
     # Only gate games reach the anchor, but the models may have played each other.
     best = line.rated[str(line.best)].model
-    linked = [model for model in own if line.ratings.are_linked(line.rated[model].model, best)]
+    linked = [model for model in models if line.ratings.are_linked(line.rated[model].model, best)]
     return linked if len(linked) > 1 else []
 
 
-def _verdict(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings) -> ExperimentsVerdict:
-    """Compare the first experiment with the others, and add ``difference`` to their rows."""
-    early: ExperimentsVerdict = {
+def _rejected_models(line: Line) -> set[str]:
+    """Return the models that have played a gate and have never been the best."""
+    models = {line.rated[model].model: model for model in line.generations if model in line.rated}
+    gates = (pairing for pairing in line.ratings.pairings(models) if pairing.is_gate)
+    return {models[agent] for gate in gates for agent in (gate.agent, gate.opponent)} - line.bests
+
+
+def _judge(ranked: Sequence[Contender], ratings: Ratings) -> ExperimentsVerdict:
+    """Return the verdict on the top run against the others."""
+    verdict: ExperimentsVerdict = {
         "state": "too_early",
         "answer": "Too early",
         "detail": "Fewer than two runs have a model with rating games.",
-        "top": rated[0][0]["name"] if rated else None,
+        "top": ranked[0].row["name"] if ranked else None,
         "warning": None,
     }
-    if len(rated) < 2:
-        return early
-    leader, top = label(rated[0][0]["name"]), rated[0][1]
-    for row, rating in rated[1:]:
-        row["difference"] = interval_view(ratings.difference(rating.model, top.model))
-    if unlinked := [label(row["name"]) for row, _ in rated[1:] if row["difference"] is None]:
+    if len(ranked) < 2:
+        return verdict
+    top, *rivals = ranked
+    if unlinked := [rival.name for rival in rivals if rival.row["difference"] is None]:
         detail = (
-            f"No rating games link {leader} with {', '.join(unlinked)}, so their Elo is not on one scale. "
+            f"No rating games link {top.name} with {', '.join(unlinked)}, so their Elo is not on one scale. "
             "A match between them links them."
         )
-        return {**early, "state": "unlinked", "answer": "Not comparable", "detail": detail}
-    if same := [label(row["name"]) for row, rating in rated[1:] if rating.model == top.model]:
-        detail = f"{as_subject(leader)} and {same[0]} arrived at the same model file."
-        return {**early, "state": "same", "answer": "Same model", "detail": detail}
-    return {**early, **_from_own_games(rated, ratings)}
+        return {**verdict, "state": "unlinked", "answer": "Not comparable", "detail": detail}
+    if same := [rival.name for rival in rivals if rival.agent == top.agent]:
+        detail = f"{as_subject(top.name)} and {same[0]} arrived at the same model file."
+        return {**verdict, "state": "same", "answer": "Same model", "detail": detail}
+    rival, words = _judge_closest(top, rivals, ratings)
+    models = " and ".join(f"generation {side.row['rated_generation']} of {side.name}" for side in (top, rival))
+    return {**verdict, **words, "detail": f"{words['detail']} This compares {models}."}
 
 
-def _from_own_games(rated: Sequence[tuple[Experiment, Rating]], ratings: Ratings) -> MatchVerdict:
-    """Return the verdict on the first experiment and its closest rival, which need not be the second."""
-    (leader, top), *rivals = rated
+def _judge_closest(top: Contender, rivals: Sequence[Contender], ratings: Ratings) -> tuple[Contender, MatchVerdict]:
+    """Return a rival that the top run has not played, or else the one that it leads least surely, with the verdict."""
     leads = []
-    for rival, rating in rivals:
-        lead = measured_lead(ratings, top.model, rating.model)
+    for rival in rivals:
+        lead = measured_lead(ratings, top.agent, rival.agent)
         if lead is None:
-            estimate = ratings.difference(top.model, rating.model)
+            estimate = ratings.difference(top.agent, rival.agent)
             assert estimate is not None
-            words = unplayed(label(leader["name"]), label(rival["name"]), estimate, has_points=bool(ratings.points))
-            return _with_generations(words, leader, rival)
+            return rival, unplayed(top.name, rival.name, estimate, has_points=bool(ratings.points))
         leads.append((lead, rival))
-    lead, rival = min(leads, key=lambda each: each[0].interval.low)
-    words = between(label(leader["name"]), label(rival["name"]), lead)
-    return _with_generations(words, leader, rival)
-
-
-def _with_generations(words: MatchVerdict, *rows: Experiment) -> MatchVerdict:
-    models = " and ".join(f"generation {row['rated_generation']} of {label(row['name'])}" for row in rows)
-    return {**words, "detail": f"{words['detail']} This compares {models}."}
+    lead, closest = min(leads, key=lambda pair: pair[0].interval.low)
+    return closest, between(top.name, closest.name, lead)
 
 
 def _with_unequal_matches(verdict: ExperimentsVerdict, entries: Sequence[Entry]) -> ExperimentsVerdict:
@@ -197,12 +231,12 @@ def _with_unequal_matches(verdict: ExperimentsVerdict, entries: Sequence[Entry])
 
     If that is certain, the rows lose their ``difference``.
     """
-    rated = [(one.row["params"], one.game) for one in entries if one.row["elo"] is not None]
+    rated = [(run.row["params"], run.game) for run in entries if run.row["elo"] is not None]
     detail, warning = unequal_matches(rated)
     if detail is None:
         return {**verdict, "warning": warning}
-    for one in entries:
-        one.row["difference"] = None
+    for run in entries:
+        run.row["difference"] = None
     return {**verdict, "state": "different_params", "answer": "Not comparable", "detail": detail}
 
 
@@ -225,26 +259,21 @@ def _listed(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMES_SHOWN]) + (", …" if len(names) > NAMES_SHOWN else "")
 
 
-def _curve(
-    line: Line,
-    models: Sequence[str],
-    marks: Sequence[Milestone],
-    top: Rating,
-    anchor_games: Mapping[str, Tally],
-    *,
-    is_priced: bool,
-) -> list[CurvePoint]:
-    """At most ``POINTS_MAX`` evenly spread models, with the first and the last."""
+def _curve(run: Entry, models: Sequence[str], top: Rating, anchor_games: Mapping[str, Tally]) -> list[CurvePoint]:
+    """Return at most ``POINTS_MAX`` evenly spread models, with the first and the last."""
+    line = run.line
+    is_priced = run.row["dollars"] is not None
     # If two trainings gave the same model, the earlier one counts.
-    took = {mark[0].hex(): mark for mark in reversed(marks)}
+    marks = {mark[0].hex(): mark for mark in reversed(run.marks)}
     if len(models) > POINTS_MAX:
-        marked = [one for one in models if one[: 2 * MODEL_PREFIX_BYTES] in took]
-        models = list(dict.fromkeys((models[0], *marked, models[-1]))) if len(marked) >= POINTS_MAX else models
+        marked = [model for model in models if model[: 2 * MODEL_PREFIX_BYTES] in marks]
+        if len(marked) >= POINTS_MAX:
+            models = list(dict.fromkeys((models[0], *marked, models[-1])))
         models = [models[at * (len(models) - 1) // (POINTS_MAX - 1)] for at in range(POINTS_MAX)]
     scores = own_scores(line.ratings) if line.is_solo else {}
     points: list[CurvePoint] = []
     for model in models:
-        rating, mark = line.rated[model], took.get(model[: 2 * MODEL_PREFIX_BYTES])
+        rating, mark = line.rated[model], marks.get(model[: 2 * MODEL_PREFIX_BYTES])
         gap = line.ratings.difference(rating.model, top.model)
         points.append(
             {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from ringraft.archive.store import Archive
@@ -18,7 +18,7 @@ from ringraft.state.training import generations, milestones
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.deletions import deleted_wall_ms
-from ringraft.state.training.protection import check_of, fall_of
+from ringraft.state.training.protection import accepted_generation, check_of, fall_of
 from ringraft.training.history.deleted import deleted_models
 from ringraft.training.history.experiments import newest_loop
 from ringraft.training.history.generations import generation_view
@@ -26,10 +26,11 @@ from ringraft.training.history.league import target_sentences
 from ringraft.training.history.progress import models_of_experiments, trained_models
 from ringraft.training.history.results import Results
 from ringraft.training.ratings import points
-from ringraft.training.ratings.answers import view
+from ringraft.training.ratings.answers import Fall, view
 from ringraft.training.ratings.elo import Rating, Ratings
 from ringraft.training.ratings.results import model_of
-from ringraft.training.ratings.verdict import Run, State, verdict
+from ringraft.training.ratings.run_matches import Run
+from ringraft.training.ratings.verdict import Findings, examine
 
 MODELS_MAX = 1000
 GATES_MAX, GATE_STEPS_MAX = 4, 100
@@ -49,7 +50,7 @@ UNTRAINED: dict[str, Any] = {
 """The details of a model that was rated or promoted here, but trained elsewhere."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Line:
     """The models of a variant or an experiment."""
 
@@ -76,11 +77,17 @@ class Line:
     first: str | None = None
     playing: str | None = None
     is_training: bool = False
-    """These three are as in ``Run``."""
+    accepted: str | None = None
+    """These four are as in ``Run``."""
     targets: Sequence[str] = ()
     """The sentences on an exploiter's scores against its targets."""
     is_solo: bool = False
     """Whether the game has one player."""
+
+    @cached_property
+    def findings(self) -> Findings:
+        """What its games show. Do not read this on the event loop."""
+        return examine(self.ratings, run_of(self))
 
     def rating_of(self, model: str) -> Rating | None:
         """Return a model's rating, unless no games link it to the anchor although they link the run's first.
@@ -149,6 +156,8 @@ async def read_lines(
 def with_bests(line: Line, tables: Tables, key: str) -> Line:
     record = tables.configs.get(key) or ConfigRecord(key)
     bests = frozenset(model.hex() for model in (*record.former, record.model))
+    if accepted := generations.generation(tables, key, accepted_generation(tables, key)):
+        line = replace(line, accepted=accepted.model.hex())
     return replace(line, key=key, bests=bests, first=record.earlier[0][1].hex() if record.earlier else None)
 
 
@@ -173,6 +182,7 @@ def run_of(line: Line) -> Run:
         first=agents.get(line.first or ""),
         playing=agents.get(line.playing or ""),
         is_training=line.is_training,
+        accepted=agents.get(line.accepted or ""),
     )
 
 
@@ -213,18 +223,17 @@ def _verdict_on_games(line: Line) -> Verdict:
     numbers = {agent: line.generations[model] for model, agent in agents.items()}
     after = line.generations.get(line.best or "", 0)
     in_gate = sum(line.generations[model] > after for model in line.in_gate if model in agents and model in line.rated)
-    found = verdict(line.ratings, run)
+    return view(line.findings, numbers, run, line.key, in_gate, _fall_in(line), line.targets)
+
+
+def _fall_in(line: Line) -> Fall | None:
     if (fall := line.fall) is not None:
-        alarm = f"Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.opponent}."
-        shown = view(replace(found, state=State.LOSING), numbers, run, line.key, in_gate, alarm, line.targets)
-        return {**shown, "fall": "confirmed"}
+        sentence = f"Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.opponent}."
+        return Fall("confirmed", sentence)
     if (check := line.check) is not None and check.step:
-        alarm = f"Generation {check.generation} seems much weaker than generation {check.opponent}"
-        if found.state is State.GAINING:
-            found = replace(found, state=State.UNCLEAR)
-        shown = view(found, numbers, run, line.key, in_gate, f"{alarm}, which extra games will check.", line.targets)
-        return {**shown, "fall": "suspected"}
-    return view(found, numbers, run, line.key, in_gate, targets=line.targets)
+        suspicion = f"Generation {check.generation} seems much weaker than generation {check.opponent}"
+        return Fall("suspected", f"{suspicion}, which extra games will check.")
+    return None
 
 
 class Verdicts:

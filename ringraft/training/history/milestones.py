@@ -8,8 +8,8 @@ from ringraft.responses.ratings import MilestoneScore
 from ringraft.training.history.lines import Line, agents_of, run_of
 from ringraft.training.ratings.points import match_view
 from ringraft.training.ratings.results import model_of
+from ringraft.training.ratings.run_matches import milestones_of
 from ringraft.training.ratings.statistics import between_two, score_interval
-from ringraft.training.ratings.verdict import milestones_of
 
 MODELS_MAX: Final = 200
 """The newest whose games are shown. Each loop's end adds a milestone, so a run of many short loops has many."""

@@ -20,6 +20,8 @@ MATCH_SHARE: Final = 0.5
 """The share of a loop's games that all its matches keep to. The defaults take about two fifths."""
 RATING_GAMES_MAX: Final = 400
 """The most rating games after one decision. They measure a model to about 35 Elo."""
+CONTROL_GAMES_MAX: Final = 120
+"""The most games of a model against itself. They nearly always show a candidate that has two of four seats."""
 MILESTONE_ROUNDS_MIN: Final = 40
 """However long its rounds are, a milestone has so many. Fewer would never give a verdict."""
 SLOTS_PER_GATE_ITEM: Final = 4
@@ -49,6 +51,11 @@ def generation_size(selfplay_games: int, gate_size: int, round_games: int) -> fl
 def rating_size(generation_size: float, rating_share: float) -> float:
     """Return the mean size of the rating games after one decision."""
     return min(RATING_GAMES_MAX, generation_size * rating_share / (1 - rating_share))
+
+
+def control_size(generation_size: float, rating_share: float) -> float:
+    """Return the size of a model's match against itself. It only checks the rating games, so it is no larger."""
+    return min(CONTROL_GAMES_MAX, rating_size(generation_size, rating_share))
 
 
 def least_milestone(round_games: int, final_size: int) -> int:

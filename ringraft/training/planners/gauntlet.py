@@ -308,7 +308,7 @@ def _conclude(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str
     size = judge.generation_size(gauntlet.settings.played, report["games"])
     turn = derived_seed(candidate) % TURNS
     seed = None if (base := _seed(gauntlet, 0)) is None else derived_seed(base, candidate)
-    spawn = judge.rating_matches("", best, earlier, size, turn, seed)
+    spawn = judge.rating_matches("", candidate, best, earlier, size, turn, seed)
     spawn += judge.milestone_matches("", best, size, seed, gauntlet.settings.final_games)
     spawn += judge.control_match("", best, standing.generations.get(candidate, 0), size, seed)
     return replace(step, spawn=tuple(spawn))

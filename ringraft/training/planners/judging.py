@@ -3,6 +3,7 @@
 A *gate* decides whether a candidate becomes the best model. Its games favour the models that were lucky in them, so
 after each decision the best model also plays *rating games*: fresh games against earlier best models and the game's
 agents. Only those are rated. They are counted in *rotations*, in which the best model has each seat once.
+Half of them go to the candidate instead, for its trend match (``ratings.trend``).
 Now and then a *milestone* measures the gain; see ``milestones``. ``budget`` sizes and splits all matches.
 """
 
@@ -14,7 +15,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ringraft.state.model import Purpose
 from ringraft.state.training.results import RATING_PART
@@ -24,6 +25,7 @@ from ringraft.training.planners import budget, milestones
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.standing import Earlier, Standing
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
+from ringraft.training.ratings.trend import SPAN_MIN
 from ringraft.training.seeds import derived_seed
 
 MILESTONE_PART: Final = f"milestone.{RATING_PART}"
@@ -39,14 +41,22 @@ DISTANT_SHARE: Final = 0.05
 """The share of its turns that a far weaker or stronger opponent keeps, so that a wrong rating can still show."""
 STRONGEST_EVERY, PEER_EVERY = 3, 2
 """With room for one or two opponents, the strongest model and the peer each play once in this many turns."""
-CONTROL_GAMES: Final = 120
-"""The most games of a model against itself. They nearly always show a candidate that has two of four seats."""
+BASELINE_EVERY: Final = 5
+"""Once in so many generations the best model plays only the baseline, so that its gain is known between milestones."""
 CONTROL_EVERY: Final = 64
-"""They are played in the generations 1, 2, 4 and so on up to this one, and then once in this many."""
+"""A model plays itself in the generations 1, 2, 4 and so on up to this one, and then once in this many."""
 GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
 """Its multiples spread evenly over the unit interval, so each opponent gets its turn without a record of past turns."""
 
 Item = dict[str, Any]
+
+
+class Share(NamedTuple):
+    """A part of the rating games: the opponents of one model, and the rotations that they divide."""
+
+    model: str
+    opponents: Sequence[str]
+    rotations: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,13 +164,14 @@ class Judge:
     def rating_matches(
         self,
         prefix: str,
+        candidate: str,
         best: str,
         earlier: Earlier,
         generation_size: float,
         turn: int,
         seed: int | None,
     ) -> list[Item]:
-        """Create the rating games that follow one decision.
+        """Create the rating games that follow the decision on ``candidate``.
 
         ``turn`` numbers the decisions. It varies the opponents, and carries fractions of a rotation over.
         """
@@ -169,31 +180,68 @@ class Judge:
         rotations = int((turn + 1) * per_turn) - int(turn * per_turn)
         if (schedule := self.standing.milestones) is not None and schedule.is_first_outclassed:
             earlier = [(number, model) for number, model in earlier if model != schedule.first]
-        games_against: Counter[str] = Counter()
-        for opponents, share in self._rating_shares(best, earlier, rotations, turn):
-            for place, opponent in enumerate(opponents):
-                games_against[opponent] += seats * len(range(place, share, len(opponents)))
+        games_by_pair: Counter[tuple[str, str]] = Counter()
+        for model, opponents, share in self._rating_shares(candidate, best, earlier, rotations, turn):
+            for place, opponent in enumerate(opponents[:share]):
+                games_by_pair[model, opponent] += seats * len(range(place, share, len(opponents)))
         items = []
-        for place, (opponent, games) in enumerate(games_against.items()):
+        for place, (pair, games) in enumerate(games_by_pair.items()):
             # The control match has the number between.
             part = f"{prefix}{RATING_PART}.{place if place < RATING_OPPONENTS_MAX else place + 1}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
-            items += self.match(part, (best, opponent), range(games), own_seed)
+            items += self.match(part, pair, range(games), own_seed)
         return items
 
-    def _rating_shares(self, best: str, earlier: Earlier, rotations: int, turn: int) -> list[tuple[list[str], int]]:
-        """Return the table of who plays the best model. Each row has opponents, and the rotations that they divide."""
+    def _rating_shares(self, candidate: str, best: str, earlier: Earlier, rotations: int, turn: int) -> list[Share]:
+        """Return the table of who plays whom."""
         seats = self.game.players
+        shares = self._trend_shares(candidate, best, rotations)
+        rotations -= sum(share.rotations for share in shares)
         members = [member for member in self.standing.league if member != best]
-        # A league gets half, and an odd rotation in every second turn.
+        # A league gets half of the rest, and an odd rotation in every second turn.
         for_league = (rotations + turn % 2) // 2 if members else 0
         for_others = rotations - for_league
-        room = max(1, min(RATING_OPPONENTS_MAX, for_others * seats // max(RATING_MATCH_MIN, self.parallel_games)))
+        if candidate != best and self.standing.milestones and candidate in self.standing.milestones.models:
+            # Rating games replace its gate's in the fit, and a trend match alone may be too one-sided to rate it.
+            for_rejected = 2 * for_others // 3 if self._count_matches(for_others // 3) else for_others
+            shares.append(Share(candidate, [best], for_rejected))
+            for_others -= for_rejected
+        room = max(1, min(RATING_OPPONENTS_MAX - len(shares), self._count_matches(for_others)))
         league_room = max(1, for_league * seats // max(LEAGUE_MATCH_MIN, self.parallel_games))
         return [
-            (self._choose_opponents(best, earlier, room, turn), for_others),
-            (members[:league_room], for_league),
+            Share(best, self._due_baseline(best) or self._choose_opponents(best, earlier, room, turn), for_others),
+            *shares,
+            Share(best, members[:league_room], for_league),
         ]
+
+    def _count_matches(self, rotations: int) -> int:
+        """Return how many matches these rotations fill."""
+        return rotations * self.game.players // max(RATING_MATCH_MIN, self.parallel_games)
+
+    def _trend_shares(self, candidate: str, best: str, rotations: int) -> list[Share]:
+        """Return the candidate's trend match, if it has one. Before any has, the best model plays the baseline.
+
+        It gets half of the games. If they fill only one match, every second model has one.
+        """
+        schedule = self.standing.milestones
+        if schedule is None or candidate not in schedule.models:
+            return []
+        place = schedule.models.index(candidate)
+        fills_two = min(rotations, self._count_matches(rotations)) >= 2
+        if place < SPAN_MIN and fills_two and best != schedule.baseline:
+            return [Share(best, [schedule.baseline], rotations // 2)]
+        opponent = schedule.trend_opponent(candidate, is_promoted=candidate == best)
+        if opponent is None or (place % 2 and not fills_two):
+            return []
+        if fills_two or candidate != best:
+            return [Share(candidate, [opponent], rotations // 2 or rotations)]
+        return [Share(candidate, [opponent], rotations)]
+
+    def _due_baseline(self, best: str) -> list[str]:
+        schedule = self.standing.milestones
+        if schedule is None or schedule.is_due or len(schedule.models) <= SPAN_MIN or best == schedule.baseline:
+            return []
+        return [] if schedule.generations % BASELINE_EVERY else [schedule.baseline]
 
     def _choose_opponents(self, best: str, earlier: Earlier, room: int, turn: int) -> list[str]:
         """Return ``room`` opponents. The run's strongest model and its peer take the places of drawn ones."""
@@ -224,25 +272,23 @@ class Judge:
         at_least = budget.least_milestone(self.standing.round_games, final_games)
         total = milestones.count_games(generation_size, schedule.generations, at_least)
         total = min(total, milestones.ITEMS_MAX * self.games_per_item)
-        shares = schedule.share_games(best, total, self._agents, seats, is_new_best=best != self.standing.best)
+        shares = schedule.share_games(best, total, self._agents, seats, is_last=bool(final_games))
         items = []
-        for place, (pair, games) in enumerate(shares.items()):
+        for place, (opponent, games) in enumerate(shares.items()):
             part = f"{prefix}{MILESTONE_PART}.{place}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
-            items += self.match(part, pair, range(games), own_seed, Purpose.MILESTONE)
+            items += self.match(part, (best, opponent), range(games), own_seed, Purpose.MILESTONE)
         return [item | {ORIGIN_FIELD: (None, Purpose.MILESTONE)} for item in items]
 
     def control_match(
         self, prefix: str, model: str, generation: int, generation_size: float, seed: int | None
     ) -> list[Item]:
-        """Create the games of a model against itself, if they are due. They show whether matches favour a side.
-
-        ``generation_size`` keeps the match small in a small loop.
-        """
+        """Create the games of a model against itself, if they are due. They show whether matches favour a side."""
         is_due = generation.bit_count() == 1 or generation % CONTROL_EVERY == 0
         if not (self.standing.program_seats and self.rating_share and generation and is_due):
             return []
-        games = whole_rotations(min(CONTROL_GAMES, round(generation_size) + self.gate.games), self.game.players)
+        seats = self.game.players
+        games = whole_rotations(max(seats, round(budget.control_size(generation_size, self.rating_share))), seats)
         part = f"{prefix}{RATING_PART}.{RATING_OPPONENTS_MAX}"
         own_seed = None if seed is None else derived_seed(seed, part, bits=53)
         return self.match(part, (model, model), range(games), own_seed)

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Final, Literal, NamedTuple
 
-from ringraft.base.outcomes import AHEAD_OF_FIRST, NO_GAIN_SHOWN, as_subject, even_note, record_text
+from ringraft.base.outcomes import as_subject, even_note, record_text
 from ringraft.responses import ratings
 from ringraft.training.ratings import points
-from ringraft.training.ratings.score import Lead, pooled
+from ringraft.training.ratings.gain import Gain
+from ringraft.training.ratings.run_matches import Run
+from ringraft.training.ratings.score import Lead
 from ringraft.training.ratings.statistics import Interval
-from ringraft.training.ratings.verdict import Played, Run, State, Verdict, is_outclassed
+from ringraft.training.ratings.trend import Trend
+from ringraft.training.ratings.verdict import Findings, State
 
 ANSWERS: Final = {
     State.TOO_EARLY: "Too early",
@@ -20,7 +23,6 @@ ANSWERS: Final = {
     State.PLATEAU: "Not lately",
     State.LOSING: "No",
 }
-SENTENCES_MAX: Final = 2
 REJECTIONS_MIN: Final = 3
 """A run that is still training gets advice on its gate once so many models have failed to replace its first."""
 
@@ -29,165 +31,126 @@ def interval_view(found: Interval | None) -> ratings.Interval | None:
     return None if found is None else {"value": found.value, "low": found.low, "high": found.high}
 
 
+class Fall(NamedTuple):
+    """A collapse, which the safeguards find long before the trend does. It takes the trend's place."""
+
+    status: Literal["suspected", "confirmed"]
+    sentence: str
+
+
 def view(
-    found: Verdict,
+    findings: Findings,
     generations: Mapping[str, int],
     run: Run,
     key: str,
     in_gate: int = 0,
-    alarm: str = "",
+    fall: Fall | None = None,
     targets: Sequence[str] = (),
 ) -> ratings.Verdict:
     """``generations`` has the number of each model's agent, and ``key`` names the run.
 
-    ``in_gate`` of the newer models are still being judged. ``alarm`` is a sentence that goes before the gain.
-    ``targets`` are the sentences on an exploiter's scores, which come last.
+    ``in_gate`` of the newer models are still being judged. ``targets`` are the sentences on an exploiter's scores.
     """
-    gain, recent = found.gain, found.recent
-    if found.model is None:
-        sentences = ["A rating needs a finished match." if generations else "No training has finished."]
-    elif found.uneven_score is not None:
-        seats = "A match must give the candidate one seat, each in turn, and the opponent all others."
-        sentences = [uneven_text(found.uneven_score), seats]
-    elif gain is None and not found.unplayed:
-        sentences = _while_first_is_best(found, generations[found.model], run, in_gate, has_alarm=bool(alarm))
-    else:
-        evidence = [] if gain is None else [_evidence(found, generations, has_alarm=bool(alarm))]
-        notes = _without_first(found, generations, run) + _missing_games(found, generations, run, key)
-        notes += _rejections(found, run, in_gate) + _overstated(found)
-        sentences = evidence + notes
-    if alarm:
-        sentences = [alarm, *sentences]
-    answer: ratings.Verdict = {
-        "state": found.state.value,
-        "answer": ANSWERS[found.state],
-        "detail": " ".join([*sentences[:SENTENCES_MAX], *targets]),
-        "generation": generations.get(found.model or ""),
-        "gain": interval_view(gain.score.elo) if gain else None,
-        "first_generation": generations[gain.opponent] if gain else None,
-        "recent_gain": interval_view(recent.elo) if recent else None,
-        "since_generation": generations[found.step[0].opponent] if recent else None,
-        "newer_models": found.newer,
+    gain, trend, state = findings.gain, findings.trend, findings.state
+    answer, sentences = _first_answer(findings, generations, run, key, in_gate)
+    detail = " ".join([*sentences, *targets])
+    trend_sentence = trend and _trend_sentence(trend, generations)
+    if fall is not None:
+        trend_sentence = fall.sentence
+        state = State.LOSING if fall.status == "confirmed" or state is State.LOSING else State.UNCLEAR
+    verdict: ratings.Verdict = {
+        "state": state.value,
+        "answer": ANSWERS[state],
+        "detail": detail,
+        "stronger": {"answer": answer, "detail": detail},
+        "generation": generations[gain.model] if gain else generations.get(findings.best or ""),
+        "gain": None,
+        "first_generation": None,
+        "recent_gain": None,
+        "since_generation": None,
+        "newer_models": findings.newer,
     }
-    if gain is not None and not alarm:
-        model, opponent, score = _headline(found)
-        answer["lead"] = {
-            **points.view(score.lead.interval),
-            "unit": "points" if score.tally.has_points else "elo",
-            "generation": generations[model],
-            "since_generation": generations[opponent],
+    if gain is not None:
+        verdict["gain"] = verdict["recent_gain"] = interval_view(gain.lead.elo)
+        verdict["first_generation"] = verdict["since_generation"] = generations[gain.first]
+        verdict["lead"] = {
+            **points.view(gain.lead.interval),
+            "unit": "elo" if gain.lead.points is None else "points",
+            "generation": generations[gain.model],
+            "since_generation": generations[gain.first],
         }
-    if found.uneven_score is not None:
-        answer["uneven_score"] = round(found.uneven_score, 4)
-    return answer
+    if trend is not None:
+        verdict["recent_gain"] = interval_view(trend.lead.elo)
+        verdict["since_generation"] = generations[trend.matches[0].opponent]
+    if trend_sentence:
+        verdict["trend"] = {"answer": ANSWERS[state], "detail": trend_sentence}
+        verdict["detail"] = f"{trend_sentence} {detail}"
+    if fall is not None:
+        verdict["fall"] = fall.status
+    if findings.uneven_score is not None:
+        verdict["uneven_score"] = round(findings.uneven_score, 4)
+    return verdict
 
 
 def uneven_text(score: float) -> str:
     return f"No rating holds: models score {score:.2f} against themselves, where 0.5 is even."
 
 
-def _while_first_is_best(found: Verdict, first: int, run: Run, in_gate: int, *, has_alarm: bool) -> list[str]:
-    rejected, has_stopped = found.newer - in_gate, not (run.is_training or in_gate)
-    is_early = found.state is State.TOO_EARLY and rejected > 0
+def _first_answer(
+    findings: Findings, generations: Mapping[str, int], run: Run, key: str, in_gate: int
+) -> tuple[str, list[str]]:
+    """Return whether the best model is stronger than the first, and the games that show it or why there are none."""
+    if findings.gain is not None:
+        return ANSWERS[findings.gain_state], [_gain_sentence(findings.gain, generations)]
+    if findings.best is None or findings.first is None:
+        lack = "A rating needs a finished match." if generations else "No training has finished."
+        return ANSWERS[State.TOO_EARLY], [lack]
+    if findings.uneven_score is not None:
+        seats = "A match must give the candidate one seat, each in turn, and the opponent all others."
+        return ANSWERS[State.UNCLEAR], [uneven_text(findings.uneven_score), seats]
+    first, best = generations[findings.first], generations[findings.best]
+    if best == first:
+        return _while_first_is_best(findings, first, run, in_gate)
+    command = f"ringraft elo match {key}@{best} {key}@{first}"
+    lack = f"Generation {best} has no rating games against generation {first}; `{command}` plays some."
+    return ANSWERS[State.TOO_EARLY], [lack]
+
+
+def _while_first_is_best(findings: Findings, first: int, run: Run, in_gate: int) -> tuple[str, list[str]]:
     opening = f"Generation {first} is the best."
-    if is_early and has_stopped and not has_alarm:
-        opening = f"{NO_GAIN_SHOWN}: generation {first} is the best, and the run is not training."
-    news, *_ = *_rejections(found, run, in_gate), "No newer model is rated yet."
-    if is_early and (has_stopped or rejected >= REJECTIONS_MIN) and found.clearly_worse < rejected / 2:
-        news = f"{news[:-1]}; to catch a small gain, train on with more `judge_games` and a lower `threshold`."
-    return [opening, news]
+    rejected = findings.newer - in_gate
+    if rejected <= 0:
+        news = "A newer model is in its gate." if in_gate else "No newer model is rated yet."
+        return ANSWERS[State.TOO_EARLY], [opening, news]
+    has_stopped = not (run.is_training or in_gate)
+    news = f"The last {rejected} models" if rejected > 1 else "The last tested model"
+    news += " did not replace it"
+    if (has_stopped or rejected >= REJECTIONS_MIN) and findings.clearly_worse < rejected / 2:
+        news += "; to catch a small gain, train on with more `judge_games` and a lower `threshold`"
+    is_settled = has_stopped or findings.trend is not None
+    return ANSWERS[State.LOSING if is_settled else State.TOO_EARLY], [opening, f"{news}."]
 
 
-def _headline(found: Verdict) -> Played:
-    """Return the games whose lead stands beside the answer: the step if it was lost or the gain has hit its ceiling."""
-    assert found.gain
-    if found.overruling is not None:
-        return found.overruling
-    if (recent := found.recent) is not None:
-        is_capped = is_outclassed(found.gain.score) and not recent.elo.is_lower_bound
-        if is_capped or recent.side() < 0 or found.gain.model != found.model:
-            return found.step[0]._replace(score=recent)
-    return found.gain
-
-
-def _evidence(found: Verdict, generations: Mapping[str, int], *, has_alarm: bool) -> str:
-    """Return one sentence on the games that the verdict rests on."""
-    assert found.gain
-    gain, recent, headline = found.gain, found.recent, _headline(found)
-    if found.overruling is not None:
-        measured = generations[found.model or ""]
-        return f"The milestone of generation {measured} is outdated, because {_games([headline], generations)}."
-    if found.state is State.UNCLEAR and found.beats_first and not has_alarm and recent and recent.side() >= 0:
-        size = "which no longer scores" if is_outclassed(gain.score) else f"by {gain.score.lead.text()}"
-        since, until = generations[found.step[0].opponent], generations[found.model or ""]
-        doubt = f"not clearly gaining: {recent.lead.text()} from generation {since} to {until}"
-        if recent.side() > 0:
-            lead = "that lead" if since == generations[gain.opponent] else f"its lead over generation {since}"
-            doubt = f"{lead} may be the scatter of single models"
-        return f"{AHEAD_OF_FIRST} {generations[gain.opponent]}, {size}, but {doubt}."
-    pairs = found.step
-    if not pairs or (gain.model == found.model and (has_alarm or gain.score.side() < 0)):
-        pairs = [gain]
-    score = pooled([pair.score for pair in pairs])
-    is_beside_answer = pairs[0].opponent == headline.opponent and not has_alarm
-    lead = "" if is_beside_answer else f", for {score.lead.text()}"
-    doubt = ", but single models scatter" if found.state is State.UNCLEAR and headline.score.side() else ""
-    games = _games(pairs, generations)
-    opening = f"Before that, {games}" if has_alarm and score.side() > 0 else as_subject(games)
-    return f"{opening}{lead}{doubt}{even_note(score.players)}."
-
-
-def _games(pairs: Sequence[Played], generations: Mapping[str, int]) -> str:
-    def named(models: Iterable[str]) -> str:
-        *others, last = sorted(generations[model] for model in models)
-        return f"generations {others[0]} to {last}" if others else f"generation {last}"
-
-    tally = pooled([pair.score for pair in pairs]).tally
-    void = f" ({tally.void} void)" if tally.void else ""
-    own, opponents = named(pair.model for pair in pairs), named(pair.opponent for pair in pairs)
+def _gain_sentence(gain: Gain, generations: Mapping[str, int]) -> str:
+    *earlier, match = gain.matches
+    model, opponent = f"generation {generations[match.model]}", f"generation {generations[match.opponent]}"
+    if earlier:
+        opponent += f", which had gained {Gain(earlier).lead.text()}"
+    if match.is_turned:
+        model, opponent = opponent + ("," if earlier else ""), model
+    tally = match.score.tally
     record = f"played {tally.games:,} rounds" if tally.has_points else record_text(tally.as_fields())
-    return f"{own} {record}{void} against {opponents}"
+    void = f" ({tally.void} void)" if tally.void else ""
+    return f"{as_subject(model)} {record}{void} against {opponent}{even_note(match.score.players)}."
 
 
-def _without_first(found: Verdict, generations: Mapping[str, int], run: Run) -> list[str]:
-    first = generations[run.first if run.first and run.first in generations else run.models[0]]
-    if found.gain is None or generations[found.gain.opponent] <= first:
-        return []
-    return [f"The whole gain is unknown, because the milestone has no result against generation {first}."]
-
-
-def _overstated(found: Verdict) -> list[str]:
-    if found.estimate is None:
-        return []
-    return [f"The ratings estimate a gain of {round(found.estimate.value):+d} Elo, which is clearly too high."]
-
-
-def _missing_games(found: Verdict, generations: Mapping[str, int], run: Run, key: str) -> list[str]:
-    """Say which games the best model has not played, and how it gets them."""
-    if run.playing is not None:
-        return [f"Generation {generations[run.playing]} is playing a milestone."]
-    best = generations.get(run.best or "") or max(generations.values())
-    is_measured = found.gain is not None and generations[found.model or ""] == best
-    if run.is_training and (found.state is State.UNCONFIRMED or not is_measured):
-        return [f"The best model, generation {best}, has not played a milestone yet."]
-    if not found.unplayed:
-        return [] if is_measured else [f"The best model, generation {best}, has not played a milestone."]
-    opponents = " or ".join(str(generations[opponent]) for opponent in found.unplayed)
-    command = f"ringraft elo match {key}@{best} {key}@{generations[found.unplayed[0]]}"
-    return [f"Generation {best} has no rating games against generation {opponents}; `{command}` plays some."]
-
-
-def _rejections(found: Verdict, run: Run, in_gate: int) -> list[str]:
-    rejected = max(0, found.newer - in_gate)
-    newer = "The last tested model" if in_gate else "The newest model"
-    if rejected > 1:
-        newer = f"The last {rejected} models"
-    sentences = []
-    if rejected:
-        sentences.append(f"{newer} did not replace {'it' if found.model == run.best else 'the best one'}.")
-    if in_gate:
-        sentences.append("A newer model is in its gate.")
-    return sentences
+def _trend_sentence(trend: Trend, generations: Mapping[str, int]) -> str:
+    newer = [generations[match.model] for match in trend.matches]
+    older = [generations[match.opponent] for match in trend.matches]
+    return (
+        f"Generations {min(newer)} to {max(newer)} scored {trend.lead.text()} "
+        f"against generations {min(older)} to {max(older)}."
+    )
 
 
 def between(first: str, second: str, lead: Lead) -> ratings.MatchVerdict:

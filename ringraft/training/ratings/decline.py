@@ -1,4 +1,4 @@
-"""Tells from the ratings of a run's generations whether it has fallen, or has stopped gaining.
+"""Tells from the ratings of a run's generations whether it has fallen.
 
 Single models of a healthy run lie hundreds of Elo above or below their neighbours, so no single one counts. The run's
 *level* is the median of some generations in a row, and its *peak* is its highest level. Ratings raise only a suspicion
@@ -10,10 +10,11 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from statistics import fmean, linear_regression, median_low
+from statistics import linear_regression, median_low
 from typing import Any, Final
 
 from ringraft.training.ratings.elo import Ratings
+from ringraft.training.ratings.statistics import Tally
 
 FALL_ELO: Final = 300.0
 WOBBLE_ELO: Final = 120.0
@@ -33,14 +34,10 @@ CHECK: Final = {
 """The gauntlet that a typical model of the peak passes if the newest have fallen. One round decides the clear cases."""
 FALL_POINTS_SHARE: Final = 0.1
 """In a game for points, a fall also loses this share of them. Without luck, any small loss is hundreds of Elo."""
-FLAT_ELO: Final = 50.0
-"""A run has a plateau if its newest third is clearly less than this above the third before."""
-FLAT_ERRORS: Final = 2.58
-"""The standard errors that make it clear: those of a 99 % interval."""
-RECENT_SHARE: Final = 1 / 3
-RECENT_MIN: Final = 10
-"""The newest third of the generations are the recent ones, and at least this many."""
-RISE_ELO: Final = FALL_ELO / RECENT_MIN
+DRAW_SCALE_MIN: Final = 1 / 3
+"""However many games are drawn, a fall is at least this share of ``FALL_ELO``."""
+RISE_GENERATIONS: Final = 10
+RISE_ELO: Final = FALL_ELO / RISE_GENERATIONS
 """Fallen models are *rising* if they gain this much in each generation, which makes up a fall within ten."""
 RISE_CHECK: Final = {
     "elo0": 0.0,
@@ -74,20 +71,35 @@ class Assessment:
     """What each generation since the fall has gained, if they are rising."""
 
 
-def assess(elos: Sequence[float]) -> Assessment:
-    """Compare the newest generations with the peak. ``elos`` has the rating of each generation, oldest first."""
+def draw_scale(tally: Tally) -> float:
+    """Return the factor by which the draws among these games shrink the limits of a fall.
+
+    A model that never wins and loses 30 % of its games is only 108 Elo behind. As in ``trend``, the limits therefore
+    follow the root mean square of a game's margin.
+    """
+    if not tally.games:
+        return 1.0
+    drawn_by_all = tally.draws - sum(tally.shared)
+    return max(DRAW_SCALE_MIN, math.sqrt(1 - drawn_by_all / tally.games))
+
+
+def assess(elos: Sequence[float], scale: float = 1.0) -> Assessment:
+    """Compare the newest generations with the peak.
+
+    ``elos`` has the rating of each generation, oldest first, and ``scale`` is from ``draw_scale``.
+    """
     earlier, newest = elos[:-LASTING], elos[-LASTING:]
     if not earlier:
         return Assessment(elos[0], is_suspect=False, is_level=False)
     peak = peak_elo(earlier)
-    are_weak = [elo < peak - WOBBLE_ELO for elo in newest]
-    rise_elo = _rise_elo(elos, peak - WOBBLE_ELO) if any(are_weak) else 0.0
+    are_weak = [elo < peak - scale * WOBBLE_ELO for elo in newest]
+    rise_elo = _rise_elo(elos, peak - scale * WOBBLE_ELO) if any(are_weak) else 0.0
     return Assessment(peak, is_suspect=all(are_weak), is_level=not any(are_weak), rise_elo=rise_elo)
 
 
 def _rise_elo(elos: Sequence[float], weak_below: float) -> float:
     """Return the slope of the newest weak models in a row and of those after them, or 0 if they are not rising."""
-    recent = elos[-RECENT_MIN:]
+    recent = elos[-RISE_GENERATIONS:]
     start = max(place for place, elo in enumerate(recent) if elo < weak_below)
     while start and recent[start - 1] < weak_below:
         start -= 1
@@ -123,34 +135,6 @@ def _levels(elos: Sequence[float]) -> Iterator[float]:
         width = max(LASTING, int(LEVEL_SHARE * end))
         end = min(len(elos), end + width)
         yield median_low(elos[max(0, end - width) : end])
-
-
-def recent_generations(count: int) -> int:
-    """Return how many of a run's ``count`` generations are the recent ones."""
-    return max(RECENT_MIN, round(RECENT_SHARE * count))
-
-
-def is_flat(elos: Sequence[float], *, was_flat: bool = False) -> bool:
-    """Return whether the run has a plateau. One that it had lasts without the margin, so that it does not flicker."""
-    if len(elos) < RECENT_MIN / RECENT_SHARE:
-        return False
-    count = recent_generations(len(elos))
-    before, recent = elos[-2 * count : -count], elos[-count:]
-    error = math.sqrt((_variance(before) + _variance(recent)) / count)
-    margin = 0.0 if was_flat else FLAT_ERRORS * error
-    return recent_gain_elo(elos) + margin < FLAT_ELO
-
-
-def recent_gain_elo(elos: Sequence[float]) -> float:
-    """Return how far the recent generations are above as many before them, on average."""
-    count = recent_generations(len(elos))
-    return fmean(elos[-count:]) - fmean(elos[-2 * count : -count])
-
-
-def _variance(elos: Sequence[float]) -> float:
-    """``statistics.variance`` computes with fractions, which is slow for thousands of ratings."""
-    mean = fmean(elos)
-    return sum((elo - mean) ** 2 for elo in elos) / (len(elos) - 1)
 
 
 def distant_opponents(ratings: Ratings, bests: Sequence[str], opponents: Sequence[str]) -> list[str]:

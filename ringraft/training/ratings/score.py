@@ -19,10 +19,6 @@ from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Interval, Tally,
 
 ONE_LOOK: Final = 0.025
 """The chance that a 95 % interval lies above the truth."""
-SCATTER: Final = 0.18
-"""Models are expected to scatter around a run's level by this share of one game's luck. That is 62 Elo."""
-SCATTER_PAIRS: Final = 6
-"""That expectation weighs as much as the scatter that is seen in so many pairs of models."""
 
 
 class Lead(NamedTuple):
@@ -100,6 +96,12 @@ class Score:
         return math.sqrt((margins + Sums(2, 0.0, 2 * square)).variance)
 
     @property
+    def root_mean_square(self) -> float:
+        """That of the games' margins. A match of nothing but draws is taken to have one lost game."""
+        margins = self._margins
+        return math.sqrt((margins.squares or 1 / self.players**2) / margins.count)
+
+    @property
     def _margins(self) -> Sums:
         if self.tally.has_points:
             return self.tally.points.lead
@@ -110,22 +112,3 @@ class Score:
 
 def pooled(scores: Sequence[Score]) -> Score:
     return Score(sum((score.tally for score in scores), Tally()), scores[0].players)
-
-
-def side_of_level(pairs: Sequence[Score], chance: float) -> int:
-    """Return ``Score.side`` for the levels of two parts of a run, from the games of some pairs of their models.
-
-    Single models lie above or below their run's level, and no number of games between two of them tells how far. So
-    the mean margin must also pass a t-test over the pairs. A few pairs say little about their scatter, which is
-    therefore shrunk towards ``SCATTER``.
-    """
-    total = pooled(pairs)
-    if not (side := total.side(chance)):
-        return 0
-    expected = [total.luck**2 * (1 / pair.tally.distinct + 2 * SCATTER**2) for pair in pairs]
-    seen = sum((pair.mean - total.mean) ** 2 / variance for pair, variance in zip(pairs, expected, strict=True))
-    freedom = SCATTER_PAIRS + len(pairs) - 1
-    weights = (pair.tally.games / total.tally.games for pair in pairs)
-    of_mean = sum(weight**2 * variance for weight, variance in zip(weights, expected, strict=True))
-    error = student_quantile(freedom, 2 * chance) * math.sqrt(of_mean * (SCATTER_PAIRS + seen) / freedom)
-    return side if abs(total.mean) > error else 0

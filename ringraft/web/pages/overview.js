@@ -117,6 +117,7 @@ function answerCard({ id, question, verdict, beside, content, more, target }) {
     { id, class: "answer", aside: badge(verdict.answer, verdict.color) },
     h("div.headline", h("strong", verdict.headline, verdict.range && muted(verdict.range)), beside),
     h("p.detail", verdict.detail),
+    verdict.trend,
     h("div.content", content),
     moreLink(more, target),
   );
@@ -125,7 +126,7 @@ function answerCard({ id, question, verdict, beside, content, more, target }) {
 function strengthAnswer({ configs, progress }) {
   const answer = {
     id: "strength",
-    question: "Is my model getting stronger?",
+    question: "Has my model become stronger?",
     more: "Training",
     target: href("training"),
   };

@@ -69,7 +69,7 @@ async def test_a_loop_plays_full_items_and_one_item_for_each_match_on_any_number
 async def test_a_milestone_has_one_item_for_each_pair(run, kind):
     await run.post("/loop/start", **TOY, **kind)
     await run.until_after(7, "evaluation")
-    assert sorted(run.sizes("milestone")) == [200, 200, 400, 400, 400]
+    assert sorted(run.sizes("milestone")) == [200, 200, 400, 800]
 
 
 @both_kinds

@@ -114,7 +114,7 @@ async def test_half_of_the_items_play_earlier_models_of_a_pool_that_changes_slow
 @pytest.mark.parametrize("players", [2, 4])
 async def test_the_weights_follow_the_matches_but_a_named_member_keeps_its_part(run, kind, players):
     key = f"toy_{players}p"
-    await run.begin(kind, league=["random", "greedy"], league_size=2, num_players=players, num_games=64)
+    await run.begin(kind, league=["random", "greedy"], league_size=2, num_players=players, num_games=128)
     await run.reach(2, key)
     run.scores = {"random": 1.0, "greedy": 0.0, run.tables.generations[key, 2].model.hex(): 1.0}
     await run.reach(5, key)

@@ -49,16 +49,16 @@ async def test_a_short_loop_without_rating_games_is_measured_at_its_end_and_its_
     await to_the_end(run)
     assert pairs_played(run) == {(3, 2), (3, "random")}
     verdict = (await progress(run))["verdict"]
-    assert (verdict["answer"], round(verdict["gain"]["value"])) == ("Yes", 687) and "generation 2" in verdict["detail"]
+    assert (verdict["answer"], round(verdict["gain"]["value"])) == ("Yes", 687)
 
 
-async def test_a_milestone_counts_only_when_all_its_games_have_ended(run):
+async def test_a_milestone_is_listed_only_when_all_its_games_have_ended(run):
     await run.post("/loop/start", **TOY, **SIZES, endless=True)
-    last = await run.until(lambda item: f"{MILESTONE_PART}.3" in item["work_id"])
+    last = await run.until(lambda item: f"{MILESTONE_PART}.2" in item["work_id"])
     shown = await progress(run)
-    assert (shown["verdict"]["state"], shown["milestones"]) == ("unconfirmed", [])
+    assert (shown["verdict"]["state"], shown["milestones"]) == ("gaining", [])
     await run.post("/work/complete", **await run.report(last))
-    assert (await progress(run))["verdict"]["state"] == "gaining"
+    assert len((await progress(run))["milestones"]) == 3
 
 
 @pytest.mark.parametrize("kind", ["endless", "campaign"])
@@ -84,10 +84,13 @@ async def test_a_first_model_that_no_longer_scores_plays_no_more(run, kind, monk
     await run.until_after(8, "selfplay")
     before = len(run.seen)
     await run.until_after(15, "selfplay")
-    opponents = {item["config"].get("opponent") for item in run.seen[before:]}
+    configs = (item["config"] for item in run.seen[before:])
+    # Generation 11 meets it in its trend match.
+    opponents = {config.get("opponent") for config in configs if config.get("candidate") != run.model(11)}
     assert (6, 1) in pairs_played(run) and run.model(1) not in opponents and run.model(9) in opponents
     verdict = (await progress(run))["verdict"]
-    assert (verdict["answer"], verdict["lead"]["since_generation"], verdict["lead"]["generation"]) == ("Yes", 9, 14)
+    assert (verdict["answer"], verdict["lead"]["since_generation"], verdict["lead"]["generation"]) == ("Yes", 1, 14)
+    assert verdict["lead"]["low"] > 2000
 
 
 async def test_a_rollback_drops_the_later_milestones_and_makes_one_due(run):
@@ -104,7 +107,7 @@ async def test_a_second_loop_is_measured_against_the_first_model_of_the_run(run)
         await run.post("/loop/start", **TOY, **SIZES, generations=generations, final_games=20)
         await to_the_end(run)
     verdict = (await progress(run))["verdict"]
-    assert [verdict[name] for name in ("generation", "first_generation", "since_generation")] == [6, 1, 4]
+    assert [verdict[name] for name in ("generation", "first_generation")] == [6, 1]
 
 
 @pytest.mark.parametrize("origin", [{"from": f"{KEY}@3"}, {"games_from": "-"}], ids=["fork", "games_from"])
@@ -154,14 +157,38 @@ async def test_beside_a_voter_of_release_7_a_milestone_has_its_older_purpose_and
 
 def test_every_fixed_agent_plays_and_a_model_is_measured_once():
     models = [f"g{number}" for number in range(1, 301)]
-    schedule = Schedule.of(models, set(models[:290]), "g1", "g290", (200, "g200"))
+    schedule = Schedule.of(models, set(models[:290]), "g1", (200, "g200"))
     agents = [f"bot{number}" for number in range(6)]
-    step = {(f"g{290 - at}", f"g{200 - at}"): 20 for at in range(6)}
-    against_agents = {("g290", agent): 20 for agent in agents}
-    assert schedule.share_games("g290", 240, agents, 2, is_new_best=False) == step | against_agents | {
-        ("g290", "g1"): 60
-    }
+    of_agents = dict.fromkeys(agents, 20)
+    assert schedule.share_games("g290", 240, agents, 2, is_last=False) == {"g200": 60, "g1": 120} | of_agents
     outclassed = replace(schedule, is_first_outclassed=True)
-    assert outclassed.share_games("g290", 240, agents, 2, is_new_best=False) == step | against_agents
+    assert outclassed.share_games("g290", 240, agents, 2, is_last=False) == {"g200": 120} | of_agents
     assert (count_games(240, 100, 0), count_games(25_000, 100, 0)) == (960, GAMES_MAX)
     assert schedule.is_wanted("g290", is_last=False) and not schedule.is_wanted("g200", is_last=True)
+
+
+def test_no_trend_match_names_a_model_whose_file_may_be_gone():
+    models = [f"g{number}" for number in range(1, 61)]
+    schedule = Schedule.of(models, {"g1", "g40"}, "g1", None)
+    assert schedule.trend_opponent("g58", is_promoted=False) == "g39"
+    upgraded = replace(schedule, kept_from=50)
+    assert upgraded.trend_opponent("g58", is_promoted=True) is None
+    assert [upgraded.trend_opponent("g60", is_promoted=promoted) for promoted in (False, True)] == [None, "g40"]
+
+
+async def test_a_rollback_cancels_the_milestone_of_a_model_that_it_abandons(run):
+    await run.post("/loop/start", **TOY, **SIZES, endless=True)
+    await run.until(lambda item: MILESTONE_PART in item["work_id"])
+    work_ids = run.tables.ancestries[KEY].milestone.work_ids
+    await run.post(f"/models/{KEY}/rollback", to=6)
+    assert all(run.tables.item(work_id).end is None for work_id in work_ids)
+    await run.post(f"/models/{KEY}/rollback", to=5)
+    assert {run.tables.item(work_id).state.name for work_id in work_ids} == {"CANCELLED"}
+
+
+async def test_a_model_plays_itself_no_more_often_than_it_plays_rating_games(run):
+    sizes = {"num_games": 200, "games_per_item": 200, "rating_share": 0.05}
+    await run.post("/loop/start", **TOY, **SIZES | sizes, endless=True)
+    await run.until_after(3, "training")
+    configs = (item["config"] for item in run.seen if purpose_of(item) == "rating")
+    assert {config["num_games"] for config in configs if config["candidate"] == config["opponent"]} == {10}

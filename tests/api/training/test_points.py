@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from ringraft.base.outcomes import answer_text
+from ringraft.base.outcomes import answer_text, verdict_text
 from ringraft.cli.training.loops import _history_table, _shown
 from ringraft.games import points
 from ringraft.state.training import protection
@@ -124,10 +124,8 @@ async def test_a_trainer_that_plays_is_not_advised_to_raise_num_games_for_fewer_
 
 async def test_the_reason_has_the_points_and_not_the_rounds_that_were_lost(run):
     await run.loop(BOLD, 7, endless=True, num_games=400, games_per_item=100)
-    detail = (await run.progress())["verdict"]["detail"]
-    assert re.match(r"Generations 5 to 6 played \d+ rounds against generations 3 to 4, for \+\d+ points", detail), (
-        detail
-    )
+    text = verdict_text((await run.progress())["verdict"])
+    assert re.search(r"\+\d+ points .* Generation 6 played \d+ rounds against generation 1", text), text
 
 
 @pytest.mark.parametrize("run", [1], indirect=True)

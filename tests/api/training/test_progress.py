@@ -78,7 +78,7 @@ async def test_a_gain_is_confirmed_by_rating_games_and_not_by_gate_games(api, mo
     found = await ok(api.get("/training/progress?config=hex5_2p"))
     verdict = found["verdict"]
     assert [one["is_provisional"] for one in found["models"]] == [True, False]
-    assert (verdict["answer"], verdict["generation"], verdict["first_generation"]) == ("Not clear", 3, 1)
+    assert (verdict["answer"], verdict["generation"], verdict["first_generation"]) == ("Yes", 3, 1)
     assert verdict["gain"] == pytest.approx({"value": 107, "low": 57, "high": 157}, abs=1)
 
 
@@ -170,7 +170,7 @@ async def train_and_rate(api, count, wins):
         await finish(api, {"work_type": "selfplay", "config": HEX}, result={"games": 1, "sha256": model})
         await train(api, f"t{number}", model)
         api.node.clock.advance_ms(1000)
-        for older in dict.fromkeys(models[:number][:2]):
+        for older in {models[0], models[max(0, number - 10)]} - {model}:
             games = {"candidate": model, "opponent": older, "wins": wins, "losses": 400 - wins}
             await ok(api.post("/elo/result", HEX | games))
     await ok(api.post("/models", {"config": "hex5_2p", "model": models[-1]}))

@@ -6,10 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from ringraft.base.outcomes import verdict_text
+from ringraft.base.outcomes import trend_text
 from ringraft.cli.training.loops import recovery_lines
 from ringraft.duties.duty import DutyContext
-from ringraft.duties.file_references import _kept_windows, _of_windows
+from ringraft.duties.file_references import _kept_windows, _of_records, _of_windows
+from ringraft.duties.populator import never_promoted
 from ringraft.duties.strength import StrengthWatch
 from ringraft.games import manifest
 from ringraft.pools.demand import ready_shapes
@@ -44,6 +45,7 @@ class Toy:
 
     def __init__(self, run):
         self.run, self.gain, self.elos, self.told = run, 150, {"random": 0}, {}
+        self.drawn = self.void = 0
 
     async def start(self, kind="endless", **fields):
         self.id = (await self.run.post("/loop/start", **TOY, **SIZES | KINDS[kind] | {"gate": False} | fields))["id"]
@@ -112,10 +114,15 @@ class Toy:
             report["result"] = {"model": model}
             report["trainer_state"] = report["trainer_state"] and {"files": [model], "bytes": 1}
         elif item["work_type"] == "evaluation":
-            chance = expected_score(self.elos[config["candidate"]] - self.elos[config["opponent"]])
-            wins = round(chance * config["num_games"])
-            report["result"] = {"wins": wins, "draws": 0, "losses": config["num_games"] - wins}
+            lead = self.elos[config["candidate"]] - self.elos[config["opponent"]]
+            report["result"] = self.play(lead, config["num_games"])
         return report
+
+    def play(self, lead, games):
+        draws, void = round(self.drawn * games), round(self.void * games) if games > 2 else 0
+        decisive = games - draws - void
+        wins = round(expected_score(lead) * decisive)
+        return {"wins": wins, "draws": draws, "losses": decisive - wins}
 
     async def collapse(self, after=4):
         """Make the typing error, and work until its fall has lasted. Return the last good generation."""
@@ -156,7 +163,7 @@ async def test_a_typing_error_is_undone_and_told_once_and_a_fall_from_the_same_p
     assert list(toy.told.values()) == ["rolled_back"]
     [entry] = (await run.get("/admin/audit?role=cluster"))["items"]
     assert (entry["by"], entry["detail"]) == ("on_collapse", Naming(toy.id, f"generation {good}"))
-    toy.gain = -10
+    toy.gain = -30
     await toy.collapse(good + LASTING + 1)
     assert toy.loop.state == "PAUSED" and len(toy.rollbacks) == 1 and not toy.wants_machines()
     assert (await run.get(f"/loop/status?id={toy.id}"))["why"] == Naming(f"not passed generation {good}")
@@ -195,7 +202,7 @@ async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(
     await toy.step(-450, 0, 0)
     assert toy.problems["models_collapsed"].cause == Naming("generation 8", "generation 4")
     assert (await toy.verdict())["answer"] == "No"
-    assert verdict_text(await toy.verdict()).startswith("No. Generation 8 fell ")
+    assert trend_text(await toy.verdict()).startswith("No. Generation 8 fell ")
     assert await of_ratings(run.tables, Verdicts(node.archive, node.results)) == []
     await toy.until(11)
     assert generations.kept(run.tables, KEY) == [2, 5, 10, 11] and list(toy.told.values()) == ["models_collapsed"]
@@ -226,14 +233,14 @@ async def test_after_a_fall_is_accepted_the_next_is_measured_from_the_new_level(
 
 @pytest.mark.long
 async def test_after_a_fall_is_accepted_a_plateau_is_measured_from_the_new_level(run, toy):
-    await toy.start(on_collapse="pause", on_plateau="pause")
+    await toy.start(on_collapse="pause", on_plateau="pause", rating_share=0.5)
     await toy.collapse()
     assert toy.problems["models_collapsed"].cause == Naming("width from 1 to 100")
     await toy.set(params={"width": 1})
     await run.post("/loop/resume", id=toy.id)
     toy.gain = 0
     await toy.until(60)
-    assert toy.loop.why == Naming("stopped improving") and generations.newest(run.tables, KEY) == 7 + 29
+    assert toy.loop.why == Naming("stopped improving") and generations.newest(run.tables, KEY) == 7 + 19
 
 
 async def test_a_fall_that_only_warns_ends_when_the_run_has_caught_up(toy):
@@ -266,13 +273,48 @@ async def test_a_fall_is_undone_once_its_models_have_stopped_rising(toy, gate):
     assert len(toy.rollbacks) == 1
 
 
+@pytest.mark.parametrize(("drawn", "void"), [(0.7, 0), (0, 0.4)])
+async def test_a_fall_is_undone_although_many_games_are_drawn_or_void(toy, drawn, void):
+    toy.drawn, toy.void = drawn, void
+    await toy.start(on_collapse="rollback", rating_share=0.5)
+    await toy.step(150, 0, 0, 0, -600, 0, 0)
+    assert [left for left, _ in toy.rollbacks] == [7]
+
+
+async def test_a_check_that_void_games_leave_undecided_is_a_problem_and_waits_for_new_models(run, toy):
+    toy.void = 0.6
+    await toy.start(on_collapse="rollback")
+    await toy.step(150, 0, 0, 0, -600, 0, 0, 0)
+    assert toy.rollbacks == [] and protection.check_of(run.tables, KEY).generation == 7
+    problem = toy.problems["models_collapsed"]
+    assert (problem.cause, problem.fix) == (Naming("may have collapsed", "60%"), Naming("loop recover"))
+
+
+async def test_a_rollback_takes_back_a_change_whose_first_model_was_the_strongest(toy):
+    await toy.start(on_collapse="rollback")
+    await toy.until(3)
+    await toy.set(params={"width": 2})
+    await toy.step(150, -900, 0, 0)
+    assert toy.rollbacks == [(7, 3)]
+    assert toy.problems["rolled_back"].cause == Naming("to generation 3", "params.width from 2 to 1")
+
+
+async def test_a_rejected_model_is_rated_but_stands_neither_for_its_run_nor_for_a_target(run, toy):
+    await toy.start(gate=True)
+    await toy.step(150, 150, -50, 200)
+    rejected = (await run.get("/training/progress?config=toy"))["models"][2]
+    assert not rejected["is_provisional"] and never_promoted(run.tables, KEY) == {rejected["model"]}
+    [compared] = (await run.get("/training/experiments?config=toy"))["experiments"]
+    assert [point["generation"] for point in compared["curve"]] == [1, 2, 4]
+
+
 async def test_a_dip_is_checked_and_is_no_collapse(run, toy):
     await toy.start(on_collapse="rollback")
     await toy.step(150, 0, 0, 0, -50, 0, 0)
     for number in (5, 6, 7):
         await run.post("/elo/result", **TOY, candidate=run.model(number), opponent=run.model(1), wins=0, losses=100)
     await toy.read_ratings()
-    assert verdict_text(await toy.verdict()).split(". ")[1] == Naming("Generation 7", "will check")
+    assert trend_text(await toy.verdict()).split(". ")[1] == Naming("Generation 7", "will check")
     await toy.until(7)
     assert "fall" not in await toy.verdict()
     check = protection.check_of(run.tables, KEY)
@@ -304,18 +346,22 @@ async def test_a_recovery_excludes_the_games_of_bad_code_that_was_already_taken_
     await add("broken")
     await toy.until(6)
     await run.post("/games/toy/restore", version=1)
-    assert (await run.post("/loop/recover", id=toy.id, to=4))["excludes_changed_games"]
+    answer = await run.post("/loop/recover", id=toy.id, to=4)
+    assert answer["rollback"]["excluded_games"] == (await run.get("/datasets/toy"))["excluded"]["games"] == 200
+    assert answer["excludes_changed_games"] and Naming("excluded games", "200") in recovery_lines(answer)
     assert {one["version"] for one in (await run.get("/datasets/toy/items"))["items"]} == {1}
 
 
 @pytest.mark.parametrize(("kind", "gate"), [("endless", False), ("with an end", True)])
 async def test_a_plateau_pauses_and_a_resumed_loop_gets_more_generations(run, toy, kind, gate):
     toy.gain = 0
-    await toy.start(kind, gate=gate, on_plateau="pause")
+    await toy.start(kind, gate=gate, on_plateau="pause", rating_share=0.5)
     await toy.until(45)
     paused_at = generations.newest(run.tables, KEY)
-    assert toy.loop.state == "PAUSED" and paused_at == 30 and not toy.wants_machines()
+    assert toy.loop.state == "PAUSED" and paused_at == 20 and not toy.wants_machines()
     assert toy.problems["not_improving"].fix.endswith(f"ringraft loop resume {KEY}")
+    assert (await toy.verdict())["trend"]["answer"] == "Not lately"
+    assert any(run.model(5) in reference.files for reference in _of_records(run.tables)), "kept even if rejected"
     await run.post("/loop/resume", id=toy.id)
     await toy.until(paused_at + 2)
     assert toy.loop.state == "ACTIVE"
@@ -324,8 +370,8 @@ async def test_a_plateau_pauses_and_a_resumed_loop_gets_more_generations(run, to
 @pytest.mark.long
 async def test_a_slow_decline_that_pauses_as_a_plateau_is_not_told_to_resume(run, toy):
     toy.gain = 0
-    await toy.start(on_plateau="pause")
-    await toy.until(16)
+    await toy.start(on_plateau="pause", rating_share=0.5)
+    await toy.until(6)
     await toy.set(params={"width": 2})
     toy.gain = -12
     await toy.until(30)
@@ -339,13 +385,13 @@ async def test_a_slow_decline_that_pauses_as_a_plateau_is_not_told_to_resume(run
 async def test_a_plateau_says_what_the_last_third_gained_and_cost(run, toy, action):
     await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True, cost_per_hour=360)
     toy.gain = 0
-    await toy.start(on_plateau=action)
-    await toy.until(20)
+    await toy.start(on_plateau=action, rating_share=0.5)
+    await toy.until(10)
     before = cost_of_run(run.tables, KEY).billionths
-    await toy.until(30)
+    await toy.until(20)
     dollars = (cost_of_run(run.tables, KEY).billionths - before) / 1e9
     cause = toy.problems["not_improving"].cause
-    assert cause == Naming("generations 21 to 30", "estimated +0 Elo", "1,000 games")
+    assert cause == Naming("generations 11 to 20", "estimated +0 Elo", "1,000 games")
     assert float(re.search(r"\$([\d.]+)", cause)[1]) == pytest.approx(dollars, abs=0.3) and dollars > 2
 
 

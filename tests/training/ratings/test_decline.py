@@ -1,16 +1,9 @@
 """Falls and pairings in runs whose true strengths are known."""
 
-import random
-
 import pytest
 
 from bench import opponents
 from ringraft.training.ratings import decline
-
-
-def scattered(curve, seed):
-    rng = random.Random(seed)
-    return [elo + rng.gauss(0, 65) for elo in curve]
 
 
 @pytest.mark.parametrize(
@@ -48,20 +41,6 @@ def test_only_a_lasting_fall_below_the_peak_is_suspect(elos, is_suspect, is_leve
 )
 def test_a_fall_is_rising_while_its_newest_models_gain_fast(fallen, rise_elo):
     assert decline.assess([0] * 20 + fallen).rise_elo == pytest.approx(rise_elo)
-
-
-@pytest.mark.parametrize("count", [300, 3000])
-def test_a_plateau_does_not_depend_on_the_length_of_a_generation(count):
-    gaining = scattered([1500 * number / count for number in range(count)], seed=0)
-    stopped = scattered([1500 * min(number / count, 0.4) for number in range(count)], seed=0)
-    assert not any(decline.is_flat(gaining[: count * tenths // 10]) for tenths in range(1, 11))
-    assert decline.is_flat(stopped)
-
-
-def test_a_plateau_lasts_until_the_run_gains():
-    unclear = [-100, 100] * 10 + [-80, 120] * 5
-    assert not decline.is_flat(unclear) and decline.is_flat(unclear, was_flat=True)
-    assert not decline.is_flat([0] * 20 + [60] * 10, was_flat=True)
 
 
 def test_few_rating_games_go_to_distant_players():

@@ -108,6 +108,15 @@ class Choice:
             if is_unwanted(item, _model_in(unpacked_map(item.spec.new.config), "model")):
                 self._cancel(item)
 
+    def stop_milestone(self, is_unwanted: Callable[[bytes], bool]) -> None:
+        """Cancel the unfinished games of the run's last milestone, if ``is_unwanted(its model)`` holds."""
+        milestone = generations.ancestry_of(self._tables, self._key).milestone
+        if milestone is None or not is_unwanted(milestone.model):
+            return
+        for item in map(self._tables.item, milestone.work_ids):
+            if item is not None and item.end is None:
+                self._cancel(item)
+
     def _playing(self) -> Iterator[Item]:
         tables, indexes = self._tables, self._tables.indexes
         items: list[Item] = []

@@ -13,6 +13,7 @@ from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, league, loops
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.match_counts import SHARERS
+from ringraft.state.training.protection import TREND_MATCHES_SINCE
 from ringraft.state.training.records import Failures, League, LeagueRecord, MemberFault, MemberKind, TrainingTables
 
 
@@ -65,6 +66,8 @@ def with_match(tables: TrainingTables, record: LeagueRecord, match: Item, result
         return record
     if type(players) is not int or players not in SHARERS:
         return record
+    if tables.version >= TREND_MATCHES_SINCE and _is_of_rejected_model(tables, key_of(match.spec.new), config):
+        return record
     score = league.score_of(result, loops.generation_of(tables, match), players)
     if score is None:
         return record
@@ -72,6 +75,15 @@ def with_match(tables: TrainingTables, record: LeagueRecord, match: Item, result
     for name in _rivals_of(tables, key_of(match.spec.new), record.league, opponent[: league.OPPONENT_CHARS_MAX]):
         rivalries = league.with_score(rivalries, name, score)
     return replace(record, rivalries=rivalries)
+
+
+def _is_of_rejected_model(tables: TrainingTables, key: str, config: dict[str, Any]) -> bool:
+    """A rejected model plays models of its run too, but a member's score is that of the best models against it."""
+    best = tables.configs.get(key)
+    if best is None or not generations.number_of(tables, key, sha256_of(config["opponent"]) or b""):
+        return False
+    candidate = sha256_of(config.get("candidate"))
+    return candidate != best.model and candidate not in best.former
 
 
 def _rivals_of(tables: TrainingTables, key: str, chosen: League, opponent: str) -> list[str]:

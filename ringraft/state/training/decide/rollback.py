@@ -40,6 +40,7 @@ from ringraft.state.training.records import (
 EXACT_SINCE = 9
 """From this version on, a rollback stops the trainings in flight even if it changes nothing else, refuses a best model
 that it abandons, and spares imported games that only have the number of an abandoned generation."""
+STOPS_MILESTONE_SINCE = 13
 GAPS_MAX = 16
 """The most stretches of such games that one range of generations spares. Each costs a rule."""
 ROLLBACKS_MAX = 100
@@ -87,6 +88,8 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
         return bool(numbers) and all(is_within(after.abandoned, number) for number in numbers)
 
     choice.stop_playing(lambda item, model: is_abandoned(model) and not (op.keeps_games and item.is_leased))
+    if tables.version >= STOPS_MILESTONE_SINCE:
+        choice.stop_milestone(is_abandoned)
     records |= {**promotion.records, **choice.records, ("ancestry", op.key): after}
     best = records.get(("config", op.key)) or tables.configs[op.key]
     earlier = tuple(one for one in best.earlier if one[1] != chosen.model and not is_abandoned(one[1]))

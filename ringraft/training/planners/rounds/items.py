@@ -75,7 +75,9 @@ class Items:
         judge, prefix, seed = self.loop.judge, f"g{self._number}.", self.loop.seed
         earlier, turn = self.progress.earlier or (), self.progress.generation
         milestone = judge.milestone_matches(prefix, best, generation_size, seed) if has_milestones else []
-        items = judge.rating_matches(prefix, best, earlier, generation_size, turn, seed)
+        items = judge.rating_matches(
+            prefix, self.progress.candidate or best, best, earlier, generation_size, turn, seed
+        )
         return _with_origin(items, self._number, Purpose.RATING) + _with_origin(
             milestone, self._number, Purpose.MILESTONE
         )
