@@ -15,12 +15,13 @@ from typing import Any, Final
 
 import numpy as np
 
-from bench.world_runs import LOOKS, WorldRun
+from bench.world_runs import WorldRun
 from bench.worlds import World
 from ringraft.games import points
 from ringraft.games.loop_settings import LoopSettings
 from ringraft.training.planners.judging import Gate, MinScore
 from ringraft.training.ratings.statistics import Decision, Tally
+from ringraft.training.ratings.verdict import State
 
 SEATS: Final = 4
 PLACES: Final = (90, 45, 0, -135)
@@ -61,13 +62,12 @@ class EqualRun(WorldRun):
 
 
 def reads_yes(seed: int, generations: int) -> bool:
-    """Return whether a run of equal models reads "Yes" at any look."""
+    """Return whether a run of equal models ends with a "Yes" as either answer."""
     run = EqualRun(World(), seed, {})
-    for generation in range(1, generations + 1):
+    for _ in range(generations):
         run.add_generation()
-        if generation in LOOKS and run.look()["state"] == "gaining":
-            return True
-    return False
+    findings = run.look()
+    return State.GAINING in (findings.gain_state, findings.state)
 
 
 def main() -> None:
@@ -81,7 +81,7 @@ def main() -> None:
         by_rounds, with_points = (sum(column) for column in zip(*outcomes, strict=True))
         print(f"{pair}: {with_points} of {options.gates} pass the gate, and {by_rounds} would by their rounds alone")
     yes = sum(reads_yes(seed, options.generations) for seed in range(options.runs))
-    print(f'equal: {yes} of {options.runs} runs of {options.generations} generations ever read "Yes"')
+    print(f'equal: {yes} of {options.runs} runs of {options.generations} generations end with a "Yes"')
 
 
 if __name__ == "__main__":

@@ -96,12 +96,15 @@ class WorldRun:
         return judge.rating_matches("", self._models[-1], best, self._earlier, games, generation, None) + milestone
 
     def _play(self, work_id: str, candidate: str, opponent: str, games: int, *, is_gate: bool = False) -> Tally:
-        tally = self._world.play(self._players[candidate], self._players[opponent], games, self._random)
+        tally = self._draw(candidate, opponent, games)
         self.games += games
         agents, counts = (candidate, opponent), (tally.wins, tally.draws, tally.losses)
         result = GameResult(work_id, self._variant, work_id, "evaluation", self.games, agents, counts, gate=is_gate)
         self._sums.add([replace(result, point_sums=tally.points)])
         return tally
+
+    def _draw(self, candidate: str, opponent: str, games: int) -> Tally:
+        return self._world.play(self._players[candidate], self._players[opponent], games, self._random)
 
     def look(self) -> Findings:
         sums = self._sums

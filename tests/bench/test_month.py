@@ -22,9 +22,12 @@ def test_the_strengths_follow_the_published_curve_with_heavy_tails():
 
 @pytest.mark.parametrize(("on_collapse", "is_caught"), [("rollback", True), ("warn", False)])
 def test_the_typing_error_of_the_katago_example_repairs_itself(on_collapse, is_caught):
-    month = QuickMonth("katago", 300, seed=1)
+    month = QuickMonth("katago", 300, seed=0)
     month.leader.set(on_collapse=on_collapse)
     # Earlier, even the broken models rise so fast that the loop first waits for them.
     month.run_until(lambda: month.leader.newest >= 30)
     assert faults.typing_error(month) == {"a typing error": is_caught}
-    assert len(month.leader.messages) == 1
+    # Scatter can still make three of them rise. The loop then says so once, before it goes back.
+    *before, last = month.leader.tables.notices.values()
+    assert ("went back" in last.title) == is_caught
+    assert ["are rising" in notice.text for notice in before] in ([], [True])

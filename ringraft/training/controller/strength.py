@@ -67,6 +67,9 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
         return strength
     suspects = [one.number for one in reversed(rated[-decline.LASTING :])]
     earlier = [one.number for one in peers if one.number < suspects[-1]] or list(elos)[: -decline.LASTING]
+    if strength.opponents_from:
+        # Behind a gate, the only best model near the peak may be an outlier far above it.
+        earlier += [number for number in elos if strength.opponents_from <= number < suspects[-1]]
     reference = min(earlier, key=lambda number: abs(elos[number] - found.peak_elo))
     return replace(strength, suspects=tuple(suspects), reference=reference)
 

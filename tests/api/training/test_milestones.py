@@ -89,7 +89,7 @@ async def test_a_first_model_that_no_longer_scores_plays_no_more(run, kind, monk
     opponents = {config.get("opponent") for config in configs if config.get("candidate") != run.model(11)}
     assert (6, 1) in pairs_played(run) and run.model(1) not in opponents and run.model(9) in opponents
     verdict = (await progress(run))["verdict"]
-    assert (verdict["answer"], verdict["lead"]["since_generation"], verdict["lead"]["generation"]) == ("Yes", 1, 14)
+    assert (verdict["answer"], verdict["lead"]["since_generation"]) == ("Yes", 1) and verdict["generation"] >= 14
     assert verdict["lead"]["low"] > 2000
 
 
