@@ -243,7 +243,7 @@ def window_view(window: Window) -> training.Window:
     """A window: its size, its positions in the dataset, and the dataset's totals at its end."""
     born, start, end = window.span
     shown: training.Window = {
-        **totals_view(window.totals),
+        **totals_view(window.totals),  # type: ignore[typeddict-item]
         "born": born,
         "first": start.items,
         "end": end.items,

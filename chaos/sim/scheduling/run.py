@@ -263,7 +263,7 @@ class Run:
             self._after(
                 step_ms * self._rng.randint(1, REPORT_PHASES) - self.now_ms % step_ms, partial(self._report, lease)
             )
-        elif isinstance(work, Loop) or self.waiting.pop(work_id, None):
+        elif isinstance(work, Loop) or self.waiting.pop(work_id, None) is not None:
             self._after(run_ms * self._rng.uniform(1 - TIME_SPREAD, 1 + TIME_SPREAD), partial(self._finish, lease))
 
     def _finish(self, lease: Lease) -> None:

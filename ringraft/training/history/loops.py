@@ -160,7 +160,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "use": use_view(tables.datasets.get(record.key)),
         "busy_s": dict(zip(STAGES, map(seconds, usage.busy_ms), strict=True)),
         "match_share": round(usage.busy_ms[-1] / sum(usage.busy_ms), 4) if any(usage.busy_ms) else None,
-        **cost_view(cost_of_loop(tables, record)),
+        **cost_view(cost_of_loop(tables, record)),  # type: ignore[typeddict-item]
         "traffic": traffic_view(usage.traffic),
         "settings": _changeable(settings),
         "changes": unpacked_map(record.changes),

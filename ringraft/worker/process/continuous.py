@@ -173,6 +173,8 @@ class ContinuousProgram(Program):
             return 0
         assert self._engine is not None and self._command is not None and self._command.stream is not None
         engine = self._engine
+        if engine.session is not None:
+            engine.session.child.requested_gb = (self._item.get("requirements") or {}).get("memory_gb") or 0
         try:
             successor = await self._fill(engine, self._command.stream)
             fault = self._fault_of(engine)
