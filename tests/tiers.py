@@ -42,7 +42,7 @@ TIERS = {
         # Every crash point or mode in turn. The default tier has a smaller test of each of these subjects.
         "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
         "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "compat/test_logs.py",
-        "scheduling/test_choice_of_copies.py",
+        "scheduling/test_choice_of_copies.py", "scheduling/test_promises.py", "scheduling/test_engines.py",
         # Schedules that need many samples.
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
         "scheduling/test_machine_time.py", "state/training/test_history_properties.py",
@@ -50,13 +50,13 @@ TIERS = {
         # The manual's commands against such a cluster.
         "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
         # Other programs: pip, Prometheus, and pytest itself.
-        "test_wheel.py", "bin", "ops", "worker/test_not_root.py",
+        "test_wheel.py", "bin", "ops",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
         "fuzz", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
         "consensus/modes/test_election_model.py", "chaos", "bench",
     ),
     "long": (
-        # Whole trainings and deployments. The tier before keeps a loop through killed nodes, and an upgrade.
+        # Whole trainings and deployments. The tier before keeps a loop through a killed leader.
         "docs/test_training_pages.py", "cli/demo/test_loop.py", "fleet/test_rolling.py", "fleet/test_release.py",
         # Real clusters for rules that are also tested in one process.
         "integration/test_boards.py", "integration/test_branches.py", "integration/test_folding.py",
@@ -69,6 +69,15 @@ TIERS = {
         "properties", "chaos/test_sim_property.py", "chaos/test_sim_modes.py", "chaos/test_sim_commands.py",
         "chaos/test_live_run.py", "chaos/live/test_loopback.py", "chaos/live/test_netns.py", "test_sandbox.py",
         "chaos/test_sim_failpoints.py", "chaos/test_sim_error_detection.py", "chaos/test_sim_timeouts.py",
+        # Whole clusters for one subject, which the tier before tests in one process or with a mock.
+        "integration/test_object_store.py", "integration/test_own_game_dev.py", "integration/test_proxy.py",
+        "integration/test_operators.py", "integration/test_reproduce.py", "integration/test_relay.py",
+        "integration/test_duplicate_node_id.py", "integration/test_running_jobs.py", "cli/cluster/test_pool.py",
+        "run/test_trial.py", "dashboard/test_run_pages.py",
+        # The stage chaos of .ci/run also upgrades a cluster under load.
+        "integration/test_upgrade.py",
+        # Other tests once more: as an ordinary user, on a laptop, with generated requests, or with planted bugs.
+        "worker/test_not_root.py", "cli/laptop/test_commands.py", "api/test_schemathesis.py", "chaos/test_mutants.py",
         # Statistics over many simulated runs.
         "bench/test_circle.py", "bench/test_variants.py", "bench/test_verdicts.py",
     ),

@@ -18,7 +18,7 @@ from tests.breadth import by_tier
 from tests.compat.recorded_logs import digest_of, read_logs
 from tests.compat.releases import LAST, RELEASES, sampled_since
 
-OLDER_LOGS_STEP = by_tier(10, long=1)
+OLDER_LOGS_STEP = by_tier(30, long=1)
 """Of the releases before the last, one log in so many is replayed."""
 
 

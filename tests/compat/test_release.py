@@ -268,6 +268,7 @@ def test_volumes_exclusions_rollbacks_and_verdicts_on_workers_can_be_read_and_un
     assert cluster.get("n1", "/games/nim").ok()["bundle"] == versions[1]["bundle"] != versions[2]["bundle"]
 
 
+@pytest.mark.long
 @pytest.mark.process
 @pytest.mark.skipif(object_store.find_weed() is None, reason=object_store.MISSING)
 @pytest.mark.parametrize("release", sampled_since("0.3.0"), indirect=True)
