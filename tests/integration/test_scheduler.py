@@ -31,7 +31,7 @@ def play(cluster, engines, *words, name="go"):
     stages["train"]["requirements"] = stages["match"]["requirements"] = ONE_GPU
     game.write_text(yaml.safe_dump(stages))
     cluster.cli("game", "add", str(game.parent))
-    loop = cluster.loop(name, *words or NEVER_TRAINS)
+    loop = cluster.loop(name, "lead_games=0", *words or NEVER_TRAINS)
     eventually(lambda: len(cluster.engines()) == engines)
     return loop
 
@@ -119,7 +119,6 @@ def test_short_jobs_keep_half_of_the_gpus_beside_long_ones(go):  # noqa: F811
     for count in (2, 4):
         eventually(lambda: len(go.items("COMPLETED", "long")) >= count)  # noqa: B023
     shares = {row["work_type"]: row["gpu_share"] for row in go.get("n1", "/work/weights").ok()["in_force"]}
-    print(go.cli("work", "weights").stdout)
     assert shares == pytest.approx({"short": 0.5, "long": 0.5}, abs=0.05)
     assert len(go.items("RUNNING", "long")) <= 2 and len(go.items("COMPLETED", "short")) > 20
 
