@@ -65,7 +65,7 @@ _JOBS = {
     "Kept output of an attempt": f"the first {size(output.HEAD_BYTES)} and the last {size(output.TAIL_BYTES)}",
     "A line of metrics": size(output.POINT_BYTES_MAX),
     "Points of a series, before it is thinned": f"{output.SERIES_POINTS_MAX:,}",
-    "Series of an attempt": f"{output.SERIES_MAX - 1}, which share {size(output.METRICS_BYTES_MAX)}",
+    "Series of an attempt": f"{output.SERIES_MAX}, which share {size(output.METRICS_BYTES_MAX)}",
     "TensorBoard's event files": f"{tensorboard.FILES_MAX}, with {tensorboard.TAGS_MAX:,} tags",
     "Files that are searched for event files": (
         f"{tensorboard.SEARCH_ENTRIES_MAX:,}, and {tensorboard.DIRECTORY_ENTRIES_MAX:,} in one directory"

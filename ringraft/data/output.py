@@ -18,10 +18,12 @@ from ringraft.base.payload import storable
 HEAD_BYTES: Final = 256 << 10
 TAIL_BYTES: Final = 768 << 10
 SERIES_MAX: Final = 32
-"""Maximum series per attempt.
+"""Maximum series of an attempt's program.
 
 Points with the same field names form a series. Any further ones share the last series.
 """
+STORED_SERIES_MAX: Final = SERIES_MAX + 1
+"""With the samples of resources. Voters before release 0.9 accept only ``SERIES_MAX``."""
 SERIES_POINTS_MAX: Final = 2000
 """A series of one attempt is downsampled by half when it has more points than this. No plot is wider."""
 METRICS_BYTES_MAX: Final = 1 << 20

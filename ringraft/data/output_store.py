@@ -25,7 +25,7 @@ from ringraft.data.curve import Peaks
 from ringraft.data.output import (
     HEAD_BYTES,
     METRICS_BYTES_MAX,
-    SERIES_MAX,
+    STORED_SERIES_MAX,
     Point,
     Position,
     Update,
@@ -76,7 +76,7 @@ COLUMNS: Final = "id, work_id, created_at, token, node_id, rank, size, points, i
 IS_RESOURCES: Final = f"instr(text, '{resource_use.KEY}') = 3"
 """Selects the points that are samples of resources: their JSON begins with that key."""
 LAST_POINTS: Final = f"""
-WITH series (n) AS (VALUES {", ".join(f"({number})" for number in range(SERIES_MAX))})
+WITH series (n) AS (VALUES {", ".join(f"({number})" for number in range(STORED_SERIES_MAX))})
 SELECT work_id, created_at, text FROM streams CROSS JOIN series CROSS JOIN points
 WHERE work_id IN ({{}}) AND rank = 0 AND n <= length(strides) - length(replace(strides, ',', ''))
 AND stream = id AND points.series = n AND NOT {IS_RESOURCES}

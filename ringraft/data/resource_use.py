@@ -1,8 +1,7 @@
 """An attempt's use of CPUs, memory and GPUs over time, and the plain conclusions from it.
 
 A sample is a point in a series of the attempt's metrics, so it is uploaded, replicated and evicted with them. Its
-numbers are inside one string, which voters of earlier releases do not plot. Its times are sums since the start, so
-means stay exact when the series is thinned.
+times are sums since the start, so means stay exact when the series is thinned.
 """
 
 from __future__ import annotations

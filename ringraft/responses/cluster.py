@@ -194,6 +194,7 @@ class Registered(TypedDict):
     """Those of the request that the node may get."""
     knows_games: NotRequired[bool]
     knows_price: NotRequired[bool]
+    knows_resources: NotRequired[bool]
 
 
 class Heartbeat(TypedDict):

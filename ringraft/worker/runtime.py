@@ -232,6 +232,7 @@ class Worker:
             cache=cache,
             gpus=gpus,
             blame_gpus=lambda names, end_program: self._node.blame_gpus(names, end_program),
+            may_measure=lambda: self._node.may_measure,
             read_gpus=lambda names: [gpu for name, gpu in self._node.health.detection.gpus.items() if name in names],
             bundles=bundles,
             failover=SetupFailover(node_id, client),

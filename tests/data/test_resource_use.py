@@ -42,10 +42,11 @@ def test_only_the_plain_cases_are_named(use, gpus, codes):
     assert [finding["code"] for finding in findings] == codes
 
 
-def test_a_long_attempt_keeps_few_samples_with_exact_means_apart_from_its_metrics(tmp_path):
-    (tmp_path / "metrics").write_text('{"loss": 1}\n')
+def test_a_long_attempt_keeps_few_samples_with_exact_means_apart_from_32_series_of_its_own(tmp_path):
+    lines = [f'{{"loss{number}":1}}' for number in range(32)]
+    (tmp_path / "metrics").write_text("".join(f"{line}\n" for line in lines))
     meter = SimpleNamespace(due_s=0, measure=samples(lambda step: step % 2, count=1000).__next__)
-    reader = MetricsReader(tmp_path / "metrics", None, Redactor(), meter=meter)
+    reader = MetricsReader(tmp_path / "metrics", None, Redactor(["ringraft"]), meter=meter)
     for _ in range(1000):
         reader.read(is_last=False)
     sent = reader.sample
@@ -58,7 +59,7 @@ def test_a_long_attempt_keeps_few_samples_with_exact_means_apart_from_its_metric
         assert SAMPLES_MAX // 2 <= len(counters) <= SAMPLES_MAX + 1
         assert resource_use.use_between(counters[1], counters[2])["cpus"] == 0.5
         texts = [point.text for point in store.points([stream])[0]]
-        assert texts == store.last_points(["a"])["a", "t"] == ['{"loss":1}'] and store.metrics_written(stream) == 1
+        assert texts == store.last_points(["a"])["a", "t"] == lines and store.metrics_written(stream) == 32
     finally:
         store.close()
 

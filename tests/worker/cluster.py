@@ -115,7 +115,8 @@ class FakeCluster:
             raise Unreachable("nobody there", "not_applied")
         match path:
             case "/nodes/register":
-                return {"status": "registered", "freed": 0, **({"knows_games": True} if "games" in body else {})}
+                known = {"knows_games": True, "knows_resources": True}
+                return {"status": "registered", "freed": 0, **(known if "games" in body else {})}
             case "/work/claim":
                 return await self._claim(body, options.get("key"))
             case "/work/complete_batch":

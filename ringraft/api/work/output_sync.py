@@ -29,7 +29,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.clock import wall_s
 from ringraft.base.schema import ID, NODE_ID, Array, Boolean, Field, Integer, Object, String
 from ringraft.consensus.base import ProposalError
-from ringraft.data.output import METRICS_BYTES_MAX, SERIES_MAX, Position, Update
+from ringraft.data.output import METRICS_BYTES_MAX, STORED_SERIES_MAX, Position, Update
 from ringraft.data.output_store import OUTPUT_FILE, OutputStore
 from ringraft.responses.parts import Items
 from ringraft.responses.work import OutputChanges, OutputCopy, OutputPosition, OutputStream, WorkItem
@@ -272,7 +272,7 @@ def routes() -> list[Route]:
             "end": Field(position, "The position in the output after this upload.", required=True),
             "data": Field(String(2 << 20), "The output from `start` to `end`, in base64.", required=True),
             "points": Field(String(4 * METRICS_BYTES_MAX), "Metrics: NUMBER SERIES INDEX JSON lines.", required=True),
-            "strides": Field(Array(Integer(1), SERIES_MAX), "Each series' downsampling step.", required=True),
+            "strides": Field(Array(Integer(1), STORED_SERIES_MAX), "Each series' downsampling step.", required=True),
         }
     )
     start, end = Position()._asdict(), Position(3, 0, True)._asdict()

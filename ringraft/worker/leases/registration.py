@@ -61,6 +61,8 @@ class Registration:
     capabilities: dict[str, Any] = field(default_factory=dict)
     is_due: bool = False
     """Whether to register again before the next claim."""
+    may_measure: bool = False
+    """Whether every voter takes samples of resources. Such voters also know games."""
     _last_asked_s: float = 0.0
     """When the newest request that was answered was sent. The cluster has heard of this node since."""
     _is_partly_known: bool = False
@@ -118,7 +120,8 @@ class Registration:
                 if error.code != "unknown_field" or not more:
                     raise
         known = answer if isinstance(answer, dict) else {}
-        self._is_partly_known = not known.get("knows_games") or bool(self.price and not known.get("knows_price"))
+        self.may_measure = bool(known.get("knows_resources"))
+        self._is_partly_known = not self.may_measure or bool(self.price and not known.get("knows_price"))
         if self.allow_secrets and "allow_secrets" not in known:
             self._is_partly_known = True
         elif refused := [name for name in self.allow_secrets if name not in known["allow_secrets"]]:
@@ -127,7 +130,7 @@ class Registration:
         return answer
 
     async def announce_games(self) -> None:
-        """Register again until the voters record this worker's games and price. They do so once all are upgraded."""
+        """Register again until the voters take this worker's games, price and samples, once all are upgraded."""
         while self._is_partly_known:
             await asyncio.sleep(ANNOUNCE_S)
             await self.register()

@@ -85,6 +85,8 @@ class MetricsReader:
         if meter is not None:
             self._numbers[frozenset({resource_use.KEY})] = resource_use.SERIES
             self._series.append(_Series(points_max=resource_use.SAMPLES_MAX))
+        self._first_series = len(self._series)
+        """The number of the program's first series."""
         self._peaks = Peaks()
         self._peak_points: dict[int, Point] = {}
         self._new_peaks: dict[int, tuple[int, int, dict[str, Any]]] = {}
@@ -189,7 +191,8 @@ class MetricsReader:
         self._add(value)
 
     def _add(self, value: dict[str, Any]) -> None:
-        number = self._numbers.get(kind := self._kind(value), min(len(self._series), SERIES_MAX - 1))
+        last_series = self._first_series + SERIES_MAX - 1
+        number = self._numbers.get(kind := self._kind(value), min(len(self._series), last_series))
         if number == len(self._series):
             self._numbers[kind] = number
             self._series.append(_Series())
@@ -222,13 +225,14 @@ class MetricsReader:
         """
         kind = frozenset(value)
         marks = [f"\0{name}" for name, one in value.items() if isinstance(one, float) and not math.isfinite(one)]
-        if marks and (kind.union(marks) in self._numbers or len(self._series) < SERIES_MAX // 2):
+        if marks and (kind.union(marks) in self._numbers or len(self._series) < self._first_series + SERIES_MAX // 2):
             return kind.union(marks)
         return kind
 
     def _text(self, value: dict[str, Any]) -> str | None:
         try:
-            return point_text(self._redactor.value(value))
+            # A short secret can be a part of a sample's key or of its numbers.
+            return point_text(value if value.keys() == {resource_use.KEY} else self._redactor.value(value))
         except (ValueError, RecursionError) as error:
             self.first_error = self.first_error or str(error)
             return None

@@ -306,7 +306,7 @@ async def test_worker_keeps_its_games_when_the_voters_cannot_take_its_price_yet(
     answers = [
         ApiError(422, {"code": "unknown_field"}),
         {"knows_games": True},
-        {"knows_games": True, "knows_price": True},
+        {"knows_games": True, "knows_price": True, "knows_resources": True},
     ]
 
     async def upgrading(path, body=None, **options):
@@ -323,11 +323,29 @@ async def test_worker_keeps_its_games_when_the_voters_cannot_take_its_price_yet(
     assert sent == [(True, 0.4, 3), (True, None, None), (True, 0.4, 3)]
 
 
+async def test_worker_measures_no_program_until_every_voter_takes_samples(start, cluster, monkeypatch):
+    monkeypatch.setattr("ringraft.worker.leases.registration.ANNOUNCE_S", 0.01)
+    post, answer, registrations = cluster.post, {"knows_games": True}, []
+
+    async def upgrading(path, body=None, **options):
+        if path != "/nodes/register":
+            return await post(path, body, **options)
+        registrations.append(body)
+        return answer
+
+    monkeypatch.setattr(cluster, "post", upgrading)
+    may_measure = (await start())._services.may_measure
+    await until(lambda: len(registrations) > 1)
+    assert not may_measure()
+    answer["knows_resources"] = True
+    await until(may_measure)
+
+
 async def test_worker_registers_its_games_once_the_voters_support_games(start, cluster, monkeypatch):
     monkeypatch.setattr("ringraft.worker.leases.registration.ANNOUNCE_S", 0.01)
     post, named = cluster.post, []
     # The answers of an old voter, of an upgraded one in a mixed cluster, and of a fully upgraded cluster.
-    answers = [ApiError(422, {"code": "unknown_field"}), {}, {"knows_games": True}]
+    answers = [ApiError(422, {"code": "unknown_field"}), {}, {"knows_games": True, "knows_resources": True}]
 
     async def upgrading(path, body=None, **options):
         if path == "/nodes/register" and "games" in body:

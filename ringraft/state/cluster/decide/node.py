@@ -25,6 +25,8 @@ from ringraft.state.queue.scheduling.offers import offer_fault
 
 MODES = ("raft", "bully", "hybrid")
 MEMBERSHIP_MODES = ("http", "swim", "hybrid")
+RESOURCES_SINCE = 13
+"""From this version, every voter tells samples of resources from a program's own metrics."""
 
 
 DOWN_NODE_SCAN_MAX = 64
@@ -74,6 +76,8 @@ def register_node(tables: ClusterTables, op: ops.RegisterNode, at: EntryContext)
     answer = {"status": "registered", "freed": len(items), **({"knows_games": True} if op.games else {})}
     if op.price is not None:
         answer["knows_price"] = True
+    if op.games and tables.version >= RESOURCES_SINCE:
+        answer["knows_resources"] = True
     decision = _store_node(tables, record, Done(answer), items, events, at)
     if is_new and tables.worker_faults and isinstance(decision, Decision):
         decision.records = {**decision.records, **failing_workers.after_restart(tables, name, at)}
