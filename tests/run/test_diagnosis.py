@@ -33,7 +33,7 @@ def cluster(tmp_path_factory):
 
 
 def add_python(cluster, code, **fields):
-    config = {"command": [sys.executable, "-c", code], "env": {"PYTHONPATH": "."}}
+    config = {"command": [sys.executable, "-c", code]}
     return cluster.add(work_type=RUN_TYPE, config=config, max_attempts=1, **fields)
 
 
@@ -105,3 +105,8 @@ async def check_page(url, work_id, directory):
         await page.shows("#resources", "of its 8 CPUs")
         await page.until("document.querySelectorAll('#resources canvas').length === 2")
         await page.screenshot(directory / "resources.png")
+
+
+def test_a_jobs_own_python_path_stays_as_it_is(cluster):
+    config = {"command": ["sh", "-c", 'test "$PYTHONPATH" = src'], "env": {"PYTHONPATH": "src"}}
+    assert cluster.final(cluster.add(work_type=RUN_TYPE, config=config, max_attempts=1))["state"] == "COMPLETED"

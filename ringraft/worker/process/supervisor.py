@@ -30,14 +30,7 @@ from ringraft.worker.machine.user import acting_as
 from ringraft.worker.plan import UNREAD_INPUTS, Command, Output, Steps
 from ringraft.worker.process import divergence
 from ringraft.worker.process.answers import TOO_LONG, interpret
-from ringraft.worker.process.environment import (
-    environment,
-    file_variables,
-    input_variables,
-    python_path,
-    traced,
-    with_gpu_share,
-)
+from ringraft.worker.process.environment import environment, file_variables, input_variables, traced, with_gpu_share
 from ringraft.worker.process.fork_server import CANNOT_EXECUTE, CANNOT_START, ITEM_FILE, RESULT_FILE
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.run_files import (
@@ -243,8 +236,6 @@ class Program:
                 found["RINGRAFT_OUTPUT_DIR"] = str(context.output)
             if self._command is not None:
                 found |= self._command.variables
-                if "PYTHONPATH" in self._command.variables:
-                    found["PYTHONPATH"] = python_path(self._command.variables, {})
             return with_gpu_share(found, requirements.get("gpu"))
 
         return variables

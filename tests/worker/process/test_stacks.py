@@ -4,6 +4,8 @@ import asyncio
 import subprocess
 import sys
 
+import pytest
+
 from ringraft.worker.process.environment import RINGRAFT_ONLY
 from ringraft.worker.process.stopping import Stopper
 from ringraft.worker.reporting.logs import ItemLog
@@ -44,3 +46,20 @@ def test_a_stack_does_not_displace_the_last_words(tmp_path):
             log.write(output[start : start + 17])
         assert log.last_line(100) == "CUDA out of memory"
     assert log.path.read_bytes() == output
+
+
+@pytest.mark.parametrize("own", [None, "import sys; print(sys.path); sys.path.insert(0, '/first')", "import no_such"])
+def test_a_program_starts_as_it_would_without_the_handler(tmp_path, own):
+    code = """
+import sys
+print(sys.path, sys.modules.get("sitecustomize"), sorted(sys.modules.keys() - set(sys.builtin_module_names)))
+"""
+    if own is not None:
+        (tmp_path / "sitecustomize.py").write_text(own)
+
+    def output_with(directory):
+        variables = {"PYTHONPATH": f"{directory}:{tmp_path}"}
+        output = subprocess.check_output([sys.executable, "-c", code], env=variables, stderr=subprocess.STDOUT)
+        return output.replace(bytes(directory), b"")
+
+    assert output_with(RINGRAFT_ONLY) == output_with(tmp_path / "empty")
