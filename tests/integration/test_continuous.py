@@ -111,6 +111,23 @@ def test_one_engine_plays_through_promotions_and_a_pause_loses_no_file(go):
     assert all(generation == int(text.split()[1]) for generation, text in played)
 
 
+@pytest.mark.long
+def test_the_secret_of_a_running_engine_stays_masked_after_it_is_replaced(go):
+    def printed():
+        outputs = (go.get("n1", f"/work/item/{item['work_id']}/output").ok()["text"] for item in go.items("COMPLETED"))
+        return [line for output in outputs for line in output.splitlines() if line.startswith("key=")]
+
+    go.post("n1", "/secrets/set", {"name": "KEY", "secret": "first-value"}).ok()
+    go.add_engine(secrets=["KEY"])
+    go.player("w1", 'worker.allow_secrets=["KEY"]')
+    go.loop("go", *NEVER_TRAINS)
+    go.await_reports(1)
+    go.post("n1", "/secrets/set", {"name": "KEY", "secret": "second-value"}).ok()
+    go.await_reports(3)
+    go.order("""os.write(2, f"key={os.environ['KEY']}\\n".encode())""")
+    assert eventually(printed) == ["key=***"] and len(go.events("start")) == 1
+
+
 def test_a_worker_that_is_told_to_stop_hands_in_the_last_files(go):
     go.add_engine()
     worker = go.player("w1")

@@ -238,7 +238,7 @@ class Attempt:
         """Start a command of ``work exec``, which ends with the program. Needs ``has_program``. Raises OSError."""
         assert self._process is not None and self._process.session is not None
         self._exec_sessions = [*(other for other in self._exec_sessions if other.is_running), session]
-        await session.start(self._process.session, command, terminal, self._secrets.values())
+        await session.start(self._process.session, command, terminal, self._masked)
 
     def renewal(self, progress: Any) -> dict[str, Any]:
         """The attempt's entry in a renewal request, given the program's latest progress."""
@@ -368,8 +368,10 @@ class Attempt:
         except ClientError as error:
             logger.warning("cannot get an item's secrets action=no_secrets work_id=%s error=%s", self.work_id, error)
             return RELEASED
-        if secrets:
-            self._context, self._redactor = replace(self._context, variables=secrets), Redactor(secrets.values())
+        # A running engine keeps the values that it was started with.
+        self._masked = [*secrets.values(), *(() if self._engine is None else self._engine.context.variables.values())]
+        if self._masked:
+            self._context, self._redactor = replace(self._context, variables=secrets), Redactor(self._masked)
         return None
 
     async def _is_for_another_worker(self) -> bool:
