@@ -11,6 +11,7 @@ from ringraft.api.server.trust import vouched_secrets
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.pools import document
+from ringraft.state.queue.scheduling.run_items import why_no_secret
 from tests.integration.backup_kit import ringraft
 from tests.integration.cluster import Cluster, files_containing, fresh
 from tests.run.secured import SECRET, SecuredCluster, private
@@ -91,11 +92,16 @@ def test_an_item_waits_until_its_secret_is_both_set_and_allowed(cluster):
     late, other = (add_job(cluster, "true", name, target_node="w1") for name in ("LATE", "OTHER"))
     for work_id in (late, other):
         assert cluster.get("n1", f"/work/why/{work_id}").ok()["rejections"]["w1"] == "secret"
+    assert b"ringraft secret set" in cluster.get("n1", f"/work/why/{late}").raw
     store(cluster, "LATE")
     assert cluster.final(late)["state"] == "COMPLETED"
     assert "the value of LATE, set by admin" in cluster.cli("secret", "remove", "LATE").stderr
     again = add_job(cluster, "true", "LATE", target_node="w1")
     assert cluster.get("n1", f"/work/why/{again}").ok()["rejections"]["w1"] == "secret"
+
+
+def test_the_stored_warning_of_version_12_stays_as_it_was():
+    assert why_no_secret("A", 12) == "no registered worker that allows code has A in worker.secrets"
 
 
 def test_only_the_worker_with_the_lease_gets_a_value_and_only_one_that_the_item_names(cluster):

@@ -34,11 +34,11 @@ from ringraft.problems.training import trainings
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestored, GameVersion
 from ringraft.run_key import RunKey
-from ringraft.state.cluster.decide.secret import SECRETS_SINCE
 from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.model import ATTEMPTS_DEFAULT, COMMAND_VERSION, NewItem, Rejected
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
+from ringraft.state.queue.scheduling.run_items import SECRETS_SINCE
 from ringraft.state.records import FAILED, GameRecord, ItemSpec
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables

@@ -48,8 +48,6 @@ NODE_STATES = {"alive": "up", "suspect": "unresponsive", "dead": "down", "left":
 
 WORKER_COUNTS = re.compile(r"(?<=can run it )\(refused (\d+ by \w+(?:, \d+ by \w+)*)\)")
 ITEM_QUOTA = re.compile(r"(\d+) live items are what (.+?) may have at once, and (\d+) are: wait for some")
-LACKS_SECRET = re.compile(r"(that allows code has [\w ,]+ in worker\.secrets)( or from the cluster)?")
-SECRET_ADVICE = r"\1 or from the cluster, which needs both ringraft secret set and worker.allow_secrets"
 SEND_HEADER = "send the cluster secret or a token as Authorization: Bearer …"
 NAME_FILE = "the cluster needs its secret or a valid token; name the file with --token-file or RINGRAFT_TOKEN_FILE"
 
@@ -57,7 +55,6 @@ NAME_FILE = "the cluster needs its secret or a valid token; name the file with -
 def readable(text: str) -> str:
     """Spell out ``(refused 2 by gpu)``, the rejection for an item quota, and how a command gets its token."""
     text = WORKER_COUNTS.sub(_worker_counts, text).replace(SEND_HEADER, NAME_FILE)
-    text = LACKS_SECRET.sub(SECRET_ADVICE, text)
     return ITEM_QUOTA.sub(r"\2 has \3 of at most \1 unfinished items: wait for some to finish", text)
 
 

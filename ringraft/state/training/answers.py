@@ -17,7 +17,7 @@ from ringraft.state.queue.records import Item, ShapeKey
 from ringraft.state.queue.scheduling.kept import freed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
-from ringraft.state.queue.scheduling.run_items import NO_SECRET
+from ringraft.state.queue.scheduling.run_items import NO_SECRET, why_no_secret
 from ringraft.state.training import timings
 from ringraft.state.training.books import without_number
 from ringraft.state.training.campaign_claim import CampaignItemFactory, could_create_item
@@ -95,7 +95,7 @@ class Answers(TrainingTables):
         if NO_SECRET in reasons and reasons.keys() <= {NO_SECRET, NO_CODE, NO_GAME, "work_type"}:
             if game_of(self, shape.work_type, shape.variant) is not None:
                 names = " and ".join(names_in(requirements_of(self, shape)))
-                return f"no registered worker that allows code has {names} in worker.secrets or from the cluster"
+                return why_no_secret(names, self.version)
         if NO_GAME in reasons and reasons.keys() <= {NO_GAME, "work_type"} and shape.variant:
             return f"none of the {workers} registered workers offers {shape.work_type} for game {game}"
         return None

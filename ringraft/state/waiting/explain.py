@@ -310,7 +310,7 @@ def _worker_reasons(
     if not workers:
         advice = "ringraft pool list shows whether a pool rents one" if tables.pools else "start one"
         yield "NoMatchingWorker", f"no worker is registered yet: {advice}"
-    elif (why := why_no_worker(one.spec.shape, len(workers), codes)) is not None:
+    elif (why := why_no_worker(one.spec.shape, len(workers), codes, tables.version)) is not None:
         yield "NoMatchingWorker", why
     elif codes == {"work_type"}:
         message = f"none of the {len(workers)} registered workers offers {new.work_type}"

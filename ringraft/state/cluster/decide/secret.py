@@ -15,7 +15,6 @@ from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, decides
 
-SECRETS_SINCE = 13
 STORED_MAX = 128
 """Each is part of every snapshot."""
 ALLOWED = "allow_secrets"

@@ -119,7 +119,7 @@ def _ask_all_workers(tables: QueueTables, shape: ShapeKey) -> str | None:
                 return None
     if not workers:
         return "no worker is registered yet"
-    if not fitting and (explanation := why_no_worker(shape, workers, reasons)) is not None:
+    if not fitting and (explanation := why_no_worker(shape, workers, reasons, tables.version)) is not None:
         return explanation
     if not fitting and (explanation := tables.why_refused(shape, workers, reasons)) is not None:
         return explanation

@@ -20,6 +20,8 @@ from ringraft.state.queue.tables import QueueTables
 
 NO_SECRET = "secret"
 """The reason given for a worker that lacks one of the item's secrets."""
+SECRETS_SINCE = 13
+"""The version from which the cluster stores secrets."""
 NEW_WORKER = "new_worker"
 """Marks an item that workers of release 0.2 would refuse."""
 NEW_WORKER_SINCE = 7
@@ -62,7 +64,15 @@ def run_refusal(requirements: bytes, packed_offer: bytes) -> str | None:
     return None if offer.secrets.issuperset(unpack_map(requirements).get("secrets", ())) else NO_SECRET
 
 
-def why_no_worker(shape: ShapeKey, workers: int, refusals: Iterable[str]) -> str | None:
+def why_no_secret(wanted: str, version: int) -> str:
+    """Explain that no worker has these secrets. The text is stored with answers, so older versions keep theirs."""
+    lack = f"no registered worker that allows code has {wanted} in worker.secrets"
+    if version < SECRETS_SINCE:
+        return lack
+    return f"{lack} or from the cluster, which needs both ringraft secret set and worker.allow_secrets"
+
+
+def why_no_worker(shape: ShapeKey, workers: int, refusals: Iterable[str], version: int) -> str | None:
     """Explain that no worker allows code or has a ``run`` item's secrets; None if there is any other obstacle."""
     codes = set(refusals)
     if not is_run_shape(shape) or not codes <= {NO_CODE, NO_SECRET}:
@@ -70,7 +80,7 @@ def why_no_worker(shape: ShapeKey, workers: int, refusals: Iterable[str]) -> str
     if NO_SECRET in codes:
         names = secrets_of(shape)
         wanted = f"the secret {names[0]}" if len(names) == 1 else f"all of the secrets {', '.join(names)}"
-        return f"no registered worker that allows code has {wanted} in worker.secrets"
+        return why_no_secret(wanted, version)
     return (
         f"none of the {workers} registered workers runs commands; that needs worker.allow_code: true, "
         f"and {RUN_TYPE} in worker.work_types if that is set"
