@@ -184,7 +184,8 @@ class Worker:
             on_registered=on_registered,
             last_contact_s=clock.monotonic_s(),
             pace_s=lambda: self._advice().pace_s,
-            price={} if cost_per_hour is None else {"cost_per_hour": cost_per_hour, "slots": slots},
+            slots=slots,
+            price={} if cost_per_hour is None else {"cost_per_hour": cost_per_hour},
         )
         self._renew_s = config.lease_s / RENEWALS_PER_LEASE
         self._slots: Slots = Slots(slots, executors, self._services, self._renew_s)

@@ -329,6 +329,6 @@ REGISTRATION = Object(
         "addresses": Field(Nullable(Array(String(256, 1, what="host:port"), 16)), "The addresses of the node's API."),
         "version": Field(Nullable(String(64))),
         "cost_per_hour": Field(Nullable(Number(0, 1_000_000)), "The price of the node's machine in dollars."),
-        "slots": Field(Nullable(Integer(1, 4096)), "The number of items that share that price."),
+        "slots": Field(Nullable(Integer(1, 4096)), "How many items it runs at once. They share that price."),
     }
 )

@@ -48,13 +48,14 @@ class Registration:
     cluster: Cluster
     clock: Clock
     poll_s: float
+    slots: int
     on_registered: Callable[[Mapping[str, Any]], None]
     last_contact_s: float
     """When the cluster last answered. ``worker.orphan_s`` counts from then."""
     pace_s: Callable[[], float] = lambda: 0.0
     """Returns the interval to which a large cluster stretches the renewals."""
     price: Mapping[str, float] = field(default_factory=dict)
-    """``cost_per_hour`` and ``slots``, if the machine has a price."""
+    """``cost_per_hour``, if the machine has a price."""
     allow_secrets: Sequence[str] = ()
     incarnation: int | None = None
     """The registered incarnation. Registering a different one would revoke the leases of the running items."""
@@ -105,11 +106,11 @@ class Registration:
         logger.info("the worker has registered action=registered incarnation=%d freed=%s", incarnation, freed)
 
     async def _send_registration(self, body: dict[str, Any]) -> Any:
-        """Register, with this worker's games and price as far as the cluster supports them. Raises ClientError."""
+        """Register, with the games, slots and price as far as the cluster supports them. Raises ClientError."""
         offer = {"games": self.executors.games(), "allow_code": bool(self.executors.bundled)}
         if self.executors.secrets:
             offer["secrets"] = list(self.executors.secrets)
-        forms = [*([{**offer, **self.price}] if self.price else ()), offer, {}]
+        forms = [{**offer, **self.price, "slots": self.slots}, offer, {}]
         if self.allow_secrets:
             forms.insert(0, {**forms[0], "allow_secrets": list(self.allow_secrets)})
         for more in forms:

@@ -345,7 +345,7 @@ async def test_worker_registers_its_games_once_the_voters_support_games(start, c
     monkeypatch.setattr("ringraft.worker.leases.registration.ANNOUNCE_S", 0.01)
     post, named = cluster.post, []
     # The answers of an old voter, of an upgraded one in a mixed cluster, and of a fully upgraded cluster.
-    answers = [ApiError(422, {"code": "unknown_field"}), {}, {"knows_games": True, "knows_resources": True}]
+    answers = [*[ApiError(422, {"code": "unknown_field"})] * 2, {}, {"knows_games": True, "knows_resources": True}]
 
     async def upgrading(path, body=None, **options):
         if path == "/nodes/register" and "games" in body:
@@ -358,4 +358,4 @@ async def test_worker_registers_its_games_once_the_voters_support_games(start, c
     monkeypatch.setattr(cluster, "post", upgrading)
     await start()
     await until(lambda: not answers and "/work/claim" in cluster.paths())
-    assert named == [True] * 3 and cluster.paths().count("/nodes/register") == 1
+    assert named == [True] * 4 and cluster.paths().count("/nodes/register") == 1
