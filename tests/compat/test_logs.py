@@ -16,10 +16,13 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Done
 from tests.breadth import by_tier
 from tests.compat.recorded_logs import digest_of, read_logs
-from tests.compat.releases import LAST, RELEASES, sampled_since
+from tests.compat.releases import LAST, RELEASES
 
+pytestmark = pytest.mark.timeout(1800)
+
+LAST_LOGS_STEP = by_tier(4, long=1)
 OLDER_LOGS_STEP = by_tier(30, long=1)
-"""Of the releases before the last, one log in so many is replayed."""
+"""Of the last release and of those before it, one log in so many is replayed."""
 
 
 class Replay(NamedTuple):
@@ -32,7 +35,7 @@ class Replay(NamedTuple):
 @functools.cache
 def replay(name):
     release, found = RELEASES[name], Replay([], set())
-    step = 1 if name == LAST else OLDER_LOGS_STEP
+    step = LAST_LOGS_STEP if name == LAST else OLDER_LOGS_STEP
     for log in read_logs(release.directory / "logs.msgpack.xz")[::step]:
         machine = StateMachine(strict=True, version=log.version)
         with log.sizes_set():
@@ -55,7 +58,8 @@ def test_the_logs_of_a_release_give_its_digests(name):
     assert not differences, "\n".join([f"{len(differences)} logs of {name} differ: {advice}", *differences])
 
 
-@pytest.mark.parametrize("name", sampled_since("0.1.0"))
+@pytest.mark.long
+@pytest.mark.parametrize("name", RELEASES)
 def test_every_command_of_a_release_takes_effect_in_one_of_its_logs(name):
     released = {tag for tag, op in OPS.items() if op.declared.since <= RELEASES[name].command_version}
     missing = sorted(released - replay(name).accepted)
