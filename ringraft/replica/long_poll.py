@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from ringraft.scheduling.claims import fastest_first
 from ringraft.state.commands import Claim
+from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied
 from ringraft.state.tables import Tables
 
@@ -61,6 +62,9 @@ RECLAIM_PAUSE_S = 0.02
 
 class Ready(Protocol):
     """The part of the replica that long polling reads."""
+
+    @property
+    def machine(self) -> StateMachine: ...
 
     def could_claim(self, op: Claim) -> bool: ...
 
@@ -185,7 +189,8 @@ class WaitingClaims:
 
     def pass_on(self, replica: Ready, op: Claim) -> None:
         """After a successful claim, wake another if more work of its kind is ready."""
-        if self._claims and (self._has_wave or replica.could_claim(op)):
+        # The scheduler is not asked, because it would take this claim as one that still waits.
+        if self._claims and (self._has_wave or replica.machine.could_claim(op)):
             self._has_wave_moved = self._has_wave
             self.sweep(replica, 1)
 

@@ -159,6 +159,8 @@ class Scheduler:
         memory.contacts.engines[token] = report = EngineReport(name, warm_up_ms, log_ms, started_ms)
         memory.contacts.slots[name] = worker_slots
         snapshot = self._snapshot(tables, log_ms)
+        if name in memory.contacts.absent and snapshot.fleet[name].used_slots >= worker_slots:
+            memory.contacts.absent.remove(name)  # It has no slot to claim for.
         victim = snapshot.kinds.of(item.spec.shape, source_of(item.spec))
         for level in levels_of(victim.account):
             # Until its first games end, an engine reports its age.

@@ -271,7 +271,7 @@ def test_a_training_that_needs_a_whole_machine_stops_its_engines_and_no_others(g
     go.add_engine(requirements={"cpus": 1})
     for name in ("w1", "w2"):
         go.player(name, 'worker.capabilities={"cpus": 2}', types=("selfplay", "training"), slots=2)
-    loop = go.loop("go", *NEVER_TRAINS, 'stage_requirements={"train": {"cpus": 2}}')
+    loop = go.loop("go", *NEVER_TRAINS, "lead_games=0", 'stage_requirements={"train": {"cpus": 2}}')
     eventually(lambda: len(go.engines()) == 4)
     go.cli("loop", "set", loop, "num_games=10")
     eventually(lambda: go.events("train") and len(go.engines()) == 4)
