@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from functools import lru_cache
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ringraft.scheduling.room import Demand, Room
+from ringraft.scheduling.room import Demand, Room, gpu_count
 from ringraft.state.matching import Load
 from ringraft.state.queue.scheduling.policy import able_workers, limit_of, worker_refused_because
 from ringraft.state.records import ShapeKey
@@ -27,6 +27,8 @@ class Places(NamedTuple):
     """The lower-case ids of those that are in service, and could run such an item."""
     items: float = math.inf
     """How many such items they could run at once."""
+    fraction_min: float = 0.0
+    """A smaller fraction of a GPU counts as this much, because its items use up the slots and leave GPUs idle."""
 
 
 class Capacity:
@@ -36,23 +38,25 @@ class Capacity:
         self._beside: dict[tuple[ShapeKey, frozenset[ShapeKey]], bool] = {}
         self._matches: object = None
         self._limits: object = None
+        self._reported_slots: Mapping[str, int] = {}
         self._checks_left = 0
 
-    def begin_pass(self, tables: Tables) -> None:
+    def begin_pass(self, tables: Tables, reported_slots: Mapping[str, int]) -> None:
         """The state replaces ``satisfiable`` whenever a worker or a game changes."""
         self._checks_left = CHECKS_MAX
         limits = (dict(tables.node_limits), [key for key, fault in tables.worker_faults.items() if fault.suspensions])
         is_full = max(len(self._places), len(self._beside)) > ANSWERS_MAX
         if is_full:
             self._places.clear()
-        if is_full or tables.satisfiable is not self._matches or limits != self._limits:
-            self._matches, self._limits = tables.satisfiable, limits
+        has_changed = limits != self._limits or reported_slots != self._reported_slots
+        if is_full or has_changed or tables.satisfiable is not self._matches:
+            self._matches, self._limits, self._reported_slots = tables.satisfiable, limits, dict(reported_slots)
             self._current.clear()
             self._beside.clear()
 
     def places(self, tables: Tables, shape: ShapeKey) -> Places:
         if shape not in self._current and self._checks_left > 0:
-            self._places[shape] = places = _find_places(tables, shape)
+            self._places[shape] = places = self._find_places(tables, shape)
             self._current.add(shape)
             self._checks_left -= len(places.workers) if math.isinf(places.items) else len(tables.nodes)
         return self._places.get(shape, Places())
@@ -65,34 +69,40 @@ class Capacity:
             if self._checks_left <= 0:
                 return False
             self._checks_left -= len(workers) * len(gpu_shapes) // 2
-            beside = (name for name in workers if has_room_beside(tables, name, shape, gpu_shapes))
+            beside = (name for name in workers if self.has_room_beside(tables, name, shape, gpu_shapes))
             members = max(1, shape.gang_size)
             self._beside[key] = not workers or len(list(islice(beside, members))) == members
         return not self._beside[key]
 
+    def has_room_beside(self, tables: Tables, name: str, shape: ShapeKey, others: Collection[ShapeKey]) -> bool:
+        """Return whether an item fits on a registered worker that runs as many as it can of any of the ``others``."""
+        demand = demand_of(tables, shape)
+        suited = (other for other in others if worker_refused_because(tables, other, tables.nodes[name]) is None)
+        return all(self._fill_worker(tables, name, other)[1].fits(demand) for other in suited)
 
-def _find_places(tables: Tables, shape: ShapeKey) -> Places:
-    able = (name for name in able_workers(tables, shape) if limit_of(tables, name, shape.work_type) != 0)
-    workers = tuple(islice(able, WORKERS_MAX + shape.gang_size))
-    if len(workers) >= WORKERS_MAX:
-        return Places(workers)
-    return Places(workers, sum(_fill_worker(tables, name, shape)[0] for name in workers))
+    def _find_places(self, tables: Tables, shape: ShapeKey) -> Places:
+        able = (name for name in able_workers(tables, shape) if limit_of(tables, name, shape.work_type) != 0)
+        workers = tuple(islice(able, WORKERS_MAX + shape.gang_size))
+        fraction_min = min((self._fraction_min(tables, name) for name in workers), default=0.0)
+        if len(workers) >= WORKERS_MAX:
+            return Places(workers, math.inf, fraction_min)
+        return Places(workers, sum(self._fill_worker(tables, name, shape)[0] for name in workers), fraction_min)
 
+    def _fraction_min(self, tables: Tables, name: str) -> float:
+        """Return the smallest fraction whose items can fill half of the GPUs, and leave a slot for each other GPU."""
+        half = gpu_count(tables.nodes[name].capabilities) / 2
+        return half / max(half, self._slots_of(tables, name) - half)
 
-def has_room_beside(tables: Tables, name: str, shape: ShapeKey, others: Collection[ShapeKey]) -> bool:
-    """Return whether an item fits on a registered worker that runs as many as it can of any of the ``others``."""
-    demand = demand_of(tables, shape)
-    suited = (other for other in others if worker_refused_because(tables, other, tables.nodes[name]) is None)
-    return all(_fill_worker(tables, name, other)[1].fits(demand) for other in suited)
+    def _fill_worker(self, tables: Tables, name: str, shape: ShapeKey) -> tuple[int, Room]:
+        limit = limit_of(tables, name, shape.work_type)
+        return _fill(tables.nodes[name].capabilities, self._slots_of(tables, name), limit, demand_of(tables, shape))
+
+    def _slots_of(self, tables: Tables, name: str) -> int:
+        return tables.nodes[name].slots or min(UNKNOWN_SLOTS, self._reported_slots.get(name, UNKNOWN_SLOTS))
 
 
 def demand_of(tables: Tables, shape: ShapeKey) -> Demand:
     return Demand(shape.work_type, tables.requirements_of(shape))
-
-
-def _fill_worker(tables: Tables, name: str, shape: ShapeKey) -> tuple[int, Room]:
-    node, limit = tables.nodes[name], limit_of(tables, name, shape.work_type)
-    return _fill(node.capabilities, node.slots or UNKNOWN_SLOTS, limit, demand_of(tables, shape))
 
 
 @lru_cache(maxsize=4096)

@@ -9,6 +9,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
+from ringraft.scheduling.queues import leases_over_quota
 from ringraft.scheduling.scheduler import Scheduler
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked_map
@@ -17,7 +18,7 @@ from ringraft.state.records import ACTIVE, Item, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_items import next_item
 from ringraft.state.training.campaigns import units_wanted
-from ringraft.state.training.continuous import SELFPLAY, why_other_engine
+from ringraft.state.training.continuous import SELFPLAY, is_continuous, why_other_engine
 
 QUEUE_LOOKED_AT_MAX: Final = 256
 
@@ -53,6 +54,7 @@ def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log
     """Return what the worker should do with the engine of a running item."""
     try:
         _check_worker(tables, item)
+        _check_quota(tables, item)
         queued, following = _from_queue(tables, item) if item.spec.campaign is None else _report(tables, item, engine)
         is_other_model = _model_of(following) != _model_of(item.spec.new)
         if is_other_model and not engine.switches_models:
@@ -83,6 +85,17 @@ def _check_worker(tables: Tables, item: Item) -> None:
     node = tables.nodes.get(node_id)
     if node is not None and (requirement := FreeCapacity(tables, node_id, node.capabilities).refuses(shape)):
         raise _Unwanted(f"its worker is refused by {requirement}")
+
+
+def _check_quota(tables: Tables, item: Item) -> None:
+    """Raise _Unwanted for the engines beyond a quota. Those with the oldest items go, since they may be stopping."""
+    assert item.grant is not None
+    if excess := leases_over_quota(tables, item.spec.submitter):
+        leased = (tables.items[work_id] for work_ids in tables.indexes.leases.values() for work_id in work_ids)
+        own = (one for one in leased if one.spec.submitter == item.spec.submitter and not one.has_exited)
+        tokens = (one.grant.token for one in own if one.grant is not None and is_continuous(tables, one))
+        if sum(token < item.grant.token for token in tokens) < excess:
+            raise _Unwanted("its submitter runs more items than its quota of leases allows")
 
 
 def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:

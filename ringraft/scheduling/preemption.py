@@ -11,8 +11,7 @@ from functools import cached_property
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ringraft.scheduling.capacity import has_room_beside
-from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.queues import Queue, leases_over_quota
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpus_of
 from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
@@ -68,9 +67,20 @@ class RoomSearch:
         if not worker.suits(self._queue):
             return None
         if self._reservation is None or worker.name not in self._reservation.workers:
-            return self._opening(worker, None) if worker.admits(self._queue) else None
+            return self._opening(worker, None) if worker.admits(self._queue) else self._by_preemption(worker)
         # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
         return self._opening(worker, self._reservation.first_log_ms) or self._opening(worker, 0)
+
+    def _by_preemption(self, worker: Worker) -> Opening | None:
+        """Return an opening on a worker that is reserved for less urgent work, which may not preempt the jobs there.
+
+        That work still starts, because the preempted jobs cannot come back before it.
+        """
+        waiting = (hold.queue for hold in worker.holds if hold.reservation.awaits and not hold.queue.key.campaign)
+        if self._preempts_up_to < 0 or any(queue.priority >= self._queue.priority for queue in waiting):
+            return None
+        opening = self._opening(worker, None)
+        return opening if opening is not None and opening.cost.priority >= 0 else None
 
     def _opening(self, worker: Worker, backfill_since_ms: int | None) -> Opening | None:
         """``backfill_since_ms`` is set on a held worker: engines that have started since may be stopped in any case."""
@@ -84,7 +94,7 @@ class RoomSearch:
         needed = []
         if lacks_quota:
             own = [one for one in costs if one.account[1] == queue.key.shape.submitter]
-            if not own:
+            if not own or leases_over_quota(self._snapshot.tables, queue.key.shape.submitter) > 0:
                 return None
             needed = [min(own, key=costs.__getitem__)]
         cleared = room.without(costs)
@@ -175,7 +185,8 @@ class RoomSearch:
             return True
         shapes = (one.item.spec.shape for one in worker.running if one.item is not None)
         has_matches = queue.key.shape in shapes and worker.name in tables.nodes
-        return has_matches and has_room_beside(tables, worker.name, queue.key.shape, [spec.shape])
+        capacity = self._snapshot.memory.capacity
+        return has_matches and capacity.has_room_beside(tables, worker.name, queue.key.shape, [spec.shape])
 
     @cached_property
     def _preempts_up_to(self) -> int:

@@ -13,7 +13,7 @@ from ringraft.scheduling.capacity import Capacity, demand_of
 from ringraft.scheduling.room import Demand, Length, gpus_of
 from ringraft.scheduling.usage import CPU, GPU, Account
 from ringraft.state.matching import need_of
-from ringraft.state.queue.scheduling.policy import is_allowed, is_quarantined
+from ringraft.state.queue.scheduling.policy import is_allowed, is_quarantined, share_of
 from ringraft.state.queue.storage.indexes import SEQ_BITS, priority_at, sort_key
 from ringraft.state.records import CAMPAIGN_SOURCE, CampaignRecord, Item, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
@@ -41,6 +41,15 @@ def is_loop(source: str) -> bool:
     return bool(source) and not source.startswith(CAMPAIGN_SOURCE)
 
 
+def leases_over_quota(tables: Tables, submitter: str) -> int:
+    """Return how many more programs the submitter runs than its quota allows, which was lowered after their start."""
+    quota = share_of(tables, submitter, "leases") if tables.shares else None
+    if quota is None:
+        return 0
+    running = sum(count for (shape, _), count in tables.indexes.running.items() if shape.submitter == submitter)
+    return max(0, running - quota)
+
+
 class Kinds:
     """Sorts work into accounts, for one pass.
 
@@ -61,7 +70,10 @@ class Kinds:
             if self._gpu_shapes and not takes_gpu:
                 takes_gpu = self._capacity.displaces_gpu_work(tables, shape, self._gpu_shapes)
             is_engine = plays_continuously(tables, shape.work_type, shape.variant)
-            kind = self._known[shape, source] = _kind(shape, source, demand, takes_gpu, is_engine)
+            kind = _kind(shape, source, demand, takes_gpu, is_engine)
+            if need_of(demand.requirements).fraction:
+                kind = kind._replace(size=max(kind.size, self._capacity.places(tables, shape).fraction_min))
+            self._known[shape, source] = kind
         return kind
 
 

@@ -68,6 +68,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     if len(ready := [one for one in openings if not one.awaits]) >= queue.members:
         names = _names(snapshot, (one.worker.name for one in ready))
         return f"it gets room when one of these workers next claims or reports: {names}"
+    if snapshot.quota_left(queue) < queue.members:
+        submitter = _name(queue.kind.account[:SUBMITTER])
+        return f"no room is made for it beyond the quota of {submitter}; ringraft work shares sets the leases"
     for worker in workers:
         if not worker.admits(queue) and (worker.room.fits(queue.kind.demand) or len(openings) < queue.members):
             hold = next(one for one in worker.holds if one.reservation.awaits)
@@ -91,8 +94,12 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         return f"{message}: it takes the place of {names} at the next report or renewal"
     if not reservation.awaits:
         return f"{message}, and it starts at the next claim"
-    awaited = listed(awaited_ids(snapshot, hold)) or "other items of its submitter"
-    return f"{message}, and waits for the end of {awaited}: cancel that, or start another worker"
+    message += ", and wait" if queue.members > 1 else ", and waits"
+    if awaited := awaited_ids(snapshot, hold):
+        return f"{message} for the end of {listed(awaited)}: cancel that, or start another worker"
+    if snapshot.quota_left(queue, is_reserved=True) < queue.members:
+        return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
+    return f"{message} for the other work that runs or starts there: wait, or start another worker"
 
 
 def awaited_ids(snapshot: Snapshot, hold: Hold) -> list[str]:

@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from ringraft.scheduling.usage import Account
-from ringraft.state.matching import WHOLE_GPU, Load, need_of
+from ringraft.state.matching import WHOLE_GPU, Load, need_of, unpack_map
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import NO_SHARED_GPU
 from ringraft.state.records import Item
@@ -31,6 +31,11 @@ class Length(IntEnum):
 def gpus_of(requirements: bytes) -> float:
     need = need_of(requirements)
     return need.fraction / WHOLE_GPU or need.gpus
+
+
+@lru_cache(maxsize=4096)
+def gpu_count(capabilities: bytes) -> int:
+    return len(unpack_map(capabilities).get("gpus") or ())
 
 
 class Demand(NamedTuple):

@@ -11,6 +11,7 @@ from ringraft.scheduling import affinity, claims, copies, upgrade
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.plan import Plan, plan
 from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import account_beside
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
@@ -157,7 +158,8 @@ class Scheduler:
             return before.stops_for
         started_ms = (item.grant.started_log_ms or 0) if before is None else before.started_log_ms
         memory.contacts.engines[token] = report = EngineReport(name, warm_up_ms, log_ms, started_ms)
-        memory.contacts.slots[name] = worker_slots
+        if name not in tables.nodes or not tables.nodes[name].slots:
+            memory.contacts.slots[name] = worker_slots
         snapshot = self._snapshot(tables, log_ms)
         if name in memory.contacts.absent and snapshot.fleet[name].used_slots >= worker_slots:
             memory.contacts.absent.remove(name)  # It has no slot to claim for.
@@ -167,7 +169,7 @@ class Scheduler:
             usage, is_warm = memory.ledger.accounts[level], before is not None and before.warm_up_ms == warm_up_ms
             usage.warm_up_ms = max(warm_up_ms, int(0.99 * usage.warm_up_ms) if is_warm else usage.warm_up_ms)
         self._adopt(snapshot, plan(snapshot, reporting=name))
-        if (reservation := self._begin_stop(token)) is None:
+        if _waits_for_slower_stops(snapshot, item) or (reservation := self._begin_stop(token)) is None:
             return None
         memory.contacts.engines[token] = report._replace(stops_for=reservation.item)
         taker = account_beside(snapshot.queues[reservation.queue].kind.account, victim.account)
@@ -257,6 +259,24 @@ class Scheduler:
         memory.ledger.holdings = snapshot.holdings(chosen.starts)
         memory.contacts.absent |= chosen.absent
         self._timed_out += chosen.timed_out
+
+
+def _waits_for_slower_stops(snapshot: Snapshot, item: Item) -> bool:
+    """Return whether an engine plays on, because its GPU would idle until another one hears of the same stop.
+
+    An engine that fills a queued item reports only when that has its games.
+    """
+    assert item.grant is not None
+    if item.spec.campaign is None:
+        return False
+    return any(
+        one.token in reservation.stops and one.length is Length.ENGINE and not worker.is_told_to_stop(one)
+        for _, reservation in snapshot.holds
+        if item.grant.token in reservation.stops
+        for worker in (snapshot.fleet[name] for name in reservation.workers)
+        for one in worker.running
+        if one.item is not None and one.item.spec.campaign is None
+    )
 
 
 def _is_trainer(tables: Tables, name: str) -> bool:

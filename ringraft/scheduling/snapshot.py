@@ -56,7 +56,7 @@ class Snapshot:
         self.holds: list[Hold] = []
         self._leases_taken, self._leases_reserved = Counter[str](), Counter[str]()
 
-        memory.capacity.begin_pass(tables)
+        memory.capacity.begin_pass(tables, memory.contacts.slots)
         shapes = [*(shape for shape, _ in tables.indexes.running), *(key.shape for key in self.queues)]
         self.kinds = Kinds(tables, memory.capacity, shapes)
         self.fleet = Fleet(tables, memory.contacts, self.kinds, log_ms)

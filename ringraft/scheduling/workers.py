@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from ringraft.base.setup_wait import setup_wait_in
 from ringraft.scheduling import copies, setups, speeds
 from ringraft.scheduling.queues import Kind, Kinds, Queue
-from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpus_of
+from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
 from ringraft.scheduling.usage import CPU, GPU
 from ringraft.state.commands import Claim
-from ringraft.state.matching import Load, unpack_map
+from ringraft.state.matching import Load
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
 from ringraft.state.records import Item, Reservation, source_of
 from ringraft.state.tables import Tables
@@ -165,7 +165,7 @@ class Worker:
 
     def gpus_within_reach(self, young_ms: int = 0) -> float:
         """Return its GPUs that only self-play holds, or work younger than ``young_ms``. A quick bound for a search."""
-        return _gpu_count(self._capabilities) - sum(gpus for age_ms, gpus in self._other_work if age_ms >= young_ms)
+        return gpu_count(self._capabilities) - sum(gpus for age_ms, gpus in self._other_work if age_ms >= young_ms)
 
     @cached_property
     def _other_work(self) -> list[tuple[int, float]]:
@@ -259,11 +259,7 @@ class Worker:
         """Return whether one queue's first item would make that of another start later here."""
         if large.kind.account[0] == CPU and small.kind.account[0] == GPU:
             return False
-        if (
-            small.kind.demand.has_gpu
-            and large.kind.size >= _gpu_count(self._capabilities)
-            and large.kind.demand.has_gpu
-        ):
+        if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self._capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
         if large.kind.account[0] == GPU and small.kind.account[0] == CPU:
@@ -275,8 +271,3 @@ class Worker:
 
 def _add(room: Room, kind: Kind) -> Occupant:
     return Occupant(kind.demand, room.add(kind.demand), kind.account, kind.length)
-
-
-@lru_cache(maxsize=4096)
-def _gpu_count(capabilities: bytes) -> int:
-    return len(unpack_map(capabilities).get("gpus") or ())

@@ -251,6 +251,41 @@ def test_jobs_that_run_beside_the_engines_use_up_no_share_of_their_slots():
     assert Counter(fleet.ask(lease, slots=16) for lease in playing) == {"stop": 1, "next": 3}
 
 
+def test_a_job_without_a_gpu_starts_although_only_an_engine_tells_the_worker_s_slots():
+    fleet = Fleet(1)
+    fleet.join("w0", capabilities=msgpack.packb({"gpus": [{"name": "a", "vram_gb": 24}]}))
+    fleet.add_run("a", requirements=gpus(1))
+    fleet.run(1)
+    fleet.done(ops.Add(new_item(work_type="job")))
+    fleet.run(2)
+    assert fleet.holders() == {"job": 1}
+
+
+def test_a_lowered_quota_stops_only_the_engines_beyond_it_and_is_the_reason():
+    fleet = Fleet(4)
+    fleet.add_run("a")
+    fleet.run(1)
+    fleet.done(ops.SetShares((("", "leases", 2),)))
+    fleet.done(ops.Add(new_item("job", work_type="job")))
+    assert all("quota" in reason["detail"] for reason in fleet.why("job")["reasons"])
+    assert [fleet.ask(lease) for lease in fleet.leases.values()] == ["stop", "stop", "next", "next"]
+    fleet.run(3)
+    assert fleet.holders() == {"a": 1, "job": 1}
+
+
+def test_an_engine_plays_on_until_the_one_that_reports_rarely_has_stopped_for_the_gang():
+    fleet = Fleet(2)
+    fleet.add_run("a")
+    endless = fleet.claim_on("w0")
+    new = fleet.tables.items[endless[0]].spec.new
+    for name in ("round-1", "round-2"):
+        fleet.done(ops.Add(new_item(name, work_type="selfplay", class_key="a_2p", config=new.config, priority=90)))
+    queued = fleet.claim_on("w1")
+    assert queued[0] == "round-1"
+    fleet.done(ops.Add(new_item("gang", work_type="job", gang_size=2, gang_timeout_ms=REPORT_MS), by="bob"))
+    assert [fleet.ask(lease) for lease in (endless, queued, endless)] == ["next", "stop", "stop"]
+
+
 def test_an_engine_does_not_stop_to_make_room_for_one_like_it():
     fleet, quarter = Fleet(0), msgpack.packb({"gpu": {"count": 0.25}})
     fleet.join("w0", capabilities=msgpack.packb({"gpus": [{"name": "a", "vram_gb": 24}] * 2}))

@@ -104,6 +104,13 @@ def test_engines_do_not_stop_each_other_while_they_wait_behind_fractions():
     assert len(played(world([FOUR], [Jobs("halves", HOUR_MS, 0.5)], loops)).stops) <= 1
 
 
+@pytest.mark.parametrize("slots", [4, 7, 10])
+def test_fractions_leave_a_loop_the_slots_for_its_half(slots):
+    quarters = Jobs("quarters", DAY_MS, 0.25, from_ms=HOUR_MS)
+    history = played(world([Machine(4, slots=slots)], [quarters], [ENGINE]))
+    assert len(history.stops) == 2 and sum(lease.work == quarters for lease in history.starts) == slots - 2
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("machines", [1, 3, 4])
 @pytest.mark.parametrize(("first", "gpus"), ROWS)

@@ -142,3 +142,20 @@ def test_no_attempt_and_no_checkpoint_is_lost_and_no_lease_is_doubled(todo: list
             item = cluster.machine.tables.items[work_id]
             assert msgpack.unpackb(item.progress or b"")["step"] == step
     assert StateMachine.restore(cluster.machine.snapshot(), strict=True).digest() == cluster.machine.digest()
+
+
+def test_a_reservation_for_less_urgent_work_prevents_no_preemption() -> None:
+    cluster = GpuCluster(10)
+
+    def add(name: str, priority: int, by: str) -> None:
+        cluster.done(ops.Add(new_item(name, priority=priority, requirements=GPU, target_node="n1"), by=by))
+
+    add("low", 50, "alice")
+    cluster.claim_and_start("n1")
+    cluster.renew("n1")
+    add("other", 50, "bob")
+    add("high", 100, "alice")
+    assert cluster.renew("n1", PREEMPT_AFTER_MS) == {"low": "preempted"}
+    assert cluster.claim_and_start("n1") == ["high"]
+    cluster.done(ops.Complete("high", cluster.runs["n1"]["high"], b"\x80"))
+    assert cluster.claim_and_start("n1") == ["other"]
