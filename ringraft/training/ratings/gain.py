@@ -109,12 +109,19 @@ class Gains:
                 gains.append(self._of_milestones[model])
                 break
             has_been_best = model == self._best or model in self._matches.run.bests
-            if has_been_best and (gain := self._measure(model)) is not None:
+            if has_been_best and (gain := self._measure(model)) is not None and not self._is_capped(gain):
                 gains.append(gain)
                 if _has_enough_games(gain):
                     break
         most_games = max((gain.games for gain in gains), default=0)
         return next((gain for gain in gains if 2 * gain.games > most_games), None)
+
+    def _is_capped(self, gain: Gain) -> bool:
+        """Return whether this is only the bound of a perfect score, and the last milestone has proved more."""
+        last = next(reversed(self._of_milestones.values()), None)
+        if last is None or not last.has_outclassed_first:
+            return False
+        return gain.matches[-1].lead.elo.is_lower_bound and gain.lead.elo.low < last.lead.elo.low
 
     def _measure(self, model: str) -> Gain | None:
         """Return the model's gain by its largest match against the first model or a baseline."""

@@ -92,6 +92,12 @@ def test_a_sum_with_a_perfect_score_is_a_lower_bound_that_keeps_growing():
     assert answer_text(shown(final, run_of(7))) == "Yes, at least +687 Elo at generation 7"
 
 
+@pytest.mark.parametrize(("record", "generation"), [((28, 0), 9), ((200, 0), 9), ((150, 50), 11)])
+def test_a_perfect_score_against_the_first_model_does_not_lower_the_gain(record, generation):
+    results = [milestone("g5", "g0", 190, 10), milestone("g8", "g5", 190, 10), milestone("g8", "random", 20, 0)]
+    assert shown([*results, match("g10", "g0", *record)], run_of(11))["generation"] == generation
+
+
 @pytest.mark.parametrize(("earlier", "first"), [([], 6), ([milestone("g5", "g0", 35, 25)], 1)])
 def test_a_first_model_that_can_no_longer_play_stops_no_answer(earlier, first):
     verdict = shown([*earlier, milestone("g8", "random", 20, 0), milestone("g8", "g5", 90, 30)], run_of(9))
