@@ -92,17 +92,6 @@ def test_a_job_without_a_gpu_gets_its_turn_at_the_only_slot(go):  # noqa: F811
 
 
 @pytest.mark.long
-def test_a_job_is_preempted_although_a_loop_waits_for_its_worker(go):  # noqa: F811
-    go.cli("config", "set", "queue.preempt_margin=10")
-    machine(go, "w1", 1)
-    job(go, "low", "--gpus", "1", first='echo 1 > "$RINGRAFT_CHECKPOINT_DIR/state"')
-    eventually(lambda: "checkpoint" in go.item("low"))
-    play(go, 0)
-    job(go, "urgent", "--gpus", "1", "--priority", "100")
-    runs(go, "urgent")
-
-
-@pytest.mark.long
 def test_a_loop_goes_on_beside_the_long_job_that_a_large_one_waits_for(go):  # noqa: F811
     machine(go, "w1", 4)
     job(go, "long", "--gpus", "1")

@@ -83,7 +83,7 @@ async def test_games_that_no_training_can_get_are_a_stall(run, kind):
 
 
 async def test_a_training_that_no_worker_claims_is_a_stall(run):
-    await start(run, "endless")
+    await start(run, "endless", lead_games=0)
     await play(run, 5)
     assert not stalls(run, later_minutes=1)
     await play(run, 2)

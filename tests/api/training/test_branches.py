@@ -135,7 +135,15 @@ async def test_a_loop_trains_on_other_games_until_it_takes_over(api):
     async def claim():
         return (await ok(api.post("/work/claim", {"node_id": "w1"})))["work"]
 
-    body = {**HEX, "name": "big", "games_from": "-", "endless": True, "num_games": 4, "window_games": 8}
+    body = {
+        **HEX,
+        "name": "big",
+        "games_from": "-",
+        "endless": True,
+        "num_games": 4,
+        "window_games": 8,
+        "lead_games": 0,
+    }
     await ok(api.post("/loop/start", body))
     training = (await claim())["game_dataset"]
     assert await claim() is None

@@ -136,7 +136,7 @@ async def test_an_earlier_model_that_beats_the_best_one_weighs_most(run, kind):
 
 
 async def test_claims_give_each_member_its_share_from_the_first_one_on(run):
-    await run.begin("endless", league=["random", "greedy"], league_share=0.8)
+    await run.begin("endless", league=["random", "greedy"], league_share=0.8, lead_games=0)
     items = (await run.post("/work/claim", node_id="w1", max_items=40))["items"]
     drawn = Counter(item["config"].get("opponent") for item in items)
     assert drawn == pytest.approx({None: 8, "random": 16, "greedy": 16}, abs=1)
