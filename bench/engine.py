@@ -14,6 +14,7 @@ The engine is a stand-in that sleeps as a GPU computes (``stand_in.py``), many t
 loop with default settings runs it as continuous self-play, or with --items as ordinary items. Each slot stands for one
 card. Trainings run on a further worker, as they do under an engine's own scripts. In the last two cases they use the
 same cards. The engine alone then loses only the trainings' time, and is never restarted.
+It does not wait for its first model, so the loop has one setting that is no default: lead_games=0.
 
 Only the stand-in is sped up. Every delay of ringraft counts at its full length, and report_s is at least 1 s, which is
 10 minutes at a speed of 600. The one exception is the start of a machine's worker, which is sped up like the stand-in.
@@ -214,7 +215,7 @@ async def measure(directory: Path, case: Case, options: argparse.Namespace) -> d
         for name in names:
             game = write_game(directory, name, case, has_items=options.items)
             await run_command("game", "add", str(game), "--addr", cluster.urls[0], "--token-file", str(secret))
-            await client.post("/loop/start", {"board_type": name, "endless": True})
+            await client.post("/loop/start", {"board_type": name, "endless": True, "lead_games": 0})
         await client.post("/work/types/selfplay/resume")
         end_s, unused = time.monotonic() + options.seconds, iter(spares)
         rngs = [random.Random(f"{options.seed} {number}") for number in range(case.workers)]

@@ -3,7 +3,7 @@
     python -m bench.slot_share --endless    an endless loop of programs that sleep; see --item-s, --loops and --max-lag
     python -m bench.slot_share              the PyTorch example, cold and warm; the python3 on PATH must have PyTorch
 
-With ``--endless``, one worker runs loops with their default settings. Each program notes when it started and ended. The
+With ``--endless``, one worker runs loops with ``lead_games=0``. Each program notes when it started and ended. The
 share is their time within the measured span, over that of all slots. The span begins when the first model exists.
 
 Otherwise one worker with one slot runs self-play items of ``examples/alphazero`` with a model. Each item times its own
@@ -119,7 +119,8 @@ async def measure_endless(directory: Path, options: argparse.Namespace) -> dict[
         names = [f"sleep{number}" for number in range(options.loops)]
         for name in names:
             await add_game(sleeping_game(directory, name, options))
-        settings = {"endless": True, "max_lag": options.max_lag}
+        # When the span begins, other loops may still lack their first model.
+        settings = {"endless": True, "max_lag": options.max_lag, "lead_games": 0}
         loops = [(await client.post("/loop/start", {"board_type": name, **settings}))["id"] for name in names]
 
         async def generations() -> list[int]:

@@ -1,4 +1,4 @@
-"""An endless loop with default settings on three voters with TLS, and a fleet of workers that joined by token.
+"""An endless loop with lead_games=0 on three voters with TLS, and a fleet of workers that joined by token.
 
     python -m bench.fleet                           50 real workers with 8 slots and items of 30 s, for 200 s
     python -m bench.fleet --duration-s 600 --fault kill-leader
@@ -103,7 +103,9 @@ class Run:
         first_term = await self._term()
         if not options.ramp_s:
             await self._join()
-        loop = (await self._client.post("/loop/start", {"board_type": game.NAME, "endless": True}))["id"]
+        # The wait for the first model would leave the fleet idle in the measured span, and undo the ramp.
+        request = {"board_type": game.NAME, "endless": True, "lead_games": 0}
+        loop = (await self._client.post("/loop/start", request))["id"]
         if options.ramp_s:
             await self._join()
         await self._wait("warming up", READ_S if options.ramp_s else min(WARM_UP_S_MAX, 1.5 * options.item_s))
