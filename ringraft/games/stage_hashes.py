@@ -33,6 +33,7 @@ def _hash_stage(game: Manifest, name: str, archive: Path) -> str:
         "setup": [game.setup, game.setup_secrets, game.env],
         "program": [stage.command, stage.env, stage.warm, stage.continuous, stage.data, stage.stable_names],
         "requirements": stage.requirements,
+        "secrets": sorted(stage.secrets),
         "players": [game.players, game.round_games],
         "params": _used_params(stage, game.spelled_params),
         "boards": {label: _used_params(stage, board.spelled_params) for label, board in game.boards.items()},

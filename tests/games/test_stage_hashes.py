@@ -46,6 +46,11 @@ def test_a_stage_depends_on_the_values_that_it_gets(game, value):
     assert (hashes(game) == hashes(game, GAME.replace(f"old-{value}", "new"))) == (value == "rate")
 
 
+def test_a_stage_depends_on_its_own_secrets(game):
+    assert hashes(game) != hashes(game, GAME.replace("selfplay: {", "selfplay: {secrets: [KEY], "))
+    assert hashes(game) == hashes(game, GAME.replace("train: {", "train: {secrets: [KEY], "))
+
+
 @pytest.mark.parametrize(
     ("old", "new", "error"),
     [("link]", "'*.sh']", "is not in the bundle"), ("setup_files: [setup.sh]", "", "list its own in setup_files")],
