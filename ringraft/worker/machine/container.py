@@ -135,6 +135,19 @@ def memory(folder: Path | None = None) -> Memory:
     return Memory(total, min(available, total))
 
 
+def free_swap_bytes() -> int:
+    """The swap that this process can still use. A Pod usually may use none of its node's."""
+    free: int = psutil.swap_memory().free
+    for level in _levels(_folder("memory")):
+        if (limit := _number(level / "memory.swap.max")) is not None:
+            free = min(free, limit - (_number(level / "memory.swap.current") or 0))
+        # cgroup v1 limits the sum of memory and swap. Without a limit, it shows a huge number.
+        both, own = _number(level / "memory.memsw.limit_in_bytes"), _number(level / "memory.limit_in_bytes")
+        if both is not None and own is not None and own < psutil.virtual_memory().total:
+            free = min(free, both - own - _statistics(level / "memory.stat").get("total_swap", 0))
+    return max(0, free)
+
+
 def _of_slurm_job(name: str) -> int:
     """A figure of the Slurm job in which this process runs, or 0. Memory is in MiB."""
     text = inherited_environment().get(f"SLURM_{name}", "")

@@ -39,7 +39,7 @@ async def guard_memory(launcher: Launcher) -> None:
         reserve_bytes = min(max(RESERVE_BYTES_MIN, RESERVE_SHARE * memory.total), RESERVE_BYTES_MAX)
         spare_bytes = memory.available - reserve_bytes
         if spare_bytes <= 0:
-            spare_bytes += psutil.swap_memory().free
+            spare_bytes += container.free_swap_bytes()
         if spare_bytes > 0:
             await asyncio.sleep(min(max(POLL_S_MIN, spare_bytes / GROWTH_BYTES_PER_S), POLL_S_MAX))
         else:

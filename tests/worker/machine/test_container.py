@@ -157,3 +157,20 @@ def test_item_limits_stay_within_those_of_an_ancestor_group(machine, item_gb, li
     Groups(dict.fromkeys(CONTROLLERS, own), replace(Config(), item_cpus=4, item_memory_gb=item_gb)).make("a")
     written = [(own / "item-a" / name).read_text() for name in ("memory.max", "cpu.max")]
     assert written == [str(limit), "100000 100000"]
+
+
+@pytest.mark.parametrize(
+    ("version", "files", "free_gb"),
+    [
+        (2, {"memory.swap.max": "max"}, 8),
+        (2, {"memory.swap.max": 0}, 0),
+        (2, {"memory.swap.max": 3 * GIB, "memory.swap.current": GIB}, 2),
+        (1, v1(-1, UNLIMITED_V1) | {"memory/memory.memsw.limit_in_bytes": UNLIMITED_V1}, 8),
+        (1, v1(-1, GIB) | {"memory/memory.memsw.limit_in_bytes": GIB}, 0),
+        (1, v1(-1, GIB) | {"memory/memory.memsw.limit_in_bytes": 2 * GIB}, 1),
+    ],
+)
+def test_only_the_swap_that_a_container_may_use_is_free(machine, monkeypatch, version, files, free_gb):
+    machine(version, files)
+    monkeypatch.setattr(container.psutil, "swap_memory", lambda: SimpleNamespace(free=8 * GIB))
+    assert container.free_swap_bytes() == free_gb * GIB

@@ -3,9 +3,7 @@
 import asyncio
 import os
 import sys
-from types import SimpleNamespace
 
-import psutil
 import pytest
 
 from ringraft.worker.machine import container
@@ -31,7 +29,7 @@ async def test_which_program_is_killed(tmp_path, monkeypatch, total_mb, swap_mb,
         return container.Memory(total_mb << 20, total_mb << 20 if is_freed else 0)
 
     monkeypatch.setattr(container, "memory", memory)
-    monkeypatch.setattr(psutil, "swap_memory", lambda: SimpleNamespace(free=swap_mb << 20))
+    monkeypatch.setattr(container, "free_swap_bytes", lambda: swap_mb << 20)
     monkeypatch.setattr(memory_guard, "POLL_S_MAX", 0.01)
     null = os.open(os.devnull, os.O_RDWR)
     try:
