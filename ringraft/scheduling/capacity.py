@@ -71,7 +71,7 @@ class Capacity:
             self._checks_left -= len(workers) * len(gpu_shapes) // 2
             beside = (name for name in workers if self.has_room_beside(tables, name, shape, gpu_shapes))
             members = max(1, shape.gang_size)
-            self._beside[key] = not workers or len(list(islice(beside, members))) == members
+            self._beside[key] = len(list(islice(beside, members))) == members
         return not self._beside[key]
 
     def has_room_beside(self, tables: Tables, name: str, shape: ShapeKey, others: Collection[ShapeKey]) -> bool:

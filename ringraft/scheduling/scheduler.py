@@ -111,6 +111,8 @@ class Scheduler:
         contacts.claims[name] = OpenClaim(claim, log_ms, tables.index)
         contacts.absent.discard(name)
         node = tables.nodes.get(name)
+        if node is not None and not node.slots:
+            contacts.slots.setdefault(name, len(tables.indexes.leases.get(name, ())) + claim.max_items)
         if node is not None and node.is_worker and node.is_up:
             contacts.unlisted.discard(name)
         else:
@@ -221,7 +223,7 @@ class Scheduler:
             if name in contacts.claims or (name not in tables.nodes and tables.is_busy(name))
         }
         contacts.absent = {name for name in contacts.absent if name in tables.nodes and tables.nodes[name].is_up}
-        contacts.slots = {name: slots for name, slots in contacts.slots.items() if tables.is_busy(name)}
+        contacts.slots = {name: slots for name, slots in contacts.slots.items() if name in tables.nodes}
         # Checking an engine's lease takes longer than keeping its report, so only the oldest few are checked.
         for token, report in sorted(contacts.engines.items(), key=lambda entry: entry[1].log_ms)[:WORKERS_MAX]:
             grants = (tables.items[work_id].grant for work_id in tables.indexes.leases.get(report.node_id, ()))

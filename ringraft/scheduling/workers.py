@@ -50,7 +50,7 @@ class Contacts:
     unlisted: set[str] = field(default_factory=set)
     """The workers that claim although they are not registered, or seem to be down."""
     slots: dict[str, int] = field(default_factory=dict)
-    """Of the workers that have registered none."""
+    """Of the workers that have registered none: by their first claim, or by the report of an engine."""
     absent: set[str] = field(default_factory=set)
     """The workers that left a reservation unclaimed, until their next claim."""
     engines: dict[int, EngineReport] = field(default_factory=dict)
