@@ -171,6 +171,11 @@ def _slowness(tables: Tables, item: Item, holder: str, worker: str) -> float:
     is_overtaken = any(tables.copies[work_id].was_first for work_id in tables.indexes.copies.get(holder, ()))
     if is_overtaken and by_games > 1 and not speeds.self_play_of(tables, holder, variant):
         return math.inf  # It is still at its first item, which a copy has finished already.
+    if not speeds.self_play_of(tables, holder, variant):
+        # A worker that joins while its loop waits for the first model plays matches before any games.
+        timings, own_timings = speeds.timings_of(tables, holder, kind), speeds.timings_of(tables, worker, kind)
+        if timings and own_timings:
+            return max(by_games, speeds.compare(timings, own_timings))
     return by_games
 
 
