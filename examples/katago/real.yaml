@@ -16,7 +16,7 @@ params:
   visits: 600             # for the moves of self-play that are trained on
   match_visits: 150
   threads: 0              # games at once; 0 is up to 256 on a GPU. Keep parallel_games equal to it
-  samples_per_row: 4      # this and samples_max are those of KataGo's SelfplayTraining.md
+  samples_per_row: 4      # this and samples_max are those of KataGo's guide to self-play training
   samples_max: 5000000    # of one training
   epoch_samples: 500000   # between two checkpoints, at most
   batch: 256

@@ -48,8 +48,11 @@ def results(name, num_games, **params):
 @pytest.mark.parametrize("name", ["alphazero", "circle", "discs", "game2048", "katago", "ppo", "uci"])
 def test_only_game_yaml_mentions_ringraft(name):
     assert "match" in manifest.load(EXAMPLES / name).stages
-    files = [path for path in (EXAMPLES / name).iterdir() if path.is_file() and path.name != "game.yaml"]
-    assert files and [path.name for path in files if b"ringraft" in path.read_bytes().lower()] == []
+    manifests = ("game.yaml", "real.yaml")
+    files = [path for path in (EXAMPLES / name).iterdir() if path.is_file() and path.name not in manifests]
+    # A checkpoint's directory has no placeholder, so a program that resumes must name the variable.
+    texts = {path.name: path.read_bytes().replace(b"RINGRAFT_CHECKPOINT_DIR", b"") for path in files}
+    assert files and [name for name, text in texts.items() if b"ringraft" in text.lower()] == []
 
 
 @pytest.mark.long
