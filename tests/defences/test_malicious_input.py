@@ -281,5 +281,8 @@ def test_no_route_updates_a_node(secured: SecuredCluster) -> None:
     paths = secured.cluster.get("n1", "/openapi.json").ok()["paths"]
     assert len(paths) > 80
     named = [path for path in paths if re.search(r"update|upgrade|git|install|exec|deploy|shell|eval", path)]
+    # These reach only a running item, and never a voter's machine (tests/run/test_exec.py).
+    of_items = {"/work/item/{id}/exec", "/work/exec/input", "/work/exec/output", "/work/exec/close"}
+    named = [path for path in named if path not in of_items]
     # This one is a download for other machines.
     assert [(path, list(paths[path])) for path in named] == [("/release/installer", ["get"])]
