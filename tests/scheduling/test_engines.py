@@ -33,8 +33,8 @@ class Fleet(Leader):
         for node in self.leases:
             self.join(node)
 
-    def join(self, node, version="0.8.0", capabilities=b""):
-        self.done(ops.RegisterNode(node, 1, ("worker",), None, capabilities, (), version, OFFER))
+    def join(self, node, version="0.8.0", capabilities=b"", slots=0):
+        self.done(ops.RegisterNode(node, 1, ("worker",), None, capabilities, (), version, OFFER, slots=slots))
 
     def add_run(self, name, weight=10, items=10**6, **fields):
         stored = declaration.encode(declaration.Declaration(is_continuous=True))
@@ -241,7 +241,7 @@ def test_a_job_for_a_whole_worker_stops_only_the_engines_of_one():
 
 def test_jobs_that_run_beside_the_engines_use_up_no_share_of_their_slots():
     fleet, cards = Fleet(0), msgpack.packb({"gpus": [{"name": "a", "vram_gb": 24}] * 4, "cpus": 16})
-    fleet.join("w0", capabilities=cards)
+    fleet.join("w0", capabilities=cards, slots=16)
     fleet.add_run("a", requirements=gpus(1))
     playing = [fleet.claim_on("w0") for _ in range(4)]
     for _ in range(8):
