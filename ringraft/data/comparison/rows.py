@@ -12,7 +12,7 @@ from ringraft.base.dotted import flat
 from ringraft.base.run_config import RUN_TYPE, code_of
 from ringraft.data.comparison import fields
 from ringraft.data.comparison.extremes import Key
-from ringraft.data.comparison.table import Builder, Table
+from ringraft.data.comparison.table import Builder, Kind, Table
 from ringraft.state.payloads import unpacked, unpacked_map
 from ringraft.state.records import Item
 from ringraft.state.view import rfc3339
@@ -32,6 +32,9 @@ class Series:
     """The ``seq`` and the checksums of the ``PARTS`` of its oldest and its newest item."""
     extremes: dict[str, Mapping[str, fields.Cell]] = field(default_factory=dict)
     """Each item's lowest and highest value, by its id."""
+    resumed: dict[str, str] = field(default_factory=dict)
+    """The id of the item that each rerun has resumed."""
+    newest_id: str = ""
 
 
 def add_items(
@@ -59,8 +62,12 @@ def add_items(
         row, lowest_and_highest = None, extremes.get(key, {})
         if series_by_id is not None:
             row = _row_of(builder.table, item, config, series_by_id)
-            lowest_and_highest = _with_resumed(series_by_id[spec.id], item, lowest_and_highest)
+            series = series_by_id[spec.id]
+            if lowest_and_highest:
+                series.extremes[spec.id] = lowest_and_highest
+            lowest_and_highest = _with_resumed(series)
             if row is None:
+                builder.fill(series.row, Kind.EXTREME, lowest_and_highest)
                 continue
         builder.add(
             spec.work_id,
@@ -87,6 +94,10 @@ def _row_of(table: Table, item: Item, config: Mapping[str, Any], series_by_id: d
     series = series_by_id.get(item.spec.id) or series_by_id.get(new.rerun_of.lower())
     series = series_by_id[item.spec.id] = series or Series(len(table.work_ids), own, own)
     series.first, series.newest = min(series.first, own), max(series.newest, own)
+    if series.newest == own:
+        series.newest_id = item.spec.id
+    if new.resumes:
+        series.resumed[item.spec.id] = new.rerun_of.lower()
     if new.rerun_of:
         series_by_id.setdefault(new.rerun_of.lower(), series)
         if series.newest == own:
@@ -97,14 +108,14 @@ def _row_of(table: Table, item: Item, config: Mapping[str, Any], series_by_id: d
     return series.row if series.newest == own else None
 
 
-def _with_resumed(series: Series, item: Item, own: Mapping[str, fields.Cell]) -> Mapping[str, fields.Cell]:
-    """Return an item's extremes over its whole training, which for a resumed rerun began in the earlier item."""
-    new, merged = item.spec.new, dict(own)
-    for name, earlier in series.extremes.get(new.rerun_of.lower(), {}).items() if new.resumes else ():
-        values = [value for value in (earlier, own.get(name)) if isinstance(value, int | float)]
-        merged[name] = min(values) if name.startswith("min.") else max(values)
-    if merged:
-        series.extremes[item.spec.id] = merged
+def _with_resumed(series: Series) -> Mapping[str, fields.Cell]:
+    """Return the newest item's extremes over its whole training, which for a resumed rerun began in earlier items."""
+    work_id, resumed = series.newest_id, dict(series.resumed)
+    merged = dict(series.extremes.get(work_id, {}))
+    while work_id := resumed.pop(work_id, ""):
+        for name, earlier in series.extremes.get(work_id, {}).items():
+            values = [value for value in (earlier, merged.get(name)) if isinstance(value, int | float)]
+            merged[name] = min(values) if name.startswith("min.") else max(values)
     return merged
 
 

@@ -123,10 +123,13 @@ class Builder:
                     column.cells[row] = None
         varying = {name: value for name, value in parameters.items() if name not in self._constant}
         for kind, cells in zip(Kind, (varying, results, metrics, extremes), strict=True):
-            columns = self._columns[kind]
-            for name, value in cells.items():
-                if value is not None and (column := columns.get(name) or self._new_column(kind, name)) is not None:
-                    column.cells[row] = value
+            self.fill(row, kind, cells)
+
+    def fill(self, row: int, kind: Kind, cells: Mapping[str, Cell]) -> None:
+        columns = self._columns[kind]
+        for name, value in cells.items():
+            if value is not None and (column := columns.get(name) or self._new_column(kind, name)) is not None:
+                column.cells[row] = value
 
     def _new_column(self, kind: Kind, name: str) -> Column | None:
         columns, refused = self._columns[kind], self._refused[kind]
