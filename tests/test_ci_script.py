@@ -13,7 +13,7 @@ from tests.waiting import HANG_S
 ROOT = Path(__file__).resolve().parent.parent
 SCRIPT = """#!/bin/sh
 echo "called ${0##*/} $*"
-case "${0##*/} $*" in "lint-js " | "ringraft-sim run --seeds 8") exit 3 ;; esac
+case "${0##*/} $*" in "lint-js " | "ringraft-sim run "*) exit 3 ;; esac
 """
 
 
