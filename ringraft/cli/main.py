@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import sys
 from importlib import import_module
@@ -152,10 +153,12 @@ def _run(command: click.Command, name: str) -> int:
         result = command.main(prog_name=name, standalone_mode=False, obj=output, help_option_names=["-h", "--help"])
         return result if isinstance(result, int) else ExitCode.OK
     except click.exceptions.NoArgsIsHelpError as error:
-        echo_err(*error.format_message().split("\n"))
+        echo_err(*error.format_message().split("\n"), wrap=False)
         return ExitCode.USAGE
     except click.ClickException as error:
-        error.show()
+        usage = io.StringIO()
+        error.show(usage)
+        echo_err(*usage.getvalue().removesuffix("\n").split("\n"))
         return ExitCode.USAGE
     except (click.Abort, KeyboardInterrupt):
         echo_err("interrupted")
@@ -193,7 +196,7 @@ def _report_config_error(name: str, error: ConfigError) -> None:
 
 def _report_client_error(name: str, error: ClientError, output: OutputOptions) -> None:
     if output.is_document and isinstance(error, ApiError) and error.problem:
-        echo_err(json.dumps(error.problem))
+        echo_err(json.dumps(error.problem), wrap=False)
         return
     advice = " The request may have been applied: check before you repeat it." if error.outcome == "unknown" else ""
     stop = "" if str(error).endswith((".", "?")) else "."

@@ -52,7 +52,7 @@ def manual(page: str | None) -> None:
     else:
         name = page_named(page, list(known))
         text = known[name].read_text("utf-8")
-        render({"page": name, "text": text}, lambda _: echo(*text.splitlines()))
+        render({"page": name, "text": text}, lambda _: echo(*text.splitlines(), wrap=False))
 
 
 def pages() -> dict[str, Path]:

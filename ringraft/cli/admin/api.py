@@ -33,6 +33,6 @@ async def api(target: Target, path: str, fields: tuple[str, ...], method: str | 
     key = None if method == "GET" else target.client.new_key()
     answer = (await target.client.request(method, path, json=body, key=key)).body
     if isinstance(answer, str):
-        echo(*answer.split("\n"))
+        echo(*answer.split("\n"), wrap=False)
     else:
         print_json(answer)

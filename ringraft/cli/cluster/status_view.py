@@ -12,7 +12,7 @@ from rich.text import Text
 
 from ringraft.base.problem_kinds import Kind
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import ago, clip, escape_controls, format_duration, plural
+from ringraft.cli.support.output import ago, clip, escape_controls, fit_line, format_duration, plural
 from ringraft.cli.support.quantity import Quantity, money
 from ringraft.cli.support.reasons import NODE_STATES
 from ringraft.cli.support.tables import Table
@@ -69,7 +69,13 @@ def health(seen: Answer) -> Iterator[Text]:
 
 
 def _line(word: str, style: str, text: str) -> Text:
-    return Text.assemble((word, style), f": {escape_controls(text)}")
+    line = _wrapped(f"{word}: {text}")
+    line.stylize(style, 0, len(word))
+    return line
+
+
+def _wrapped(line: str) -> Text:
+    return Text("\n".join(fit_line(escape_controls(line))))
 
 
 def _problem(one: Answer) -> str:
@@ -116,7 +122,7 @@ def election_timeout(seen: Answer) -> Iterator[Text]:
     longest = timeouts[name]
     where = f" on {name}" if any(timeout != longest for timeout in timeouts.values()) else ""
     line = f"election timeout {longest['min_ms']} to {longest['max_ms']} ms{where}: {longest['reason']}"
-    yield Text(escape_controls(line))
+    yield _wrapped(line)
 
 
 def voters(seen: Answer) -> Iterator[tuple[Any, ...]]:

@@ -45,7 +45,7 @@ class FirstSteps:
         if self.commands:
             echo("Next:")
         for command, purpose in self.commands.items():
-            echo(f"  {command:<38} # {purpose}")
+            echo(f"  {command:<38} # {purpose}", wrap=False)
 
 
 def saved_contexts() -> Mapping[str, NamedCluster]:

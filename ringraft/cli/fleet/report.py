@@ -50,7 +50,7 @@ def _print_advice(results: Sequence[Result], warnings: Sequence[str]) -> None:
     if remedies := [result.facts["remedy"] for result in results if "remedy" in result.facts]:
         commands = dict.fromkeys(command for remedy in remedies for command in remedy.split(" && "))
         echo_err("If these are your machines' fingerprints, add their keys, and run this again:")
-        echo_err("  " + "; ".join(commands))
+        echo_err("  " + "; ".join(commands), wrap=False)
     for warning in warnings:
         echo_err(f"WARNING: {warning}")
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import echo_err, wants_document
+from ringraft.cli.support.output import echo_err, fit_line, wants_document
 from ringraft.client.errors import ApiError
 from ringraft.client.nodes import Nodes
 
@@ -82,5 +82,5 @@ def ask_confirmation(question: str) -> None:
     """Ask a yes-or-no question. Raises CommandFailed on no, and UsageError if stdin is not a terminal."""
     if not sys.stdin.isatty():
         raise click.UsageError(f"{question} Pass --yes to confirm without a terminal")
-    if not click.confirm(question, err=True):
+    if not click.confirm("\n".join(fit_line(question, stderr=True, margin=len(" [y/N]: "))), err=True):
         raise CommandFailed(ExitCode.INTERRUPTED, "stopped, because the answer was no")

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from ringraft.cli.support.quantity import Quantity
+from ringraft.cli.support.wrapping import wrap_line
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -176,17 +177,38 @@ def log_text(text: str) -> str:
     return "".join(part if index % 2 else escape_controls(part, "\n\t\r") for index, part in enumerate(parts))
 
 
-def echo(*lines: str) -> None:
-    """Print a result on stdout. Control characters are escaped, so a line break in a field starts no line."""
-    print("\n".join(escape_controls(line, "\t") for line in lines), flush=True)
+def fit_line(line: str, *, stderr: bool = False, indent: int = 2, margin: int = 0) -> list[str]:
+    """Break a line to the terminal's width, less ``margin``. Files, pipes and ``-o wide`` get it whole.
+
+    Its later parts are indented by ``indent`` more than the line is.
+    """
+    stream = sys.stderr if stderr else sys.stdout
+    # rich replaces the streams while it draws a bar.
+    if stream is None or not getattr(stream, "rich_proxied_file", stream).isatty():
+        return [line]
+    columns = _console(True, stderr=stderr).width - margin
+    return wrap_line(line, columns, len(line) - len(line.lstrip(" ")) + indent)
 
 
-def echo_err(*messages: str) -> None:
+def echo(*lines: str, wrap: bool = True) -> None:
+    """Print a result on stdout. Control characters are escaped, so a line break in a field starts no line.
+
+    Turn ``wrap`` off for what is copied or parsed: ids, paths, JSON, a shell's commands and the content of files.
+    """
+    shown = [escape_controls(line, "\t") for line in lines]
+    if wrap:
+        shown = [part for line in shown for part in fit_line(line)]
+    print("\n".join(shown), flush=True)
+
+
+def echo_err(*messages: str, wrap: bool = True) -> None:
     """Print messages on stderr, with control characters escaped. Only a message's first line starts at the margin."""
     for message in messages:
         text = escape_controls(message, "\n\t")
         if UNINDENTED_LINE.search(text):
             text = text.replace("\n", "\n  ")
+        if wrap:
+            text = "\n".join(part for line in text.split("\n") for part in fit_line(line, stderr=True))
         print(text, file=sys.stderr, flush=True)
 
 
@@ -226,7 +248,7 @@ def print_ids(ids: Iterable[object]) -> None:
     if (collected := output_options().ids) is not None:
         collected += lines
     elif lines:
-        echo(*lines)
+        echo(*lines, wrap=False)
 
 
 @contextmanager
@@ -279,8 +301,16 @@ def print_fields(fields: Iterable[tuple[str, Any]], *, whole: bool = False) -> N
     for name, text in shown:
         if len(text) > FIELD_CHARS_MAX and not whole and output_format() is not OutputFormat.WIDE:
             text = f"{text[:FIELD_CHARS_MAX]}… ({len(text)} characters; -o wide shows all)"
-        first, *rest = text.rstrip("\n").split("\n")
-        echo(f"{name:<{width}}  {first}", *(" " * (width + 2) + line for line in rest))
+        first, *rest = field_lines(name, text, width + 2)
+        echo(f"{name:<{width}}  {first}", *(" " * (width + 2) + line for line in rest), wrap=False)
+
+
+def field_lines(name: str, text: str, margin: int) -> list[str]:
+    """Return the lines of a value that starts at the column ``margin``. A command and JSON are not wrapped."""
+    lines = [escape_controls(line, "\t") for line in text.rstrip("\n").split("\n")]
+    if name == "command" or text.startswith(('{"', '["', "[{")):
+        return lines
+    return [part for line in lines for part in fit_line(line, indent=0, margin=margin)]
 
 
 def as_text(value: Any) -> str:

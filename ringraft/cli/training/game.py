@@ -82,7 +82,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
             if (launch := report.commands.get(step.name)) and step.detail not in explained:
                 explained.add(step.detail)
                 seed = "" if launch.seed is None else f"Its seed was {launch.seed}. "
-                echo_err(f"  {seed}{START_AGAIN}", f"  {launch.shell}")
+                echo_err(f"  {seed}{START_AGAIN}", f"  {launch.shell}", wrap=False)
         if report.directory:
             echo_err(f"the files stay in {report.directory} until the next check of {report.game}")
         for warning in report.warnings:

@@ -120,4 +120,4 @@ def _lines(path: Path | None) -> list[str] | None:
 
 def _print_files(answer: Answer) -> None:
     for file in answer["files"]:
-        echo(f"{file['name']}: {file['change']}", *file["lines"])
+        echo(f"{file['name']}: {file['change']}", *file["lines"], wrap=False)

@@ -35,6 +35,7 @@ from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import (
     ago,
     echo,
+    field_lines,
     format_duration,
     is_terminal,
     plural,
@@ -212,7 +213,7 @@ def _on_one_screen(report: Report) -> Report:
     league = "the league, " if report.get("league") else ""
     shown["more"] = f"-o wide has all generations, {league}settings and run time"
     indent, columns = max(map(len, shown)) + 2, stdout_console().width
-    lines = [line for text in shown.values() for line in str(text).splitlines()]
+    lines = [line for name, text in shown.items() for line in field_lines(name, str(text), indent)]
     spare = SCREEN_LINES - TABLE_FRAME_LINES - sum(math.ceil((indent + len(line)) / columns) for line in lines)
     return shown | {"history": history[-max(GENERATIONS_SHOWN_MIN, spare) :]}
 

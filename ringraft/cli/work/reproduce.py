@@ -70,7 +70,7 @@ async def reproduce(
             ending = await run.run()
         except BaseException:
             if run.launch is not None:
-                echo_err(f"to start the program again: {run.launch.shell}")
+                echo_err(f"to start the program again: {run.launch.shell}", wrap=False)
             raise
     has_failed = isinstance(ending, AttemptFailure)
     report = {
@@ -173,4 +173,4 @@ def _print_report(report: Mapping[str, Any]) -> None:
     print_fields([*fields.items(), ("runs in", command and command["directory"])], whole=True)
     if command is not None:
         echo("", START_AGAIN)
-        echo(command["shell"])
+        echo(command["shell"], wrap=False)
