@@ -17,7 +17,6 @@ project = "ringraft"
 version = release = ringraft.__version__
 extensions = ["myst_parser"]
 source_suffix = {".md": "markdown"}
-exclude_patterns = ["generated/aliases.md"]
 myst_heading_anchors = 3
 html_theme = "furo"
 html_title = f"ringraft {version}"

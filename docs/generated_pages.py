@@ -30,6 +30,7 @@ NOTE = "This page is generated from the source by `python -m docs.generated_page
 def committed_pages() -> dict[Path, str]:
     """The text that each committed page should have."""
     pages = {
+        "Aliases": list(aliases()),
         "Client": client.TABLES,
         "Fields": [*training.FIELDS, *operations.FIELDS],
         "Limits": [*training.LIMITS, *operations.LIMITS],
@@ -46,8 +47,7 @@ def committed_pages() -> dict[Path, str]:
 def write(directory: Path) -> None:
     """Write the site's pages; one that has not changed is left alone, so that a second build is quick."""
     directory.mkdir(exist_ok=True)
-    pages = {"settings": settings(), "commands": commands(), "api": rest(), "aliases": aliases()}
-    pages["methods"] = client.signatures()
+    pages = {"settings": settings(), "commands": commands(), "api": rest(), "methods": client.signatures()}
     for name, lines in pages.items():
         path, text = directory / f"{name}.md", "\n".join(lines) + "\n"
         if not path.exists() or path.read_text("utf-8") != text:
@@ -113,7 +113,8 @@ def _row(method: str, path: str, operation: dict[str, Any]) -> str:
 
 def aliases() -> Iterator[str]:
     """List the legacy environment variables."""
-    yield "| variable | setting |\n|---|---|"
+    yield "\nThese variables of [an earlier orchestrator](../earlier-orchestrator.md#environment) are still read.\n"
+    yield "| Variable | Setting |\n|---|---|"
     for name, key in ALIASES:
         yield f"| `{name}` | `{key}` |"
     for name, key, value in SWITCHES:

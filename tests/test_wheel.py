@@ -130,6 +130,7 @@ def test_every_page_of_the_manual_is_installed(installed):
     expected = " ".join(f"{name} {path.stat().st_size}" for name, path in manual.pages().items())
     assert installed.output("python", "-c", program).strip() == expected
     assert installed.output("ringraft", "manual", "install").startswith("# Install ringraft")
+    assert "reference/generated/aliases" in installed.output("ringraft", "manual", "--search", "RINGRIFT_P2P_PORT")
 
 
 def test_a_joining_machine_gets_the_same_release_as_from_a_checkout_without_the_examples(installed):

@@ -31,7 +31,7 @@ SECTIONS = {
         "data": ("files.data:data", "Upload, download and manage files."),
         "doctor": ("doctor.command:doctor", "Check this machine and the cluster for problems."),
         "demo": ("demo.selfplay:demo", "Run self-play on a local cluster and kill its leader."),
-        "manual": ("manual:manual", "Print a page of the manual, or list the pages."),
+        "manual": ("manual:manual", "Print a page of the manual, search it, or list the pages."),
     },
     "Training": {
         "game": ("training.game:game", "Create, check and register your own games."),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Final
@@ -9,8 +11,9 @@ from typing import Final
 import click
 
 from ringraft.base import shipped
+from ringraft.cli.manual_search import Hit, markdown_lines, search
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import echo, render, with_output_options
+from ringraft.cli.support.output import echo, fit_line, render, wants_csv, wants_ids, with_output_options
 from ringraft.cli.support.tables import print_table
 
 SITE_ONLY: Final = ("design", "index", "generated")
@@ -25,34 +28,73 @@ CONFIG_FILES: Final = (
 DEFAULTS: Final = "config/defaults.yaml"
 TOP_FILES: Final = ("CHANGELOG.md", "SECURITY.md")
 """These keep their spelling, which tells ``SECURITY.md`` from the page ``reference/security``."""
+SECTIONS_SHOWN: Final = 8
+PAGES_SUGGESTED: Final = 3
 
 
 @click.command()
-@click.argument("page", required=False)
+@click.argument("page", nargs=-1, metavar="[PAGE]")
+@click.option("-s", "--search", "query", metavar="WORDS", help="List the sections about these words, the best first.")
+@click.option("--limit", type=click.IntRange(1), default=SECTIONS_SHOWN, show_default=True, help="Sections to list.")
 @with_output_options
-def manual(page: str | None) -> None:
-    """Print a page of the manual, or list the pages.
+def manual(page: tuple[str, ...], query: str | None, limit: int) -> None:
+    """Print a page of the manual, search it, or list the pages.
 
-    The pages are Markdown. PAGE is a name from the list, its last part, or the target of a link in another page. The
-    files under config/ that the pages mention are listed too.
+    The pages are Markdown. PAGE is a name or a title from the list, a name's last part, or the target of a link in
+    another page. The files under config/ that the pages mention are listed too.
 
     \b
     Examples:
       ringraft manual
       ringraft manual tutorials/game
-      ringraft manual game-yaml
+      ringraft manual troubleshooting
+      ringraft manual --search out of memory
     """
     try:
-        known = pages()
+        paths = pages()
     except shipped.NotShipped as fault:
         raise CommandFailed(ExitCode.ERROR, str(fault)) from None
-    if page is None:
-        rows = [{"page": name, "title": _title(path)} for name, path in known.items()]
-        render({"pages": rows}, lambda _: print_table(("PAGE", "TITLE"), [(one["page"], one["title"]) for one in rows]))
+    if query is not None:
+        _show_search(" ".join([query, *page]), paths, limit)
+    elif page:
+        name = page_named(" ".join(page), paths)
+        text = paths[name].read_text("utf-8")
+        render({"page": name, "text": text}, lambda _: _print_page(text, is_markdown=paths[name].suffix == ".md"))
     else:
-        name = page_named(page, list(known))
-        text = known[name].read_text("utf-8")
-        render({"page": name, "text": text}, lambda _: echo(*text.splitlines(), wrap=False))
+        rows = [{"page": name, "title": _title(path)} for name, path in paths.items()]
+        render({"pages": rows}, lambda _: print_table(("PAGE", "TITLE"), [(row["page"], row["title"]) for row in rows]))
+
+
+def _print_page(text: str, *, is_markdown: bool) -> None:
+    lines = []
+    for line, is_code in markdown_lines(text):
+        lines += fit_line(line, indent=0) if is_markdown and not is_code else [line]
+    echo(*lines, wrap=False)
+
+
+def _show_search(query: str, paths: Mapping[str, Path], limit: int) -> None:
+    hits = _search(query, paths)
+    shown = hits[:limit]
+    if not hits:
+        advice = f'the manual has no word of {query!r}; try others, or list the pages with "ringraft manual"'
+    else:
+        advice = f"to read the first: ringraft manual {hits[0].page}"
+    if len(hits) > limit:
+        advice = f"the best {limit} of {len(hits)} sections (--limit shows more); {advice}"
+    answer = {"query": query, "total": len(hits), "items": [hit._asdict() for hit in shown]}
+    render(answer, lambda _: _print_hits(shown), advice)
+
+
+def _search(query: str, paths: Mapping[str, Path]) -> list[Hit]:
+    return search({name: path.read_text("utf-8") for name, path in paths.items() if name not in CONFIG_FILES}, query)
+
+
+def _print_hits(hits: Sequence[Hit]) -> None:
+    if wants_csv() or wants_ids():
+        print_table(("PAGE", "HEADING", "EXCERPT"), hits)
+        return
+    for hit in hits:
+        echo(f"{hit.page}: {hit.heading}", *fit_line(f"    {hit.excerpt}", indent=0))
 
 
 def pages() -> dict[str, Path]:
@@ -65,21 +107,37 @@ def pages() -> dict[str, Path]:
     return found | {"examples": root / "examples" / "README.md"} | config
 
 
-def page_named(typed: str, names: list[str]) -> str:
-    """Return the one name that ends as ``typed`` does. Raises CommandFailed."""
+def page_named(typed: str, paths: Mapping[str, Path]) -> str:
+    """Return the one name that ends as ``typed`` does, or whose page has that title. Raises CommandFailed."""
     if (file_name := typed.strip().partition("#")[0].rpartition("/")[2]) in TOP_FILES:
         return file_name
     path = typed.strip().lower().partition("#")[0].removesuffix(".md")
     wanted = "/".join(part for part in path.split("/") if part not in ("", ".", "..", "docs", "readme"))
-    matches = [name for name in names if f"/{name}".endswith(f"/{wanted}")]
+    matches = [name for name in paths if f"/{name}".endswith(f"/{wanted}")]
     matches = matches or [name for name in TOP_FILES if name.lower() == f"{wanted}.md"]
+    if not matches and _words(wanted):
+        matches = [name for name, file in paths.items() if _words(_title(file)) == _words(wanted)]
     if len(matches) > 1 and wanted not in matches:
         raise CommandFailed(ExitCode.USAGE, f"{typed!r} names several pages; choose {' or '.join(matches)}")
     if not matches:
-        close = get_close_matches(wanted, {*names, *(name.rpartition("/")[2] for name in names)}, n=1)
-        guess = f"did you mean {close[0]!r}? " if close else ""
-        raise CommandFailed(ExitCode.NOT_FOUND, f'the manual has no page {typed!r}; {guess}"ringraft manual" lists all')
+        raise CommandFailed(ExitCode.NOT_FOUND, f"the manual has no page {typed!r}; {_suggest(wanted, paths)}")
     return wanted if wanted in matches else matches[0]
+
+
+def _suggest(wanted: str, paths: Mapping[str, Path]) -> str:
+    """Name a page that is spelled alike, and the pages that a search finds."""
+    spellings = {*paths, *(name.rpartition("/")[2] for name in paths)}
+    spellings |= {"-".join(_words(title)) for title in map(_title, paths.values()) if title}
+    close = get_close_matches(wanted, spellings, n=1, cutoff=0.75)
+    guess = f"did you mean {close[0]!r}? " if close else ""
+    query = " ".join(_words(wanted))
+    if related := list(dict.fromkeys(hit.page for hit in _search(query, paths))):
+        return f"{guess}see {', '.join(related[:PAGES_SUGGESTED])}, or run: ringraft manual --search {query}"
+    return f'{guess}"ringraft manual" lists all'
+
+
+def _words(text: str) -> list[str]:
+    return re.findall(r"\w+", text.lower())
 
 
 def _title(path: Path) -> str:

@@ -9,13 +9,14 @@ import pytest
 from ringraft.base import shipped
 from ringraft.cli import manual
 from ringraft.cli.main import ringraft
+from ringraft.cli.manual_search import search
 from tests.cli.kit import ROOT, all_commands
 from tests.test_house import source_trees
 
 CHECKOUT_ONLY = re.compile(
     r"(?<![\w/.-])(?:\.\./)*(?:docs|examples)/\w[\w./-]*|[\w./-]+\.md\b|config/(?:defaults|\w+\.template)\.yaml"
 )
-POINTER = re.compile(r"ringraft manual ([\w./-]+)")
+POINTER = re.compile(r"ringraft manual (?!--)([\w./-]+)")
 NOT_SHOWN = {
     "ringraft/base/problem_kinds.py": "its descriptions are only the cells of a table in the manual",
     "ringraft/cli/manual.py": "it reads those files",
@@ -55,7 +56,7 @@ def test_every_page_that_a_text_or_a_link_names_is_printed(shown):
     assert {"game-yaml", "fields", "examples"} <= named
     links = re.findall(r"\]\((?!https?:)([^)]+)\)", pages["examples"].read_text("utf-8"))
     for name in (*named, *links):
-        assert manual.page_named(name, list(pages)) in pages
+        assert manual.page_named(name, pages) in pages
 
 
 @pytest.mark.parametrize(
@@ -86,6 +87,8 @@ def test_the_list_has_titles_and_none_of_the_users_own_files(run_at):
         ("ratings", 2, "how-to/ratings or reference/ratings"),
         ("game-yml", 4, "did you mean 'game-yaml'"),
         ("../pyproject.toml", 4, "no page '../pyproject.toml'"),
+        ("troubleshoting", 4, "did you mean 'troubleshooting'"),
+        ("sbatch", 4, "how-to/slurm"),
         ("", 4, "no page ''"),
     ],
 )
@@ -99,3 +102,49 @@ def test_a_joined_machine_says_that_it_has_no_manual_and_no_examples(run_at, mon
     monkeypatch.setattr(shipped, "ROOT", tmp_path)
     code, _, err = run_at(None, *words)
     assert code == 1 and "installed with pip" in err
+
+
+@pytest.mark.parametrize(
+    ("typed", "page"), [("troubleshooting", "reference/failures"), ("Install ringraft", "how-to/install")]
+)
+def test_a_page_is_printed_by_its_title(run_at, typed, page):
+    assert json.loads(run_at(None, "manual", *typed.split(), "--json")[1])["page"] == page
+
+
+def test_no_page_has_markup_that_only_sphinx_reads():
+    markup = re.compile(r"^ *(?:```+|:::+) *\{.*|(?<!\S)\{(?:doc|ref|term|download)\}`\w|^\(\S+\)=$", re.MULTILINE)
+    assert markup.search((ROOT / "docs/design.md").read_text("utf-8"))
+    assert [name for name, path in manual.pages().items() if markup.search(path.read_text("utf-8"))] == []
+
+
+@pytest.mark.parametrize(
+    ("query", "page"),
+    [
+        ("how do I rent a GPU?", "how-to/rent-gpus"),
+        ("API keys", "how-to/secrets"),
+        ("upgrading", "operations/upgrade"),
+        ("worker.gpu_foreign_percent_max", "config/defaults.yaml"),
+    ],
+)
+def test_a_search_has_the_page_of_a_task_among_its_first_results(run_at, query, page):
+    answer = json.loads(run_at(None, "manual", "--search", *query.split(), "--limit", "4", "--json")[1])
+    assert page in [hit["page"] for hit in answer["items"]] and len(answer["items"]) == min(4, answer["total"])
+
+
+def test_a_heading_ranks_above_a_phrase_and_that_above_scattered_words():
+    sections = {
+        "One word": "A buffer.",
+        "Scattered": "The buffer can replay.",
+        "Phrase": "```sh\n# no heading\n```\nThe replay buffer grows.",
+        "Replay buffers": "They grow.",
+        **{f"Other {number}": "See [this](replay-buffer.md)." for number in range(20)},
+    }
+    text = "# Title\n" + "".join(f"## {heading}\n{body}\n" for heading, body in sections.items())
+    hits = search({"page": text}, "the replay buffer")
+    assert [hit.heading for hit in hits] == ["Replay buffers", "Phrase", "Scattered", "One word"]
+
+
+@pytest.mark.parametrize("query", ["", '"*(', 'xyzzy" OR plugh:*', "碁\udcff"])
+def test_a_search_without_a_result_says_what_to_do(run_at, query):
+    code, out, err = run_at(None, "manual", "--search", query)
+    assert (code, out) == (0, "") and "list the pages" in err
