@@ -6,6 +6,7 @@ data and never becomes part of a command line. Bundles are the exception, on a w
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
@@ -19,6 +20,8 @@ from ringraft.data import sync
 from ringraft.worker.inherited import find_program
 from ringraft.worker.plan import Plan
 from ringraft.worker.reporting.reports import Cluster
+
+logger = logging.getLogger(__name__)
 
 ENTRY_POINT: Final = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*\Z")
 NAMES_FILE: Final = re.compile(r"[0-9a-f]{64}(@\d+)?\Z")
@@ -199,6 +202,8 @@ class Executors:
     """The names of the secrets that the worker offers."""
     for_games: Mapping[str, Executor] = field(default_factory=dict)
     """By work type, for the items of an uploaded game: its bundle's stage, or else a declared executor."""
+    declared: frozenset[str] = frozenset()
+    """The work types in ``worker.executors``, whether or not their programs were found."""
 
     @classmethod
     def load(
@@ -235,18 +240,34 @@ class Executors:
             offered = {name: executor for name, executor in offered.items() if name in work_types}
             missing = {name: why for name, why in missing.items() if name in work_types}
             bundled = {name: executor for name, executor in bundled.items() if name in work_types}
-        own = {WORK_TYPE_ALIASES.get(name, name) for name in declared} & offered.keys()
+        declared_types = frozenset(WORK_TYPE_ALIASES.get(name, name) for name in declared)
+        own = declared_types & offered.keys()
         stages = {name: replace(executor, runs_game_bundle=True) for name, executor in bundled.items()}
         for_games = {
             name: replace(executor, isolates_gpus=True, borrows_gpu=False)
             for name, executor in ({name: offered[name] for name in own} | stages).items()
         }
-        return cls(offered, missing, bundled, built_in.secrets if bundled else (), for_games)
+        return cls(offered, missing, bundled, built_in.secrets if bundled else (), for_games, declared_types)
 
     @property
     def work_types(self) -> list[str]:
         """The types that the worker claims."""
         return sorted({*self.offered, *self.bundled})
+
+    def log_missing(self) -> None:
+        """Log what the worker cannot run. The built-in games are optional for a worker that runs uploaded ones."""
+        optional = set()
+        for work_type, why in self.missing.items():
+            if work_type not in self.bundled:
+                logger.warning("%s is not offered: %s action=not_offered work_type=%s", work_type, why, work_type)
+            elif work_type in self.declared:
+                logger.warning(
+                    "%s runs only uploaded code: %s action=not_offered work_type=%s", work_type, why, work_type
+                )
+            else:
+                optional.add(why)
+        for why in sorted(optional):
+            logger.info("this worker runs your own games; %s action=no_built_in_games", why)
 
     def games(self) -> dict[str, list[str]]:
         """Return the games that the worker can run without a bundle, by work type.

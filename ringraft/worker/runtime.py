@@ -278,8 +278,7 @@ class Worker:
 
     async def start(self) -> None:
         """Start the worker in a background task. ``wait`` raises the error if that task fails."""
-        for work_type, why in self._node.executors.missing.items():
-            logger.warning("%s is not offered: %s action=not_offered work_type=%s", work_type, why, work_type)
+        self._node.executors.log_missing()
         self._task = asyncio.create_task(self._work(), name="worker")
 
     async def wait(self) -> None:

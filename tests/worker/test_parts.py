@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from ringraft.training.stages import executors as stage_executors
 from ringraft.worker.executors import ExecutorError, Executors, declare
 from ringraft.worker.machine import resources
 from ringraft.worker.machine.gpu_detection import Detection
@@ -101,6 +102,24 @@ def test_configured_work_type_without_an_executor_is_reported() -> None:
     executors = Executors.load({"training": {"command": ["true"]}}, ("training", "render"))
     assert list(executors.offered) == ["training"]
     assert "worker.executors has no 'render'" in executors.missing["render"]
+
+
+@pytest.mark.parametrize(
+    ("allow_code", "declared", "level", "start"),
+    [
+        (True, {}, "INFO", "this worker runs your own games; the built-in games need an extra"),
+        (False, {}, "WARNING", "selfplay is not offered: the built-in games need an extra"),
+        (True, {"selfplay": {"command": ["no-such-program"]}}, "WARNING", "selfplay runs only uploaded code"),
+    ],
+)
+def test_a_plain_installation_warns_only_of_what_it_cannot_run(monkeypatch, caplog, allow_code, declared, level, start):
+    monkeypatch.setattr(stage_executors, "missing_for_built_in_games", lambda: "an extra")
+    executors = Executors.load(declared, ("selfplay",), stage_executors.built_in_executors(), allow_code=allow_code)
+    with caplog.at_level("INFO", "ringraft.worker.executors"):
+        executors.log_missing()
+    [record] = caplog.records
+    assert record.levelname == level and record.message.startswith(start)
+    assert executors.work_types == (["selfplay"] if allow_code else [])
 
 
 def test_executor_declared_under_an_alias_runs_the_canonical_type() -> None:
