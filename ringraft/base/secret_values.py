@@ -1,4 +1,4 @@
-"""Reads the value of a program's secret, and warns of credentials that are about to be sent in the open."""
+"""Checks the name and the value of a program's secret, and warns of credentials that are about to be sent in the open."""
 
 from __future__ import annotations
 
@@ -22,6 +22,22 @@ _FILE: Final = re.compile(
     r"|credentials|(credentials|kaggle|secrets?|service[-_]account)\.(json|ya?ml|toml)|.*\.(key|token|p12)|.*key\.pem",
     re.IGNORECASE,
 )
+_RESERVED_NAME: Final = re.compile(
+    r"RINGRAFT_.*|PATH|HOME|USER|LOGNAME|PWD|TMPDIR|TZ|LANG|LC_ALL|SHELL|SHELLOPTS|IFS|ENV|BASH_ENV"
+    r"|LD_(PRELOAD|LIBRARY_PATH|AUDIT|DEBUG)|GCONV_PATH|GLIBC_TUNABLES"
+    r"|PYTHON[A-Z0-9]+|VIRTUAL_ENV|CONDA_PREFIX|NODE_(OPTIONS|PATH)|PERL5(OPT|LIB)|RUBY(OPT|LIB)|JAVA_TOOL_OPTIONS"
+    r"|\w+_VISIBLE_DEVICES|\w+_NUM_THREADS|MASTER_(ADDR|PORT)|(LOCAL_|NODE_)?(RANK|WORLD_SIZE)"
+)
+"""Variables that the worker sets, or that choose the code which a shell, the loader or an interpreter runs."""
+
+
+def check_name(name: str) -> None:
+    """Raise ValueError if a secret of this name would break or take over the program that gets it."""
+    if _RESERVED_NAME.fullmatch(name):
+        raise ValueError(
+            f"{name} is a variable that controls how programs run, so no secret can have that name; "
+            "choose another, such as WANDB_API_KEY"
+        )
 
 
 def read(path: Path) -> str:

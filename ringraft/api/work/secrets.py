@@ -53,6 +53,10 @@ async def set_secret(call: Call) -> SecretChanged:
     await at_leader(call)
     name, cipher = call.body["name"], secrets_cipher(call.node.settings.auth.keys())
     try:
+        secret_values.check_name(name)
+    except ValueError as error:
+        raise problem_from_faults([Fault("/name", str(error))]) from None
+    try:
         value = secret_values.parse(call.body["secret"].encode(errors="surrogatepass"))
     except ValueError as error:
         raise problem_from_faults([Fault("/secret", str(error))]) from None

@@ -52,7 +52,8 @@ async def set_secret(target: Target, name: str, from_file: Path | None) -> None:
     """Store a secret, or replace its value.
 
     The value is asked for, or read from standard input. Jobs get it with "ringraft run --secret NAME", on the pools and
-    workers that list it in worker.allow_secrets. Every developer can use it.
+    workers that list it in worker.allow_secrets. Every developer can use it. A name that controls how programs run,
+    such as PATH, LD_PRELOAD or PYTHONPATH, is refused.
 
     \b
     Examples:
@@ -61,6 +62,10 @@ async def set_secret(target: Target, name: str, from_file: Path | None) -> None:
     """
     if "=" in name or click.get_current_context().args:
         raise click.UsageError("give only the name; type or pipe the value, which keeps it out of the shell's history")
+    try:
+        secret_values.check_name(name)
+    except ValueError as error:
+        raise CommandFailed(ExitCode.USAGE, str(error)) from None
     value, secrets = _read_value(name, from_file), Secrets(target.client)
     if any(row["name"] == name for row in await secrets.all()):
         await announce(lambda: _loss(target.client, name))
