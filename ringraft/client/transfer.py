@@ -281,10 +281,18 @@ async def _replicate(transfer: _Transfer, sha256: str, name: FileName | None) ->
     return bool(answer.body["is_replicated"])
 
 
-async def get_file(client: Client, sha256: str, to: Path, progress: Progress | None = None) -> Path:
+async def get_file(
+    client: Client,
+    sha256: str,
+    to: Path,
+    progress: Progress | None = None,
+    *,
+    on_replaced: Callable[[Path], None] | None = None,
+) -> Path:
     """Download a file to ``to``, or under its original name into the directory ``to``. Returns its path.
 
     The data goes into a hidden file in the same directory, which is renamed once it matches the hash.
+    ``on_replaced`` gets the path if a file with other content was there.
     """
     if not SHA256.match(sha256 := sha256.lower()):
         raise ValueError(f"{sha256[:80]!r} is not a SHA-256; expected 64 hexadecimal digits")
@@ -298,8 +306,21 @@ async def get_file(client: Client, sha256: str, to: Path, progress: Progress | N
                 partial.unlink()
             raise
         path = to / (sha256 if name is None else name.text) if is_directory else to
+        is_other = on_replaced is not None and await asyncio.to_thread(_has_other_content, path, sha256)
         await asyncio.to_thread(partial.replace, path)
+    if on_replaced is not None and is_other:
+        on_replaced(path)
     return path
+
+
+def _has_other_content(path: Path, sha256: str) -> bool:
+    if not path.is_file():
+        return False
+    try:
+        with path.open("rb") as file:
+            return hash_file(file) != sha256
+    except PermissionError:
+        return True
 
 
 async def _lock_partial(client: Client, path: Path) -> BinaryIO:

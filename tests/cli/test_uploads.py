@@ -1,6 +1,7 @@
 """Every command that uploads checks the sizes before it reads, and shows its progress."""
 
 import hashlib
+import json
 import sys
 
 import pytest
@@ -88,3 +89,15 @@ def test_progress_is_a_bar_on_a_terminal_and_stays_out_of_json(live, monkeypatch
     _, output, error = live("data", "put", "small/a.bin")
     assert "hashing small/a.bin" in error and "uploading small/a.bin" in error and "━" in error
     assert output.strip() == hashlib.sha256(bytes(1000)).hexdigest()
+
+
+@pytest.mark.parametrize("to", [".", "a.bin"])
+def test_getting_an_upload_back_says_when_it_replaces_other_content(live, tmp_path, to):
+    get = ("data", "get", live("data", "put", "small/a.bin")[1].strip(), "--to", to)
+    for has_other_content in (False, False, True):
+        if has_other_content:
+            (tmp_path / "a.bin").write_text("x" * 1000)
+        code, out, error = live(*get, "--json")
+        assert (code, json.loads(out)["has_replaced"]) == (0, has_other_content)
+        assert ("warning: a.bin had other content" in error) == has_other_content
+        assert (tmp_path / "a.bin").read_bytes() == (tmp_path / "small/a.bin").read_bytes()

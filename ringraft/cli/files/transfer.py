@@ -70,23 +70,25 @@ async def note_upload(client: Client, sha256: str) -> None:
 async def get(target: Target, sha256: str, to: str) -> None:
     """Download a file by its SHA-256, and verify it.
 
-    Run the command again to resume an interrupted download.
+    A different file of that name is replaced, with a warning. Run the command again to resume an interrupted download.
 
     \b
     Examples:
       ringraft data get "$SHA256" --to model.pt
     """
-    from ringraft.client import Queue
-    from ringraft.client.transfer import SHA256
+    from ringraft.client.transfer import SHA256, get_file
 
     if not SHA256.match(sha256 := sha256.lower()):
         raise click.UsageError(f"{sha256[:80]!r} is not a SHA-256: give all 64 hexadecimal digits")
+    replaced: list[Path] = []
     with local_files(), transfer_bar(sha256[:12]) as progress:
         if to.endswith("/"):
             os.makedirs(to, exist_ok=True)
-        path = await Queue(target.client).get_file(sha256, to, progress=progress)
+        path = await get_file(target.client, sha256, Path(to), progress, on_replaced=replaced.append)
         described = _described(sha256, path)
-    render(described, printed(path))
+    if replaced:
+        warn([f"{path} had other content, and was replaced"])
+    render(described | {"has_replaced": bool(replaced)}, printed(path))
 
 
 def _described(sha256: str, path: Path) -> dict[str, object]:

@@ -23,6 +23,7 @@ from ringraft.cli.support.output import (
     wants_document,
     wants_ids,
 )
+from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Rows
 from ringraft.cli.support.run_argument import config_of, run_argument
 from ringraft.cli.support.watch import watchable
@@ -198,6 +199,7 @@ async def games(target: Target, run: RunKey, to: Path | None) -> None:
         return
     with local_files(), transfer_bar(str(run)) as progress:
         saved = await artifacts.download(target.client, artifacts.plan_records(items, to), to, progress)
+    warn(artifacts.download_warnings((), saved))
     paths = [str(file.path) for file in saved]
     outcome = f"{plural(len(paths), 'file')} in {to}" if paths else NO_RECORDS
     render({"items": items, "paths": paths}, *map(printed, paths), outcome)
