@@ -420,6 +420,8 @@ class FoundRow(TypedDict):
     error: NotRequired[str | None]
     node_id: NotRequired[str | None]
     summary: str
+    description: NotRequired[str]
+    """For a game's work: what the item does, or the run of one item of the group. Otherwise empty."""
     work_types: NotRequired[list[str]]
     by_state: NotRequired[dict[str, int]]
     updated_at: NotRequired[Time]

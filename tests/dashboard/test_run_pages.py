@@ -96,6 +96,26 @@ async def test_each_run_has_its_own_page_and_old_addresses_lead_to_one(lab, page
     await page.shows("h1", "toy\nDone")
 
 
+async def test_a_loops_items_and_games_are_named_for_what_they_are(lab, page, tmp_path):
+    loop = (await lab.post("/loop/start", board_type="toy", name="wide", **SMALL | {"generations": 3}))["id"]
+    await lab.work()
+    await page.go(f"#/work?group={loop}")
+    await page.shows("#items", "Training of generation 2 · toy:wide")
+    details = "\n".join(await page.column("#items td.grow"))
+    assert "Gate: generation 2 against generation 1, " in details and "Self-play by generation 1, " in details
+    assert "Next step of the loop · toy:wide" in details and "=" not in details
+    for name, path, text in [
+        ("items", f"work?group={loop}", "Final match"),
+        ("loop", f"plan/loop/{loop}", "New games trained on"),
+        ("generation", "generation/toy_2p%3Awide/2", "Trained on"),
+    ]:
+        await page.width(1280)
+        await page.go(f"#/{path}")
+        await page.shows(".page", text)
+        async for _ in each_look(page, tmp_path / name):
+            assert "Self-play games" not in await page.column("th")
+
+
 async def test_the_first_screen_of_a_run_has_its_three_answers(lab, page, tmp_path):
     await lab.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], cost_per_hour=3600, slots=1)
     await lab.post("/loop/start", board_type="toy", name="wide", **SMALL | {"generations": 2})

@@ -7,6 +7,7 @@ from collections import Counter
 
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.work.descriptions import describe_item, describe_run
 from ringraft.api.work.routes import FILTERS
 from ringraft.archive.failures import FAILURES_MAX, NAMES_MAX, SIGNATURE_CHARS, failure_report
 from ringraft.archive.search import FINISHED_MAX, Group, Query, Search
@@ -20,6 +21,7 @@ from ringraft.state import view
 from ringraft.state.model import WorkState
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import Item
+from ringraft.state.tables import Tables
 from ringraft.training.plan_item import WORK_TYPE as PLAN_TYPE
 
 PLACEHOLDER = re.compile(r"\{([^{}]+)\}")
@@ -62,9 +64,10 @@ async def _search(call: Call) -> Found:
     await in_slices(search.scan_live(lambda: replica.machine.tables), call.node.clock, SLICE_MS)
     await replica.wait_archived()
     page = await call.node.archive.read(lambda connection: search.page(connection, offset, limit))
-    rows = page.rows(replica.machine.tables)
+    tables = replica.machine.tables
+    rows = page.rows(tables)
     return {
-        "items": [_group_row(row) if isinstance(row, Group) else _item_row(row) for row in rows],
+        "items": [_group_row(row) if isinstance(row, Group) else _item_row(tables, row) for row in rows],
         "next_cursor": str(offset + limit) if offset + limit < page.total else None,
         "total": page.total,
         "by_state": _by_state(page.by_state),
@@ -81,7 +84,7 @@ def _by_state(counts: Counter[str]) -> dict[str, int]:
     return {state.value: counts[state] for state in WorkState if counts[state]}
 
 
-def _item_row(item: Item) -> FoundRow:
+def _item_row(tables: Tables, item: Item) -> FoundRow:
     shown = view.item(item)
     has_node = item.grant is not None and (item.is_leased or item.is_final)
     return {
@@ -100,6 +103,7 @@ def _item_row(item: Item) -> FoundRow:
         "error": shown["error"],
         "node_id": item.grant.node_id if item.grant is not None and has_node else None,
         "summary": _summary(item),
+        "description": (describe_item(tables, item) or "")[:TEXT_CHARS_MAX],
     }
 
 
@@ -125,6 +129,7 @@ def _group_row(group: Group) -> FoundRow:
         "work_types": sorted(group.work_types)[:NAMES_MAX],
         "by_state": _by_state(group.by_state),
         "summary": _summary(group.example),
+        "description": (describe_run(group.example) or "")[:TEXT_CHARS_MAX],
         "updated_at": view.rfc3339(group.updated_wall_ms),
     }
 

@@ -315,13 +315,15 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
     """A loop without a gate has ratings in place of the gate's columns."""
     history = shown.get("history", ())
     has_gate = any(entry["score"] is not None for entry in history)
+    # Earlier models have played these games for its training. Programs know the column by its released heading.
+    new_games = "GAMES#" if wants_csv() else "NEW GAMES#"
     columns: dict[str, Cell] = {
         "GENERATION#": _number,
-        "GAMES#": "games",
+        new_games: "games",
         "MODEL": lambda row: row["model"][:HASH_CHARS],
     }
     if not any(entry["games"] for entry in history):
-        del columns["GAMES#"]
+        del columns[new_games]
     if has_gate:
         columns["GATE SCORE#"] = _gate_score
         columns |= interval_columns("GATE ELO#", "elo")

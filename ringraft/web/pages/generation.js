@@ -148,7 +148,7 @@ function noGamesCard() {
 /** @param {Details} details */
 function summaryCard({ elo, error, games, is_provisional: isProvisional, stats, losses, train_stats: trained = {} }) {
   const rating = elo === null ? NONE : [count(elo), muted(` ± ${count(error)}`)];
-  const played = `mean of ${plural(stats?.games, "game")}`;
+  const played = `mean of ${plural(stats?.games, "game")} that it played`;
   return card(
     null,
     { id: "summary" },
@@ -180,7 +180,7 @@ function originCard(details) {
       ["Parent", run && parentLink()],
       ["Training", details.work_id ? itemLink(details.work_id) : "Elsewhere"],
       ["Created", timeAgo(details.created_at)],
-      ["Window", details.window && plural(details.window.games, "game")],
+      ["Trained on", details.window && `A window of ${plural(details.window.games, "game")}`],
       ["Lag", details.lag && lagText(details.lag)],
       ["Code", details.version && `Version ${details.version}`],
     ),

@@ -257,7 +257,7 @@ function loop(report) {
             hasGate && ["Gate score", (one) => score(one.scaled_score), "number"],
             hasGate && ["Gate Elo", (one) => interval(one.elo), "number"],
             ...pointsColumns(history),
-            !report.trainer_plays && ["Self-play games", (one) => count(one.games), "number wide"],
+            !report.trainer_plays && ["New games trained on", (one) => count(one.games), "number wide"],
           ],
           history.toReversed(),
           (one) => one.generation,

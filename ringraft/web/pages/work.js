@@ -221,8 +221,13 @@ function checkbox(label, rows) {
 const loopLink = (id, text = "Its generations, settings and controls") =>
   h("a", { href: href(["plan", "loop", id]) }, text);
 
-function aboutGroup({ group, summary }, plans) {
-  if (!isLoopId(group)) return shortHash(summary);
+/** A game's work is described in words, with its config as a tooltip. Other work has only its command or config. */
+const about = ({ description, summary }) =>
+  description ? h("span", { title: shortHash(summary) }, description) : shortHash(summary);
+
+function aboutGroup(row, plans) {
+  const { group } = row;
+  if (!isLoopId(group)) return about(row);
   const loop = plans.find((plan) => plan.id === group);
   return loopLink(group, loop && [gameName(loop.config), loop.state, generationsOf(loop)].filter(Boolean).join(", "));
 }
@@ -288,7 +293,7 @@ export const runTime = (item) =>
 
 function details(item) {
   const news = status(item);
-  return news ? [news, h("small", shortHash(item.summary))] : muted(shortHash(item.summary));
+  return news ? [news, h("small", about(item))] : muted(about(item));
 }
 
 function status({ state, error, progress, attempt, max_attempts: maxAttempts }) {

@@ -89,6 +89,21 @@ async def test_a_row_shows_the_items_command_or_config(api):
     assert step["summary"] == "Plans the loop's next step"
 
 
+async def test_a_games_item_is_described_in_words_whatever_its_config_has(api):
+    model = "ab" * 32
+    for work_type, config, description in [
+        ("selfplay", {"num_games": 1, "model": model, "seed": 7}, "Self-play by model abababab, 1 game · own"),
+        ("selfplay", {"num_games": "many", "model": [1], "opponent": {}}, "Self-play · own"),
+        ("training", {"num_players": 3}, "Training · own_3p"),
+        ("evaluation", {"opponent": "random"}, "Match: the newest model against random · own"),
+        ("tournament", {"seats": ["a", f"{model}@8"]}, "Tournament: a against model abababab at 8 simulations · own"),
+        ("render", {}, ""),
+    ]:
+        added = await ok(api.post("/work/add", {"work_type": work_type, "config": {"board_type": "own", **config}}))
+        [row] = (await ok(api.get(f"/work/search?q={added['work_id']}")))["items"]
+        assert row["description"] == description
+
+
 async def test_old_items_beyond_the_bound_are_found_by_id_or_group(api, monkeypatch):
     monkeypatch.setattr(archive_search, "FINISHED_MAX", 2)
     assert await names(api, state="COMPLETED") == ["new"]

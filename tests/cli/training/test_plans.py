@@ -216,7 +216,7 @@ def test_a_status_begins_with_the_verdict_and_has_ratings_in_place_of_a_missing_
     lines = lines_of(run_at(ungated.address, "loop", "status", "l")[1])
     assert lines[0] == "stronger Too early. Why."
     assert {"run time self-play 20 h", "best abababababab, generation 1, Elo 777 ± 50"} <= set(lines)
-    assert lines[-2:] == ["GENERATION GAMES MODEL ELO", "1 4 abababababab 777 ± 50"]
+    assert lines[-2:] == ["GENERATION NEW GAMES MODEL ELO", "1 4 abababababab 777 ± 50"]
 
 
 @pytest.mark.process
