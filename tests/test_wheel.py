@@ -122,7 +122,10 @@ def test_every_example_is_written_as_the_checkout_has_it(installed, name):
         return {path.relative_to(root): (path.read_bytes(), os.access(path, os.X_OK)) for path in files}
 
     installed.output("ringraft", "game", "init", f"examples/{name}", "--example", name)
-    assert contents(installed.directory / "examples" / name) == contents(ROOT / "examples" / name)
+    written = contents(installed.directory / "examples" / name)
+    if Path("game.yaml") in written:
+        del written[Path("README.md")]
+    assert written == contents(ROOT / "examples" / name)
 
 
 def test_every_page_of_the_manual_is_installed(installed):

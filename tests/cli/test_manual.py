@@ -10,6 +10,7 @@ from ringraft.base import shipped
 from ringraft.cli import manual
 from ringraft.cli.main import ringraft
 from ringraft.cli.manual_search import search
+from ringraft.cli.training import game_readme
 from tests.cli.kit import ROOT, all_commands
 from tests.test_house import source_trees
 
@@ -20,6 +21,7 @@ POINTER = re.compile(r"ringraft manual (?!--)([\w./-]+)")
 NOT_SHOWN = {
     "ringraft/base/problem_kinds.py": "its descriptions are only the cells of a table in the manual",
     "ringraft/cli/manual.py": "it reads those files",
+    "ringraft/cli/training/game_readme.py": "it names the file that it writes",
     "ringraft/release/archives.py": "it packs config/defaults.yaml",
 }
 
@@ -39,6 +41,7 @@ def shown():
         if path.startswith("ringraft/") and path not in NOT_SHOWN
     }
     texts |= {" ".join(words): command.help or "" for words, command in all_commands(ringraft, "ringraft")}
+    texts["README"] = game_readme.USAGE + game_readme.ABOUT_TEMPLATE + game_readme.ABOUT_EXAMPLE
     directories = [ROOT / "ringraft" / "web", ROOT / "ringraft" / "games" / "template", *shipped.examples().values()]
     files = [path for one in directories for path in shipped.files_of(one) if "vendor" not in path.parts]
     files += [ROOT / manual.DEFAULTS, ROOT / "config" / "distributed_hosts.template.yaml"]

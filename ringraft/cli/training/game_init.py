@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -14,6 +13,7 @@ import click
 from ringraft.base import shipped
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo, plural, render, with_output_options
+from ringraft.cli.training.game_readme import README, first_commands, readme_text
 
 TEMPLATE: Final = Path(__file__).resolve().parents[2] / "games" / "template"
 MANIFEST: Final = "game.yaml"
@@ -34,33 +34,40 @@ class NewFile:
 def init(directory: Path, name: str | None, example: str | None) -> None:
     """Create a small working game to start from.
 
-    The game is Nim, in plain Python, with programs for self-play, training, matches and tuning. No file is overwritten.
+    The game is Nim, in plain Python, with programs for self-play, training, matches and tuning. A README has the
+    next commands. No file is overwritten.
 
     \b
     Examples:
       ringraft game init my_game --name my_game
       ringraft game init connect4 --example alphazero
     """
+    from ringraft.games import manifest
+
     files = _read(TEMPLATE if example is None else _example(example))
     if name is not None:
         files[MANIFEST] = _renamed(files, name, example)
     # The manual's pages share the examples, and a clone has them already. So an unchanged copy is no fault.
-    kept = [] if example is None else [each for each, file in files.items() if _has(directory / each, file)]
+    kept = [] if example is None else [each for each, file in files.items() if _is_unchanged(directory / each, file)]
     new = {each: file for each, file in files.items() if each not in kept}
     if taken := [each for each in new if os.path.lexists(directory / each)]:
         raise CommandFailed(ExitCode.USAGE, f"{directory} already has {' and '.join(taken)}; name another directory")
+    game = manifest.parse(files[MANIFEST].content) if MANIFEST in files else None
+    if game is not None and new and README not in files and not os.path.lexists(directory / README):
+        files[README] = new[README] = NewFile(readme_text(game, example).encode(), is_executable=False)
     try:
         for each, file in new.items():
             _write(directory / each, file)
     except OSError as error:
         raise CommandFailed(ExitCode.ERROR, f"cannot write to {directory}: {error.strerror}") from None
-    if name is None and MANIFEST in files:
-        name = NAME_LINE.findall(files[MANIFEST].content)[0].decode()
-    what = " and ".join(new) if example is None else plural(len(new), "file")
+    commands = [] if game is None else first_commands(game, str(directory))
+    if example is not None:
+        commands.append("ringraft manual examples")
+    what = ", ".join(new) if example is None else plural(len(new), "file")
     render(
-        {"name": name, "directory": str(directory), "files": list(files)},
+        {"name": game.name if game else None, "directory": str(directory), "files": list(files)},
         lambda _: echo(f"wrote {what} to {directory}" if new else f"{directory} already has the example {example}"),
-        "\n  ringraft ".join(["next:", *_next_commands(directory, name, example)]),
+        "\n  ".join(["next:", *commands]),
     )
 
 
@@ -94,7 +101,7 @@ def _renamed(files: dict[str, NewFile], name: str, example: str | None) -> NewFi
     return replace(files[MANIFEST], content=NAME_LINE.sub(f"name: {scalar}".encode(), files[MANIFEST].content, count=1))
 
 
-def _has(path: Path, file: NewFile) -> bool:
+def _is_unchanged(path: Path, file: NewFile) -> bool:
     try:
         return path.is_file() and path.stat().st_size == len(file.content) and path.read_bytes() == file.content
     except OSError:
@@ -105,9 +112,3 @@ def _write(path: Path, file: NewFile) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.touch(0o777 if file.is_executable else 0o666, exist_ok=False)
     path.write_bytes(file.content)
-
-
-def _next_commands(directory: Path, name: str | None, example: str | None) -> list[str]:
-    quoted = shlex.quote(str(directory))
-    of_game = [] if name is None else [f"game check {quoted}", f"game add {quoted}"]
-    return [*of_game, f"loop start {name} --wait" if example is None else "manual examples"]

@@ -19,6 +19,7 @@ from ringraft.cli.support.request import Answer, Commands, Rows, fields_and, lis
 from ringraft.cli.training.agents import short_agent
 from ringraft.cli.training.deletion import delete_game
 from ringraft.cli.training.game_diff import diff
+from ringraft.cli.training.game_readme import training_commands
 from ringraft.client import ApiError
 from ringraft.client.training import Games
 
@@ -88,9 +89,8 @@ async def add(target: Target, directory: Path) -> None:
         added = await _register(target.client, bundle.sha256, git)
     warn(added["warnings"])
     change = "added" if added["status"] == "added" else "unchanged"
-    can_train = {"train", "match"} <= game.stages.keys() and ("selfplay" in game.stages or game.trainer_plays)
-    everywhere = " --all-variants" if game.boards else ""
-    hint = f"next: ringraft loop start {game.name}{everywhere} --wait" if can_train else ""
+    next_commands = training_commands(game)
+    hint = "next: " + "; ".join(next_commands) if next_commands else ""
     if failed := added.get("failed_loops"):
         hint = "next: " + "; ".join(f"ringraft loop resume {one}" for one in failed)
     elif loops := added.get("loops"):

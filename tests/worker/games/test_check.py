@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 import runpy
 import subprocess
 from argparse import Namespace
@@ -43,7 +44,7 @@ def test_template_game_passes_the_check_and_is_left_unchanged(cli, tmp_path):
     assert {step["state"] for step in steps.values()} == {"ok"}
     assert steps["selfplay"]["result"]["games"] == 6 and steps["train"]["result"]["solved_piles"] <= 4
     assert [steps[name]["result"]["sweeps"] for name in ("train", "train from a model")] == [1, 2]
-    assert sorted(path.name for path in directory.iterdir()) == ["game.yaml", "nim.py"]
+    assert sorted(path.name for path in directory.iterdir()) == ["README.md", "game.yaml", "nim.py"]
 
 
 @pytest.fixture
@@ -91,6 +92,28 @@ def test_a_check_leaves_the_directory_of_a_running_one_alone(cli, kept, tmp_path
         (kept / "mine").touch()
         code, _, err = cli("check", tmp_path / "toy")
         assert code == 1 and "another check" in err and list(kept.iterdir()) == [kept / "mine"]
+
+
+@pytest.mark.parametrize(
+    ("words", "loop_commands"),
+    [
+        ([], ["start mine --wait"]),
+        (["--example", "discs"], ["start mine --all-variants --wait"]),
+        (["--example", "katago"], ["start mine", "status mine --watch"]),
+        (["--example", "uci"], []),
+    ],
+)
+def test_init_and_its_readme_suggest_waiting_only_for_a_loop_that_ends(cli, tmp_path, words, loop_commands):
+    _, _, hints = cli("init", tmp_path, "--name", "mine", *words)
+    for text in (hints, (tmp_path / "README.md").read_text()):
+        assert re.findall("ringraft loop (.*)", text) == loop_commands and "ringraft game add" in text
+
+
+def test_init_leaves_a_projects_own_readme(cli, tmp_path):
+    (tmp_path / "README.md").write_text("mine")
+    code, out, _ = cli("init", tmp_path, "--json")
+    assert (code, json.loads(out)["files"]) == (0, ["game.yaml", "nim.py"])
+    assert (tmp_path / "README.md").read_text() == "mine"
 
 
 def test_init_overwrites_nothing_and_checks_the_name(cli, tmp_path):
