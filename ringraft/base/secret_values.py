@@ -1,4 +1,4 @@
-"""Checks the name and the value of a program's secret, and warns of credentials that are about to be sent in the open."""
+"""Checks the name and value of a secret, and warns of credentials that are about to be sent in the open."""
 
 from __future__ import annotations
 

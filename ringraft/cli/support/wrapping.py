@@ -8,7 +8,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
-PROGRAMS: Final = r"(?:bin/)?ringraft(?:-\w+)?|sudo|ssh(?:-\w+)?|pip|kubectl|systemctl|loginctl|chmod|chown|scancel"
+PROGRAMS: Final = (
+    r"(?:bin/)?ringraft(?:-\w+)?|[^ ]*python[\d.]*(?=[ ]-m)|pip|uv|sudo|ssh(?:-\w+)?"
+    r"|kubectl|scancel|systemctl|loginctl|chmod|chown|ulimit|useradd"
+)
 """The programs whose commands messages suggest without quotation marks."""
 UNBREAKABLE: Final = re.compile(
     rf"""

@@ -368,13 +368,13 @@ async def show_progress(
         # An endless loop has no pending items for ``warnings`` to find.
         stuck = report.get("why") if report.get("endless") else None
         if stuck and stuck != said:
-            console.print(f"{label}warning: {escape_controls(readable(said := stuck))}")
+            echo_err(f"{label}warning: {escape_controls(readable(said := stuck))}")
         for warning in await warnings.new():
-            console.print(f"{label}warning: {escape_controls(warning)}")
+            echo_err(f"{label}warning: {escape_controls(warning)}")
         for one in await kind.problems(client, report) if kind.problems else ():
             if one["kind"] not in told:
                 told.add(one["kind"])
-                console.print(label + problem_line(one))
+                echo_err(label + problem_line(one))
         await asyncio.sleep(pause_s)
     bar.remove_task(task)
     return report
