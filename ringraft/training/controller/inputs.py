@@ -147,7 +147,7 @@ def _read_games(tables: Tables, loop: LoopRecord, progress: Progress) -> RunGame
         return facts  # No game would be listed, however many were played.
     named = (progress.best, progress.candidate, best_of(tables, loop.key))
     usable = []
-    for number in sorted({0, progress.last_number, newest}):
+    for number in sorted({0, progress.last_judged_generation, newest}):
         generation = generations.generation(tables, loop.key, number)
         span = None if generation is None else span_of(generation)
         after_games = span.end.games if span is not None and span.born == dataset.born else 0

@@ -91,7 +91,7 @@ def current_league(tables: Tables, loop: LoopRecord) -> League | None:
     progress, step = _progress_of(tables, loop), tables.items.get(loop.step)
     # A loop with an end learns of a rollback, or of a promotion by hand, at its next step.
     choices = generations.ancestry_of(tables, loop.key).choices
-    if loop.report and step is not None and Progress.of(unpacked_map(step.spec.new.config)).choices != choices:
+    if loop.report and step is not None and Progress.of(unpacked_map(step.spec.new.config)).overrides_seen != choices:
         progress.best = best_of(tables, loop.key)
     return choose(tables, loop, progress)
 

@@ -79,6 +79,6 @@ def _opening(loop: Loop) -> dict[str, Any]:
     settings = loop.settings
     start: dict[str, Any] = {"model": settings.model} if "model" in settings.given else {}
     first_games = dict(start)
-    if start.get("model", loop.progress.promoted) is None and settings.first_simulations is not None:
+    if start.get("model", loop.progress.run_best) is None and settings.first_simulations is not None:
         first_games["simulations"] = settings.first_simulations
     return {"selfplay": first_games, "training": start}

@@ -49,7 +49,7 @@ class Loop:
         """Decode a validated request, or the config of the step ``work_id``. Raises ArgumentError."""
         game = Game.of(config)
         progress = Progress.of(config)
-        progress.loop = str(progress.loop or work_id)
+        progress.loop_id = str(progress.loop_id or work_id)
         settings = replace(
             LoopSettings.of(config),
             simulations=game.description.option(config, "simulations", stage="selfplay"),
@@ -61,7 +61,7 @@ class Loop:
         test = MinScore(settings.threshold, game.players)
         gate = Gate.of(game, standing, test, settings.judge_games, is_wanted=settings.gate)
         match_games = settings.games_per_item or standing.item_games.get("match", GAMES_PER_ITEM)
-        judge = Judge(progress.loop, game, standing, gate, match_games, settings.simulations, settings.rating_share)
+        judge = Judge(progress.loop_id, game, standing, gate, match_games, settings.simulations, settings.rating_share)
         return cls(
             settings=settings,
             progress=progress,
@@ -70,7 +70,7 @@ class Loop:
             game_fields={key: config[key] for key in GAME_KEYS if key in config},
             judge=judge,
             games_per_item=games_per_item,
-            seed=derived_seed(progress.loop, "loop") if settings.seed is None else settings.seed,
+            seed=derived_seed(progress.loop_id, "loop") if settings.seed is None else settings.seed,
         )
 
     @property

@@ -37,22 +37,29 @@ TALLY: Final = "wins, draws and losses in its result"
 
 
 class ConfigPart(msgspec.Struct):
-    """The settings or the progress of a plan. Both are stored in one config, under the names of their attributes."""
+    """The settings or the progress of a plan. Both are stored in one config.
+
+    An attribute's key there is its name, unless it is declared with ``msgspec.field(name=KEY)``.
+    """
 
     ALWAYS_STORED: ClassVar[tuple[str, ...]] = ()
-    """The attributes that are stored even at their defaults, as earlier releases expect."""
+    """The keys that are stored even at their defaults, as earlier releases expect."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Self:
-        return cls(**{name: config[name] for name in cls.__struct_fields__ if name in config})
+        keys = zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)
+        return cls(**{name: config[key] for name, key in keys if key in config})
 
     def stored_in(self, config: Mapping[str, Any]) -> dict[str, Any]:
         """Return the config with these values in place of its own."""
-        stored = {**config, **msgspec.structs.asdict(self)}
-        for name, default in msgspec.structs.asdict(type(self)()).items():
-            if stored[name] == default and name not in self.ALWAYS_STORED:
-                del stored[name]
+        stored = {**config, **self._by_key()}
+        for key, default in type(self)()._by_key().items():
+            if stored[key] == default and key not in self.ALWAYS_STORED:
+                del stored[key]
         return stored
+
+    def _by_key(self) -> dict[str, Any]:
+        return dict(zip(self.__struct_encode_fields__, msgspec.structs.astuple(self), strict=True))
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,13 +20,13 @@ class Items:
     def __init__(self, loop: Loop) -> None:
         self.loop = loop
         self.progress = loop.progress
-        self.name = loop.progress.loop
+        self.name = loop.progress.loop_id
 
     def make_games(self, games: int, later: int = 0) -> list[Item]:
         """Create self-play for the current generation, or for a later one."""
         loop = self.loop
         part = self._repeated(f"g{self._number + later}.play")
-        seed = derived_seed(loop.seed, part) if self.progress.repeats else loop.seed
+        seed = derived_seed(loop.seed, part) if self.progress.repeated_rounds else loop.seed
         player = self._player
         simulations = loop.settings.simulations if player else loop.settings.first_simulations
         items = []
@@ -34,26 +34,28 @@ class Items:
             fields = {
                 "num_games": min(loop.games_per_item, games - first),
                 "simulations": simulations,
-                "seed": derived_seed(seed, self.progress.generation + later, first, *self.progress.past, bits=53),
+                "seed": derived_seed(
+                    seed, self.progress.generations_done + later, first, *self.progress.run_salt, bits=53
+                ),
             }
             items.append(self._with_model(f"{self.name}.{part}.{first}", "selfplay", fields, player))
         return _with_origin(items, self._number + later, Purpose.PLAY)
 
     @property
     def training_id(self) -> str:
-        return f"{self.name}.g{self._number}.{self._repeated('train')}.{self.progress.tries}"
+        return f"{self.name}.g{self._number}.{self._repeated('train')}.{self.progress.failed_trainings}"
 
     def make_training(self) -> list[Item]:
         progress = self.progress
         fields = {
-            "files": progress.files,
+            "files": progress.legacy_files,
             "epochs": self.loop.settings.epochs,
             "seed": derived_seed(
-                self.loop.seed, *progress.past, "train", progress.generation, *progress.retrained, bits=53
+                self.loop.seed, *progress.run_salt, "train", progress.generations_done, *progress.training_salt, bits=53
             ),
         }
         item = self._with_model(self.training_id, "training", fields, progress.best)
-        if progress.files is None and not self.loop.game.trainer_plays:
+        if progress.legacy_files is None and not self.loop.game.trainer_plays:
             item["game_dataset"] = {**item.get("game_dataset", {}), **self.loop.window}
             if self.loop.settings.max_lag is not None:
                 item["game_dataset"]["max_lag"] = self.loop.settings.max_lag
@@ -73,7 +75,7 @@ class Items:
     def make_rating_games(self, best: str, generation_size: float, *, has_milestones: bool) -> list[Item]:
         """Return the rating games, and the milestone if one is due."""
         judge, prefix, seed = self.loop.judge, f"g{self._number}.", self.loop.seed
-        earlier, turn = self.progress.earlier or (), self.progress.generation
+        earlier, turn = self.progress.earlier_bests or (), self.progress.generations_done
         milestone = judge.milestone_matches(prefix, best, generation_size, seed) if has_milestones else []
         items = judge.rating_matches(
             prefix, self.progress.candidate or best, best, earlier, generation_size, turn, seed
@@ -87,17 +89,17 @@ class Items:
         judge, settings = self.loop.judge, self.loop.settings
         prefix, size = f"{self._repeated('end')}.", judge.generation_size(settings.num_games, judge.gate.games)
         items = judge.milestone_matches(prefix, best, size, self.loop.seed, settings.final_games)
-        others = [item for item in items if item["config"]["opponent"] != self.progress.first]
-        return _with_origin(others, self.progress.last_number, Purpose.MILESTONE)
+        others = [item for item in items if item["config"]["opponent"] != self.progress.starting_model]
+        return _with_origin(others, self.progress.last_judged_generation, Purpose.MILESTONE)
 
     def make_control_match(self, model: str, generation_size: float) -> list[Item]:
-        generation = self.progress.generation + 1
+        generation = self.progress.generations_done + 1
         items = self.loop.judge.control_match(f"g{self._number}.", model, generation, generation_size, self.loop.seed)
         return _with_origin(items, self._number, Purpose.RATING)
 
     def make_anchor_match(self, model: str) -> list[Item]:
         """Return the first model's games against the agent with the fixed rating. Later models are rated by them."""
-        part = self._repeated("rate") if self.progress.choices else "rate"
+        part = self._repeated("rate") if self.progress.overrides_seen else "rate"
         players, games = (model, self.loop.game.baselines[0]), range(self.loop.settings.judge_games)
         return _with_origin(self.loop.judge.match(part, players, games, self._seed(part)), 0, Purpose.TEST)
 
@@ -122,10 +124,10 @@ class Items:
 
     @property
     def _number(self) -> int:
-        return self.progress.first_generation + self.progress.generation
+        return self.progress.first_generation + self.progress.generations_done
 
     def _repeated(self, part: str) -> str:
-        return f"{part}.r{self.progress.repeats}" if self.progress.repeats else part
+        return f"{part}.r{self.progress.repeated_rounds}" if self.progress.repeated_rounds else part
 
     def _seed(self, part: str) -> int:
         return derived_seed(self.loop.seed, part, bits=53)

@@ -95,12 +95,12 @@ class LoopStep:
         """Whether a generation is under way. It is finished even if ``loop set`` has lowered ``generations``."""
         self._rating_games: list[Item] = []
         self._promotion: dict[str, Any] = {}
-        if progress.files is not None and needs_dataset(loop.settings):
-            progress.window_files = len(progress.files)
-            progress.files = None
+        if progress.legacy_files is not None and needs_dataset(loop.settings):
+            progress.window_files = len(progress.legacy_files)
+            progress.legacy_files = None
         if not self._plays:
             progress.window_files = progress.window_files or 0
-        elif progress.window_files == 0 and not progress.played:
+        elif progress.window_files == 0 and not progress.games_played:
             self._has_games = False  # The generation began before the loop had self-play.
 
     # -- what is due -------------------------------------------------------------------------------------------
@@ -118,37 +118,42 @@ class LoopStep:
             return self._wait_for_others_games("", 0, self._standing.games.wall_ms)
         items = self._items.make_training()
         # The next games wait for the first model, and those beside a training's first try are enough.
-        if self._plays and progress.best and not progress.tries:
+        if self._plays and progress.best and not progress.failed_trainings:
             items += self._items.make_games(cycle.with_training().games_wanted or 0, later=1)
         return self._wait_for(items, AFTER_TRAINING)
 
     def _drop_unusable_games(self) -> None:
         """Play as many of the generation's games again as are excluded or deleted, or exceed ``max_lag``."""
         progress = self._progress
-        if not (self._has_games and self._plays) or progress.files is not None:
+        if not (self._has_games and self._plays) or progress.legacy_files is not None:
             return
-        needed = min(progress.played, self._settings.num_games)
+        needed = min(progress.games_played, self._settings.num_games)
         if self._settings.max_lag is not None:
             needed = max(1, needed)
-        usable = self._standing.games.count_usable(progress.last_number, progress.best or "")
+        usable = self._standing.games.count_usable(progress.last_judged_generation, progress.best or "")
         if usable is not None and usable < needed:
             self._has_games = False
-            self._kept_games = progress.played = usable
-            progress.repeats += 1
+            self._kept_games = progress.games_played = usable
+            progress.repeated_rounds += 1
 
     def _replace_unplayed_games(self) -> None:
         """Play the games that the generation lacks because workers were stopped, or engines played too few."""
         progress = self._progress
-        if progress.is_short and self._has_games and self._plays and progress.played < self._settings.num_games:
+        if (
+            progress.has_unplayed_games
+            and self._has_games
+            and self._plays
+            and progress.games_played < self._settings.num_games
+        ):
             self._has_games = False
-            self._kept_games = progress.played
-            progress.repeats += 1
-        progress.is_short = False
+            self._kept_games = progress.games_played
+            progress.repeated_rounds += 1
+        progress.has_unplayed_games = False
 
     def _cycle(self) -> Cycle:
         """Return the rule of every loop for this one, which plays a generation ahead if ``max_lag`` allows it."""
         games = self._settings.num_games
-        generations_left = self._settings.generations - self._progress.generation
+        generations_left = self._settings.generations - self._progress.generations_done
         return Cycle(
             games_per_training=games,
             new_games=games if self._has_games or not self._plays else self._kept_games,
@@ -160,10 +165,12 @@ class LoopStep:
     def _wait_for(self, items: Sequence[Item], next_step: str) -> Step:
         progress = self._progress
         progress.step = next_step
-        progress.plan += 1
-        progress.promoted = self._standing.best
-        progress.resumed = False
-        then = plan_item(f"{progress.loop}.{progress.plan}", progress.loop, progress.stored_in(self._carried))
+        progress.step_number += 1
+        progress.run_best = self._standing.best
+        progress.is_resumed = False
+        then = plan_item(
+            f"{progress.loop_id}.{progress.step_number}", progress.loop_id, progress.stored_in(self._carried)
+        )
         return Step(self._report("running", next=then["work_id"]), (*items, *self._rating_games)[:STEPS_MAX], then)
 
     def _report(self, state: str, **more: Any) -> dict[str, Any]:
@@ -176,13 +183,13 @@ class LoopStep:
 
     def record_round(self) -> Step | None:
         progress = self._progress
-        is_overruled = self._standing.choices > progress.choices
+        is_overruled = self._standing.choices > progress.overrides_seen
         is_extended = progress.step == AFTER_LAST_MATCHES and not self._cycle().is_over
-        progress.choices = max(progress.choices, self._standing.choices)
+        progress.overrides_seen = max(progress.overrides_seen, self._standing.choices)
         self._record_rating_games()
         if progress.step == START:
             self._start()
-        elif is_overruled or progress.resumed or is_extended:
+        elif is_overruled or progress.is_resumed or is_extended:
             self._drop_round(is_overruled=is_overruled)
         else:
             recorders = {
@@ -206,26 +213,26 @@ class LoopStep:
         standing = self._standing
         takes_best = game.description.loops_take_best or game.experiment
         if self._settings.seed is not None and any(standing.games.past):
-            self._progress.past = standing.games.past
+            self._progress.run_salt = standing.games.past
         model = self._settings.model
         if takes_best and "model" not in self._settings.given:
             model = standing.best
         if model is not None:
-            self._progress.best = self._progress.first = model
-            self._progress.earlier = list(standing.earlier) if model == standing.best else []
+            self._progress.best = self._progress.starting_model = model
+            self._progress.earlier_bests = list(standing.earlier) if model == standing.best else []
 
     def _drop_round(self, *, is_overruled: bool) -> None:
         """Forget the work that the step has waited for, so that it is due again under new ids."""
         progress = self._progress
-        progress.repeats += 1
-        progress.tries = 0
-        progress.waited = None
+        progress.repeated_rounds += 1
+        progress.failed_trainings = 0
+        progress.wait_for_games = None
         progress.drop_candidate()
         if is_overruled:
             self._take_best()
         elif progress.step == AFTER_GATE:
-            progress.renumber(progress.number + 1)
-            progress.retrained = [progress.repeats]  # The same seed might give the same model.
+            progress.skip_to_generation(progress.current_generation + 1)
+            progress.training_salt = [progress.repeated_rounds]  # The same seed might give the same model.
         elif progress.step == AFTER_LAST_MATCHES:
             self._begin_generation()
 
@@ -234,24 +241,24 @@ class LoopStep:
         progress = self._progress
         standing = self._standing
         progress.best = standing.best
-        progress.earlier = list(standing.earlier)
+        progress.earlier_bests = list(standing.earlier)
         if standing.best is None or not progress.history or standing.generation < progress.history[0].get("number", 0):
-            progress.first = standing.best
-        progress.renumber(standing.newest + 1)
-        progress.first_error = progress.warning = None
-        progress.ahead = 0
+            progress.starting_model = standing.best
+        progress.skip_to_generation(standing.newest + 1)
+        progress.rating_error = progress.warning = None
+        progress.games_ahead = 0
         self._begin_generation()
 
     def _begin_generation(self) -> None:
         self._has_begun = False
-        self._progress.played = 0
+        self._progress.games_played = 0
         self._take_games_ahead()
 
     def _take_games_ahead(self) -> None:
         progress = self._progress
-        self._has_games = progress.ahead > 0
-        progress.played += progress.ahead
-        progress.ahead = progress.tries = 0
+        self._has_games = progress.games_ahead > 0
+        progress.games_played += progress.games_ahead
+        progress.games_ahead = progress.failed_trainings = 0
 
     def _record_rating_games(self) -> None:
         """Note the first failure among the newest rating games. The loop goes on without them."""
@@ -259,9 +266,9 @@ class LoopStep:
         failed = {work_id: item for work_id, item in rating.items() if item.tally is None}
         if failed:
             work_id, error = _first_fault(failed, TALLY)
-            self._progress.first_error = f"rating games failed: {work_id}: {error}"
+            self._progress.rating_error = f"rating games failed: {work_id}: {error}"
         elif rating:
-            self._progress.first_error = None
+            self._progress.rating_error = None
 
     # -- self-play and training --------------------------------------------------------------------------------
 
@@ -269,8 +276,8 @@ class LoopStep:
         games = self._count_games()
         if games is None:
             return self._fail("no game finished", *_first_fault(self._finished(Purpose.PLAY), "a file of games"))
-        self._progress.played += games
-        self._progress.tries = 0
+        self._progress.games_played += games
+        self._progress.failed_trainings = 0
         self._has_games = True
         return None
 
@@ -286,18 +293,20 @@ class LoopStep:
                 files += [file.hex() for file in own_files]
                 if data_files(item.result, item.artifacts):
                     games += games_played(item.result, item.config)
-                self._progress.is_short |= UNPLAYED_GAMES in item.reported
-                self._progress.is_short |= has_cancelled and "engine" in item.reported  # See ``controller.surplus``.
+                self._progress.has_unplayed_games |= UNPLAYED_GAMES in item.reported
+                self._progress.has_unplayed_games |= (
+                    has_cancelled and "engine" in item.reported
+                )  # See ``controller.surplus``.
         if played and not files:
             return None
         progress = self._progress
         if progress.window_files is not None:
             return games
-        if progress.files is None and (self._standing.has_dataset or needs_dataset(self._settings)):
+        if progress.legacy_files is None and (self._standing.has_dataset or needs_dataset(self._settings)):
             progress.window_files = len(files)
         else:
-            progress.files = file_lists.extend(progress.files or (), files, self._settings.window)
-            progress.files_left_out += len(set(files).difference(progress.files))
+            progress.legacy_files = file_lists.extend(progress.legacy_files or (), files, self._settings.window)
+            progress.legacy_files_left_out += len(set(files).difference(progress.legacy_files))
         return games
 
     def _record_training(self) -> Step | None:
@@ -306,27 +315,30 @@ class LoopStep:
         training = self._done.get(work_id) or FinishedItem("gone")
         games_ahead = self._count_games()
         if games_ahead is None:
-            progress.repeats += 1  # The next generation plays them again.
+            progress.repeated_rounds += 1  # The next generation plays them again.
         else:
-            progress.ahead += games_ahead
+            progress.games_ahead += games_ahead
         if training.window is not None:
             progress.window_files = training.window["files"]
         if wants_more_games(training.reported) and self._settings.games_from:
             window = training.window or {}
             total_games = window.get("total_games", 0) + window.get("abandoned_games", 0)
             return self._wait_for_others_games(work_id, total_games, training.finished_wall_ms)
-        progress.waited = None
+        progress.wait_for_games = None
         if wants_more_games(training.reported):
-            progress.repeats += 1
+            progress.repeated_rounds += 1
             self._take_games_ahead()
             return None
         model = trained_model(training.result, training.artifacts) if training.state == "COMPLETED" else None
         if model is not None:
             return self._record_model(model.hex(), training.reported)
-        progress.tries += 1
+        progress.failed_trainings += 1
         if training.has_timed_out:
-            progress.retrained = [progress.repeats, progress.tries]  # The same seed might hang again.
-        if training.state == "COMPLETED" or progress.tries >= TRIES_MAX:
+            progress.training_salt = [
+                progress.repeated_rounds,
+                progress.failed_trainings,
+            ]  # The same seed might hang again.
+        if training.state == "COMPLETED" or progress.failed_trainings >= TRIES_MAX:
             return self._fail("the training failed", work_id, training.fault(MODEL))
         return None
 
@@ -335,7 +347,7 @@ class LoopStep:
 
         ``work_id`` is the training that had too little data. It is empty if there were no games to start one.
         """
-        waits, idle_waits, games_before = self._progress.waited or (0, 0, games)
+        waits, idle_waits, games_before = self._progress.wait_for_games or (0, 0, games)
         if games != games_before:
             idle_waits = 0
         if idle_waits >= IDLE_WAITS_MAX:
@@ -343,21 +355,21 @@ class LoopStep:
             lack = f"{work_id} had too little new data" if work_id else "there is no game to train on"
             why = f"{lack}, and {source} plays no more: resume when it does"
             return Step(self._report("failed", why=why, failed_item=work_id))
-        self._progress.repeats += 1
-        self._progress.waited = [waits + 1, idle_waits + 1, games]
+        self._progress.repeated_rounds += 1
+        self._progress.wait_for_games = [waits + 1, idle_waits + 1, games]
         step = self._wait_for((), AFTER_PLAY)
         wait_ms = min(WAIT_MS_MAX, FIRST_WAIT_MS << min(waits, IDLE_WAITS_MAX))
         return replace(step, then={**(step.then or {}), "not_before": rfc3339(since_wall_ms + wait_ms)})
 
     def _record_model(self, model: str, result: Mapping[str, Any]) -> Step | None:
         progress = self._progress
-        progress.renumber(self._standing.generations.get(model, 0))
+        progress.skip_to_generation(self._standing.generations.get(model, 0))
         progress.drop_candidate()
         progress.candidate = model
-        progress.positions = _number(result.get("positions"))
+        progress.candidate_positions = _number(result.get("positions"))
         losses = [_number(result.get(name)) for name in ("policy_loss", "value_loss")]
         if losses != [None, None]:
-            progress.losses = losses
+            progress.candidate_losses = losses
         if model != progress.best:
             return self._judge()
         self._end_generation(Tally(), errors=0, passed=False, warning=None)
@@ -371,7 +383,7 @@ class LoopStep:
 
     def _ledger(self, judge: Judge, opponent: str, matches: Finished) -> checking.Ledger:
         progress = self._progress
-        ledger = checking.Ledger(judge, progress.by_worker, {opponent: Tally(*progress.judged)})
+        ledger = checking.Ledger(judge, progress.gate_tally_by_worker, {opponent: Tally(*progress.gate_tally)})
         for match in matches.values():
             ledger.add(opponent, match)
         return ledger
@@ -389,15 +401,19 @@ class LoopStep:
         total = ledger.totals[opponent]
         matches = ledger.checked()
         asked = judge.gate.games + ledger.extra_games if progress.step == AFTER_GATE else 0
-        if progress.checked or (played and not total.games):
-            more = None if progress.checked else gate.take_games_after_void(judge.gate, ledger, played.values(), asked)
+        if progress.gate_failure or (played and not total.games):
+            more = (
+                None
+                if progress.gate_failure
+                else gate.take_games_after_void(judge.gate, ledger, played.values(), asked)
+            )
             if more is None:
                 return self._judge_without_games(candidate, opponent, played, asked)
         else:
             more = gate.take_next_games(judge.gate, ledger, matches, asked, judge.gate.games)
         if more is not None:
-            progress.judged = checking.stored_counts(total) if played else ()
-            progress.by_worker = ledger.stored()
+            progress.gate_tally = checking.stored_counts(total) if played else ()
+            progress.gate_tally_by_worker = ledger.stored()
             games = range(asked, asked + more.games)
             items = self._items.make_gate_games(judge, (candidate, opponent), games, more.avoided)
             return self._wait_for(items, AFTER_GATE)
@@ -412,16 +428,16 @@ class LoopStep:
     def _judge_without_games(self, candidate: str, opponent: str, played: Finished, asked: int) -> Step | None:
         """Fail, unless the fault is the best model's."""
         progress = self._progress
-        work_id, error = progress.checked or _first_fault(played, TALLY)
-        if not progress.checked and gate.has_void_games([played[work_id]]):
+        work_id, error = progress.gate_failure or _first_fault(played, TALLY)
+        if not progress.gate_failure and gate.has_void_games([played[work_id]]):
             error += f", and none of all {asked:,} games has a result"
         # A worker of an earlier release would take the checks for games of the gate.
-        if not progress.checked and opponent != candidate and self._standing.is_leader:
-            progress.checked = [work_id, error]
+        if not progress.gate_failure and opponent != candidate and self._standing.is_leader:
+            progress.gate_failure = [work_id, error]
             return self._wait_for(self._items.make_checks(candidate, opponent), AFTER_GATE)
-        if not progress.checked or not gate.is_best_broken(played.values(), candidate):
+        if not progress.gate_failure or not gate.is_best_broken(played.values(), candidate):
             return self._fail(NO_MATCH, work_id, error + gate.void_advice(played.values()))
-        progress.first = candidate  # The earlier models may not be able to play a final match.
+        progress.starting_model = candidate  # The earlier models may not be able to play a final match.
         warning = gate.REPLACED.format(best=progress.best, error=error)
         self._end_generation(Tally(), errors=self._gate().games, passed=True, warning=warning)
         return None
@@ -434,18 +450,20 @@ class LoopStep:
         entry = report_generation(self._loop, against_best, errors, passed=passed)
         progress.history = [*progress.history, entry][-GENERATIONS_SHOWN:]
         progress.warning = warning or repeats.warning(against_best.games, against_best.distinct)
-        progress.first = progress.first or candidate
-        played = progress.played if self._plays else self._settings.num_games
+        progress.starting_model = progress.starting_model or candidate
+        played = progress.games_played if self._plays else self._settings.num_games
         size = self._loop.judge.generation_size(played, tally.games)
         if progress.best is None:
             self._rating_games = self._items.make_anchor_match(candidate)
         else:
-            if progress.earlier is None:
-                progress.earlier = [] if progress.first in (progress.best, candidate) else [(0, progress.first)]
+            if progress.earlier_bests is None:
+                progress.earlier_bests = (
+                    [] if progress.starting_model in (progress.best, candidate) else [(0, progress.starting_model)]
+                )
             if passed:
-                progress.earlier = list(with_replaced(progress.earlier, progress.best))
+                progress.earlier_bests = list(with_replaced(progress.earlier_bests, progress.best))
             # A milestone measures the run's best model. That of the last generation is among the last matches.
-            is_last = progress.generation + 1 >= self._settings.generations
+            is_last = progress.generations_done + 1 >= self._settings.generations
             has_milestones = self._standing.best == progress.best and not is_last
             best = candidate if passed else progress.best
             self._rating_games = self._items.make_rating_games(best, size, has_milestones=has_milestones)
@@ -456,7 +474,7 @@ class LoopStep:
         if progress.best is not None:
             self._rating_games += self._items.make_control_match(progress.best, size)
         progress.drop_candidate()
-        progress.generation += 1
+        progress.generations_done += 1
         self._begin_generation()
 
     # -- the end -----------------------------------------------------------------------------------------------
@@ -465,8 +483,10 @@ class LoopStep:
         progress = self._progress
         if progress.best and (self._promotion or progress.best == self._standing.best):
             self._rating_games += self._items.make_last_milestone(progress.best)
-        if progress.best and progress.first and progress.best != progress.first:
-            return self._wait_for(self._items.make_final_match(progress.best, progress.first), AFTER_LAST_MATCHES)
+        if progress.best and progress.starting_model and progress.best != progress.starting_model:
+            return self._wait_for(
+                self._items.make_final_match(progress.best, progress.starting_model), AFTER_LAST_MATCHES
+            )
         if self._rating_games:
             return self._wait_for((), AFTER_LAST_MATCHES)
         return self._finish(None)
@@ -483,7 +503,7 @@ class LoopStep:
                 return self._fail(NO_MATCH, *_first_fault(played, TALLY))
             progress.warning = "the last match has no result, because all its games were void"
             return self._finish(None)
-        if not played or progress.best in (None, progress.first):
+        if not played or progress.best in (None, progress.starting_model):
             return self._finish(None)
         match = ledger.checked()[""]
         warning = agreement.warning([match]) or repeats.warning(match.tally.games, match.tally.distinct)
@@ -500,7 +520,7 @@ class LoopStep:
         fields = self._loop.gauntlet_fields | {"gate": not self._loop.judge.gate.is_open, "candidate": best}
         if self._standing.milestones is not None:
             fields["final_games"] = self._settings.final_games
-        challenge = plan_item(f"{self._progress.loop}.promote", self._progress.loop, fields)
+        challenge = plan_item(f"{self._progress.loop_id}.promote", self._progress.loop_id, fields)
         return Step(report | {"gauntlet": challenge["work_id"]}, (challenge,))
 
 

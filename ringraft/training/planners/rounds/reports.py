@@ -21,19 +21,19 @@ def report_running(work_id: str, config: Mapping[str, Any], done: Finished, stan
 def report_progress(loop: Loop, state: str) -> dict[str, Any]:
     progress = loop.progress
     notes = {
-        "first_error": progress.first_error,
+        "first_error": progress.rating_error,
         "warning": progress.warning,
-        "files_left_out": progress.files_left_out,
+        "files_left_out": progress.legacy_files_left_out,
     }
     return {
         "board_type": loop.game.board_type,
         "num_players": loop.game.players,
-        "generation": progress.generation,
+        "generation": progress.generations_done,
         "generations": loop.settings.generations,
-        "first_generation": progress.number - progress.generation,
+        "first_generation": progress.current_generation - progress.generations_done,
         "step": progress.step,
         "best": progress.best,
-        "files": progress.window_files or len(progress.files or ()),
+        "files": progress.window_files or len(progress.legacy_files or ()),
         "history": list(progress.history),
         **{name: note for name, note in notes.items() if note},
         "state": state,
@@ -45,12 +45,12 @@ def report_generation(loop: Loop, tally: Tally, errors: int, *, passed: bool) ->
     progress = loop.progress
     assert progress.candidate is not None
     entry = new_entry(
-        progress.generation,
-        progress.number,
+        progress.generations_done,
+        progress.current_generation,
         progress.candidate,
-        games=progress.played,
-        positions=progress.positions,
-        losses=progress.losses,
+        games=progress.games_played,
+        positions=progress.candidate_positions,
+        losses=progress.candidate_losses,
     )
     match = None
     if tally.games:
@@ -70,7 +70,7 @@ def report_generation(loop: Loop, tally: Tally, errors: int, *, passed: bool) ->
 def report_final(loop: Loop, tally: Tally, errors: int) -> dict[str, Any]:
     return {
         "model": loop.progress.best,
-        "against": loop.progress.first,
+        "against": loop.progress.starting_model,
         **tally.as_fields(),
         "errors": errors,
         "score": score_interval(tally, loop.game.players).rounded(4),
