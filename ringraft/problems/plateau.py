@@ -6,7 +6,7 @@ from typing import Final
 
 from ringraft.base.outcomes import format_dollars
 from ringraft.responses.ratings import Verdict
-from ringraft.state.records import Milestone
+from ringraft.state.records import RunTotals
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
 from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES
@@ -48,7 +48,7 @@ def _gain_and_cost(tables: Tables, key: str, after: int, gain_elo: int) -> str:
     return text
 
 
-def _marks_since(tables: Tables, key: str, first: int) -> list[Milestone]:
+def _marks_since(tables: Tables, key: str, first: int) -> list[RunTotals]:
     """Return the run's totals at each training from generation ``first`` on. A very long run has dropped some."""
     numbers = range(first, generations.newest(tables, key) + 1)
     records = filter(None, (generations.generation(tables, key, number) for number in numbers))

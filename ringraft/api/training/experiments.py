@@ -15,7 +15,7 @@ from ringraft.base.run_name import RUNS_COMPARED_MAX, without_seed
 from ringraft.base.schema import INTEGER_MAX, NAME, Array, Field, Integer, String
 from ringraft.responses.ratings import Experiments
 from ringraft.state.tables import Tables
-from ringraft.training.history import comparison, groups, losses
+from ringraft.training.history import compared_run, comparison, groups, losses
 from ringraft.training.history.experiments import keys_of, name_of
 from ringraft.training.history.progress import NAME_CHARS_MAX
 
@@ -33,15 +33,15 @@ async def compare(call: Call) -> Experiments:
     keys = sorted(list(dict.fromkeys(named or _recent(known)))[:RUNS_COMPARED_MAX])
     until = call.query.get("generation")
     lines = await lines_of(call.node, variant, keys)
-    entries = []
+    runs = []
     for key, line in zip(keys, lines, strict=True):
         record, config = await setups.config_of(call, key, line)
         game = game_catalog.of_config(tables, config)
-        entries.append(comparison.entry(tables, key, line, record, config, game, until))
-    verdict = await asyncio.to_thread(comparison.rate, entries)
-    run_groups, group_verdict = await asyncio.to_thread(groups.compare, entries, until)
-    loss_names, loss_curves = await asyncio.to_thread(losses.compare, entries, call.query.get("loss"))
-    rows = [one.row for one in entries]
+        runs.append(compared_run.read_run(tables, key, line, record, config, game, until))
+    verdict = await asyncio.to_thread(comparison.rate, runs)
+    run_groups, group_verdict = await asyncio.to_thread(groups.compare, runs, until)
+    loss_names, loss_curves = await asyncio.to_thread(losses.compare, runs, call.query.get("loss"))
+    rows = [run.row for run in runs]
     return {
         "config": variant,
         "anchor": lines[0].ratings.anchor if lines else None,
@@ -77,7 +77,7 @@ def routes() -> list[Route]:
               doc="`elo` is the rating of `rated_generation`: the best model, or until that has rating games the "
                   "newest older one that has. `error` is half of its 95 % interval, and `difference` is its Elo over "
                   "`top`, the highest rated one, or null if the two are not comparable. `curve` has at most "
-                  f"{comparison.POINTS_MAX} models with rating games, and what it took to get each; "
+                  f"{compared_run.CURVE_POINTS_MAX} models with rating games, and what it took to get each; "
                   "`error_to_top` is the error of a model's difference from that of `top`. `hours` is the time in "
                   "which the run had an item on a machine. "
                   "`dollars` is null if none had `node.cost_per_hour`, and "

@@ -497,7 +497,7 @@ NO_COST = Cost()
 Holding = tuple[int, str, str, int]
 """(the item's ``seq``, the key of its dataset, its loop or empty, its share of the machine in billionths)."""
 
-Milestone = tuple[bytes, int, int, int]
+RunTotals = tuple[bytes, int, int, int]
 """(the start of a model's SHA-256, the games before its training, running time in ms, billionths of a dollar)."""
 
 
@@ -929,7 +929,7 @@ class LineageRecord(Stored):
     files: tuple[bytes, ...]
     """The training set of the newest training."""
     newest_wall_ms: int
-    milestones: Annotated[tuple[Milestone, ...], Since(7)] = ()
+    milestones: Annotated[tuple[RunTotals, ...], Since(7)] = ()
     """What it took to get each model, oldest first."""
 
 

@@ -21,7 +21,8 @@ from ringraft.base.outcomes import elo_text, first_few, label, mean_text
 from ringraft.base.run_name import SEEDS_MAX, seed_number, without_seed
 from ringraft.responses.ratings import GroupResult, GroupVerdict, RunGroup
 from ringraft.run_key import UNNAMED, RunKey
-from ringraft.training.history.comparison import Entry, measured_models, unequal_matches
+from ringraft.training.history.compared_run import ComparedRun, measured_models
+from ringraft.training.history.comparison import ParamsCheck, check_match_params
 from ringraft.training.history.experiments import differing
 from ringraft.training.ratings import points, scatter
 from ringraft.training.ratings.answers import interval_view, uneven_text
@@ -39,7 +40,7 @@ SEEDS_ADDED: Final = 2
 class Result(NamedTuple):
     """The model that stands for a run, and its Elo, lead in points or mean score."""
 
-    entry: Entry
+    entry: ComparedRun
     generation: int
     agent: str
     value: float
@@ -50,7 +51,7 @@ class Result(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Group:
     name: str
-    entries: Sequence[Entry]
+    entries: Sequence[ComparedRun]
     length: int | None
     """The generation after which its runs are compared."""
     results: Sequence[Result]
@@ -84,7 +85,7 @@ class Scale:
             self._scores = {agent: Score(tally).margin() for agent, tally in points.against_anchor(ratings).items()}
         self.is_score = is_solo or bool(self._scores)
 
-    def result_of(self, entry: Entry, length: int) -> Result | None:
+    def result_of(self, entry: ComparedRun, length: int) -> Result | None:
         """Return the run's newest best model up to that generation that has been measured."""
         line = entry.line
         last = min(length, line.generations.get(line.best or "", length))
@@ -139,7 +140,7 @@ class Scale:
         return f"{mean_text(asdict(interval))} points" if self.is_score else elo_text(asdict(interval), sign="-")
 
 
-def compare(entries: Sequence[Entry], length: int | None = None) -> tuple[list[RunGroup], GroupVerdict | None]:
+def compare(entries: Sequence[ComparedRun], length: int | None = None) -> tuple[list[RunGroup], GroupVerdict | None]:
     """Return the groups, the highest first, and their verdict, which is None unless a group has several runs.
 
     Each entry's row gets its ``group``. With ``length``, all runs are compared after that generation.
@@ -206,8 +207,8 @@ def _unmeasured_warning(missing: Sequence[tuple[Result, int]], scale: Scale) -> 
     return f"A comparison at a later generation needs games of {first_few(models)}; `{command}` plays some."
 
 
-def _by_recipe(entries: Sequence[Entry]) -> list[list[Entry]]:
-    members: list[list[Entry]] = []
+def _by_recipe(entries: Sequence[ComparedRun]) -> list[list[ComparedRun]]:
+    members: list[list[ComparedRun]] = []
     for entry in entries:
         if alike := next((group for group in members if group[0].recipe.is_like(entry.recipe)), None):
             alike.append(entry)
@@ -216,7 +217,7 @@ def _by_recipe(entries: Sequence[Entry]) -> list[list[Entry]]:
     return members
 
 
-def _names(members: Sequence[Sequence[Entry]]) -> list[str]:
+def _names(members: Sequence[Sequence[ComparedRun]]) -> list[str]:
     """Return each group's name: the one that its seeds share, if no other group has it, or else its runs' names."""
     run_names = [[entry.row["name"] for entry in group] for group in members]
     stems = [set(map(without_seed, names)) for names in run_names]
@@ -231,10 +232,10 @@ def _names(members: Sequence[Sequence[Entry]]) -> list[str]:
     return group_names
 
 
-def _group(name: str, entries: Sequence[Entry], scale: Scale, length: int | None) -> Group:
+def _group(name: str, entries: Sequence[ComparedRun], scale: Scale, length: int | None) -> Group:
     """A short run shortens its group. To leave it out would favour a setting whose bad runs fail or are stopped."""
     left_out: dict[str, str] = {}
-    counted: list[Entry] = []
+    counted: list[ComparedRun] = []
     for entry in sorted(entries, key=lambda entry: -entry.row["generations"]):
         row, seed = entry.row, entry.recipe.seed
         twin = next((other for other in counted if seed is not None and other.recipe.seed == seed), None)
@@ -291,7 +292,7 @@ def _without_test(groups: Sequence[Group], tested: Sequence[Group], scale: Scale
     verdict["answer"] = "Not comparable"
     if scale.ratings.uneven_score is not None:
         return {**verdict, "state": "uneven", "detail": uneven_text(scale.ratings.uneven_score)}
-    why, _ = _unequal_matches(tested)
+    why = _check_match_params(tested).conflict
     if why:
         return {**verdict, "state": "different_params", "detail": why}
     if _missing_scores(tested, scale):
@@ -305,8 +306,8 @@ def _without_test(groups: Sequence[Group], tested: Sequence[Group], scale: Scale
     return None
 
 
-def _unequal_matches(tested: Sequence[Group]) -> tuple[str | None, str | None]:
-    return unequal_matches([(group.entries[0].recipe.params, group.entries[0].game) for group in tested])
+def _check_match_params(tested: Sequence[Group]) -> ParamsCheck:
+    return check_match_params([(group.entries[0].recipe.params, group.entries[0].game) for group in tested])
 
 
 def _from_leads(tested: Sequence[Group], leads: dict[str, Interval], scale: Scale) -> GroupVerdict:
@@ -407,5 +408,5 @@ def _warnings(groups: Sequence[Group], tested: Sequence[Group]) -> list[str]:
         sentences.append("Some runs are still training, and among many looks some verdicts are wrong.")
     if len({tuple(group.entries[0].recipe.code) for group in tested}) > 1:
         sentences.append("The groups ran different versions of the code, which must not differ in rules or matches.")
-    _, doubt = _unequal_matches(tested)
+    doubt = _check_match_params(tested).warning
     return [*sentences, doubt] if doubt else sentences

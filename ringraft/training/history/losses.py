@@ -6,39 +6,33 @@ from collections.abc import Sequence
 from typing import Final
 
 from ringraft.responses.ratings import LossPoint
-from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES
-from ringraft.state.view import dollars
-from ringraft.training.history.comparison import HOUR_MS, POINTS_MAX, Entry
+from ringraft.training.history.compared_run import CURVE_POINTS_MAX, ComparedRun, downsample
 
 NAMES_MAX: Final = 16
 
 
-def compare(entries: Sequence[Entry], loss: str | None) -> tuple[list[str], dict[str, list[LossPoint]]]:
+def compare(runs: Sequence[ComparedRun], loss: str | None) -> tuple[list[str], dict[str, list[LossPoint]]]:
     """Return the names of these runs' losses, and each run's curve of ``loss``. Not for the event loop."""
-    names = dict.fromkeys(name for entry in entries for row in reversed(entry.line.rows) for name in row["losses"])
-    curves = {entry.row["name"]: _curve(entry, loss) for entry in entries} if loss else {}
+    names = dict.fromkeys(name for run in runs for row in reversed(run.line.rows) for name in row["losses"])
+    curves = {run.row["name"]: _curve(run, loss) for run in runs} if loss else {}
     return list(names)[:NAMES_MAX], curves
 
 
-def _curve(entry: Entry, loss: str) -> list[LossPoint]:
-    """Return at most ``POINTS_MAX`` evenly spread generations. A long run knows only of some what they took."""
-    # If two trainings gave the same model, the earlier one counts.
-    took = {mark[0].hex(): mark for mark in reversed(entry.marks)}
+def _curve(run: ComparedRun, loss: str) -> list[LossPoint]:
+    """Return at most ``CURVE_POINTS_MAX`` evenly spread generations. A long run knows only of some what they took."""
     curve: list[LossPoint] = []
-    for row in entry.line.rows:
-        if loss in row["losses"] and row["model"] not in entry.line.abandoned:
-            mark = took.get(row["model"][: 2 * MODEL_PREFIX_BYTES])
+    for row in run.line.rows:
+        if loss in row["losses"] and row["model"] not in run.line.abandoned:
+            effort = run.effort_for(row["model"])
             curve.append(
                 {
                     "generation": row["generation"],
-                    "games": mark[1] if mark else None,
-                    "hours": round(mark[2] / HOUR_MS, 5) if mark else None,
-                    "dollars": dollars(mark[3]) if mark and entry.row["dollars"] is not None else None,
+                    "games": effort.games,
+                    "hours": effort.hours,
+                    "dollars": effort.dollars,
                     "value": row["losses"][loss],
                 }
             )
-    if len(marked := [point for point in curve if point["games"] is not None]) >= POINTS_MAX:
-        curve = marked
-    if len(curve) <= POINTS_MAX:
-        return curve
-    return [curve[at * (len(curve) - 1) // (POINTS_MAX - 1)] for at in range(POINTS_MAX)]
+    if len(with_effort := [point for point in curve if point["games"] is not None]) >= CURVE_POINTS_MAX:
+        curve = with_effort
+    return downsample(curve)

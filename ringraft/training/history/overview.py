@@ -15,7 +15,7 @@ from ringraft.state.times import known_time
 from ringraft.state.training.decide.cost import cost_of_run
 from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.changes import changes_view
-from ringraft.training.history.comparison import HOUR_MS
+from ringraft.training.history.compared_run import HOUR_MS
 from ringraft.training.history.deleted import without_deleted
 from ringraft.training.history.experiments import keys_of, newest_loop
 from ringraft.training.history.lines import Line, mean_points

@@ -8,7 +8,7 @@ from ringraft.api.training.outcomes import outcome_of
 from ringraft.base.bundle import pack
 from ringraft.state.model import Purpose
 from ringraft.state.records import NoticeRecord
-from ringraft.training.history import comparison
+from ringraft.training.history import compared_run, comparison
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
 from tests.api.training.experiments import HEX, A, B, C, D, games, generation, lose_match, step
@@ -47,7 +47,8 @@ async def test_curves_have_what_each_model_took_and_a_new_best_model_has_a_stand
         "random",
         "too_early",
     )
-    monkeypatch.setattr(comparison, "POINTS_MAX", 2)
+    for module in (compared_run, comparison):
+        monkeypatch.setattr(module, "CURVE_POINTS_MAX", 2)
     assert [one["generation"] for one in (await compared(api))[1]["wide"]["curve"]] == [1, 3]
 
 

@@ -26,7 +26,7 @@ from ringraft.state.training.records import (
     Holding,
     LoopRecord,
     MeterRecord,
-    Milestone,
+    RunTotals,
     TrainingTables,
 )
 from ringraft.state.training.results import MATCH_PREFIX
@@ -170,7 +170,7 @@ class _Books:
             games = span.end.games
         elif dataset is not None:
             games = dataset.totals.games
-        newest: Milestone = (model[:MODEL_PREFIX_BYTES], games, running_ms(cost, self._now_ms), cost.cost.billionths)
+        newest: RunTotals = (model[:MODEL_PREFIX_BYTES], games, running_ms(cost, self._now_ms), cost.cost.billionths)
         marks = (*lineage.milestones, newest)
         if len(marks) > MILESTONES_MAX:
             marks = _thinned(marks)
@@ -224,7 +224,7 @@ def _charges(holdings: Sequence[Holding], price: int | None, took_ms: int) -> li
     ]
 
 
-def _thinned(marks: tuple[Milestone, ...]) -> tuple[Milestone, ...]:
+def _thinned(marks: tuple[RunTotals, ...]) -> tuple[RunTotals, ...]:
     """Drop the milestone whose neighbours are closest in time, so that the rest cover the whole run evenly."""
     at = min(range(1, len(marks) - 1), key=lambda index: marks[index + 1][2] - marks[index - 1][2])
     return marks[:at] + marks[at + 1 :]
