@@ -37,7 +37,7 @@ from ringraft.state.training.decide.loop import STAGES
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.run import decide
 from ringraft.training.controller.strength import strength_in
-from ringraft.training.history.lines import Line, Verdicts, verdict_of, with_bests
+from ringraft.training.history.lines import Line, VerdictCache, verdict_of, with_bests
 from ringraft.training.history.loops import settings_of
 from ringraft.training.ratings.fit import Fitted, rate_sums
 from ringraft.training.ratings.sums import ResultSums
@@ -52,7 +52,7 @@ LEASE_MS: Final = 100 * 86_400_000
 NOTIFY: Final = load_settings({"cluster.voters": "v1=127.0.0.1:1", "node.node_id": "v1"}, env={}).notify
 
 
-class _VerdictOf(Verdicts):
+class _VerdictOf(VerdictCache):
     """The verdict on a line that no archive has."""
 
     def __init__(self, line: Line) -> None:

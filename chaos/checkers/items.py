@@ -9,7 +9,7 @@ from math import inf
 from chaos.checkers.history import FinalState, History, Op, Violation
 from chaos.checkers.item_history import ItemHistory, UnreportedGrants, item_histories
 from chaos.checkers.item_model import Event, ItemState, spontaneous_steps, steps
-from chaos.checkers.linearizability import VISITS_MAX, Model, Verdict, check, first_illegal_op
+from chaos.checkers.linearizability import VISITS_MAX, Linearizability, Model, check, first_illegal_op
 from chaos.checkers.run_settings import MOST_PERMISSIVE, RunSettings
 
 OPS_SHOWN = 12
@@ -53,9 +53,9 @@ def analyze(
             continue
         model = model_of(item_history, unreported)
         verdict = check(model, item_history.events, visits_max)
-        if verdict is Verdict.UNDECIDED:
+        if verdict is Linearizability.UNDECIDED:
             found.undecided += 1
-        elif verdict is Verdict.NOT_LINEARIZABLE:
+        elif verdict is Linearizability.NOT_LINEARIZABLE:
             found.violations.append(_violation(item_history, model, visits_max))
     return found
 

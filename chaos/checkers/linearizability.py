@@ -47,13 +47,13 @@ class Model(NamedTuple):
     spontaneous_steps: Callable[[Any, float, float], Iterable[Any]]
 
 
-class Verdict(StrEnum):
+class Linearizability(StrEnum):
     LINEARIZABLE = "linearizable"
     NOT_LINEARIZABLE = "broken"
     UNDECIDED = "undecided"
 
 
-def check(model: Model, events: Sequence[E], visits_max: int = VISITS_MAX) -> Verdict:
+def check(model: Model, events: Sequence[E], visits_max: int = VISITS_MAX) -> Linearizability:
     """Check whether the model allows some order of ``events`` that respects real time."""
     ordered = sorted(events, key=lambda event: (event.invoked_s, event.returned_s))
     required = sum(1 << number for number, event in enumerate(ordered) if event.is_required)
@@ -63,14 +63,14 @@ def check(model: Model, events: Sequence[E], visits_max: int = VISITS_MAX) -> Ve
     while stack:
         taken, state = stack.pop()
         if taken & required == required:
-            return Verdict.LINEARIZABLE
+            return Linearizability.LINEARIZABLE
         for following in _successors(model, ordered, required, taken, state):
             if following not in seen:
                 seen.add(following)
                 stack.append(following)
         if len(seen) > visits_max:
-            return Verdict.UNDECIDED
-    return Verdict.NOT_LINEARIZABLE
+            return Linearizability.UNDECIDED
+    return Linearizability.NOT_LINEARIZABLE
 
 
 def _successors(model: Model, ordered: Sequence[E], required: int, taken: int, state: Any) -> list[tuple[int, Any]]:
@@ -113,7 +113,10 @@ def first_illegal_op(
     low, high = 0, len(ends) - 1
     while low < high:
         middle = (low + high) // 2
-        if check(model, _prefix(events, ends[middle].returned_s, as_pending), visits_max) is Verdict.NOT_LINEARIZABLE:
+        if (
+            check(model, _prefix(events, ends[middle].returned_s, as_pending), visits_max)
+            is Linearizability.NOT_LINEARIZABLE
+        ):
             high = middle
         else:
             low = middle + 1

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from chaos.checkers.history import Ending, History, Op, Violation, added_items, completions, granted, requested_items
 from chaos.checkers.items import Analysis
-from chaos.checkers.linearizability import VISITS_MAX, Model, Verdict, check, first_illegal_op
+from chaos.checkers.linearizability import VISITS_MAX, Linearizability, Model, check, first_illegal_op
 
 
 class KeyEvent(NamedTuple):
@@ -44,9 +44,9 @@ def analyze(history: History, visits_max: int = VISITS_MAX) -> Analysis:
         # Only operations in the history change a key, so the model has no spontaneous steps.
         model = Model("", steps, lambda holder, since_s, until_s: ())
         verdict = check(model, events, visits_max)
-        if verdict is Verdict.UNDECIDED:
+        if verdict is Linearizability.UNDECIDED:
             found.undecided += 1
-        elif verdict is Verdict.NOT_LINEARIZABLE:
+        elif verdict is Linearizability.NOT_LINEARIZABLE:
             illegal, before = first_illegal_op(model, events, _as_pending, visits_max)
             message = (
                 f"unique_key {unique_key} was held by two unfinished items at once, or by an item that no client "

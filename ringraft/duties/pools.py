@@ -29,7 +29,7 @@ from ringraft.pools.accounts import Listing
 from ringraft.pools.delivery import shortfall
 from ringraft.pools.demand import Peak, RunTimes
 from ringraft.pools.document import micros, pool_of
-from ringraft.pools.growth import Growth, Market, Rental, Verdict
+from ringraft.pools.growth import Growth, GrowthObstacle, Market, Rental
 from ringraft.pools.lifecycle import SEND_MS, Eviction, Observed
 from ringraft.pools.pacing import Poll
 from ringraft.pools.providers.base import Account, Cause, Made, NotMade, Pace, Phase, Provider, ProviderError, Search
@@ -536,13 +536,13 @@ class Pools(Duty):
 
     # Reporting.
 
-    def verdict(self, record: PoolRecord) -> Verdict | None:
+    def verdict(self, record: PoolRecord) -> GrowthObstacle | None:
         """Why the pool is not growing; None if it is."""
         if (obstacle := growth.obstacle(self._tables, record, self._clock.wall_ms())) is not None:
             return obstacle
         watch = self._term.pools.get(record.name) if self._term is not None else None
         if watch is None or watch.growth is None or watch.revision != record.revision:
-            return Verdict("asking", "the leader has not looked at it yet")
+            return GrowthObstacle("asking", "the leader has not looked at it yet")
         return watch.growth.verdict
 
     def notes(self, record: PoolRecord) -> dict[str, str]:

@@ -45,7 +45,7 @@ EXITS_MAX: Final = 16_384
 RUNS_WEIGHED: Final = 20
 """A run time is a moving average over about this many runs."""
 
-Offer = tuple[tuple[str, ...] | None, bytes]
+WorkerProfile = tuple[tuple[str, ...] | None, bytes]
 """(work types, capabilities) of a worker."""
 
 
@@ -138,7 +138,7 @@ class GpuClass:
     """The workers of one GPU model, and the work placed on them."""
 
     vram_gb: float
-    offers: dict[Offer, None] = field(default_factory=dict)
+    offers: dict[WorkerProfile, None] = field(default_factory=dict)
     there: int = 0
     busy: int = 0
     pinned: int = 0

@@ -14,7 +14,7 @@ import msgpack
 
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.pools.document import Pool
-from ringraft.pools.providers.base import Offer
+from ringraft.pools.providers.base import MachineOffer
 from ringraft.state.cluster.decide.secret import ALLOWED, with_stored_secrets
 from ringraft.state.matching import WHOLE_GPU, is_suspect, mismatch, need_of, unpack_map
 from ringraft.state.model import RUN_TYPE
@@ -73,7 +73,7 @@ def _predicted(tables: Tables, pool: Pool, shape: ShapeKey) -> tuple[Collection[
     return offered.intersection(pool.setting("work_types") or offered), msgpack.packb(games)
 
 
-def capabilities_of(record: PoolRecord, pool: Pool, offer: Offer) -> bytes:
+def capabilities_of(record: PoolRecord, pool: Pool, offer: MachineOffer) -> bytes:
     """The packed capabilities that the offer's worker would register."""
     seen = unpack_map(record.sample[2]) if record.sample is not None else {}
     given: Mapping[str, Any] = pool.worker["capabilities"]

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from ringraft.base.providers import QUEUE_TOGETHER
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES, capabilities_of, hardware_refusal, shares_of, software_refusal
-from ringraft.pools.providers.base import Offer
+from ringraft.pools.providers.base import MachineOffer
 from ringraft.pools.waiting import Waiting
 from ringraft.state.pools.machines import (
     BOOTING,
@@ -48,7 +48,7 @@ OFFERS_MAX: Final = 256
 SMALL: Final = 1e-6
 
 
-class Verdict(NamedTuple):
+class GrowthObstacle(NamedTuple):
     """Why a pool is not growing."""
 
     code: str
@@ -56,13 +56,13 @@ class Verdict(NamedTuple):
     fix: str = ""
 
 
-IN_QUEUE: Final = Verdict("queued", "a machine waits in the provider's queue")
+IN_QUEUE: Final = GrowthObstacle("queued", "a machine waits in the provider's queue")
 
 
 class Market(NamedTuple):
     """What the leader knows of a pool's provider."""
 
-    offers: Sequence[Offer] | None = None
+    offers: Sequence[MachineOffer] | None = None
     """None while they, or the provider's list, are still to be fetched."""
     error: str = ""
     """Why nothing can be rented from the provider now."""
@@ -71,7 +71,7 @@ class Market(NamedTuple):
 
 
 class Rental(NamedTuple):
-    offer: Offer
+    offer: MachineOffer
     capabilities: bytes
     purpose: bytes
 
@@ -80,7 +80,7 @@ class Rental(NamedTuple):
 class Growth:
     """The decision for one pool."""
 
-    verdict: Verdict | None = None
+    verdict: GrowthObstacle | None = None
     rental: Rental | None = None
     needs_offers: bool = False
     is_wanted: bool = False
@@ -114,16 +114,16 @@ class _Plan:
     pool: Pool
     machines: list[MachineRecord]
     market: Market
-    obstacle: Verdict | None
+    obstacle: GrowthObstacle | None
     """Why it cannot rent, whatever waits."""
     bins: list[_Bin] = field(default_factory=list)
     late_bins: list[_Bin] = field(default_factory=list)
     """The machines that have been queued for too long. Other pools may rent for their work, but this one has."""
-    offers: list[tuple[Offer, bytes]] = field(default_factory=list)
+    offers: list[tuple[MachineOffer, bytes]] = field(default_factory=list)
     """The offers that are not avoided, each with its capabilities, cheapest first."""
     new: list[Rental] = field(default_factory=list)
     growth: Growth = field(default_factory=Growth)
-    unserved: Verdict | None = None
+    unserved: GrowthObstacle | None = None
     """Why it rents nothing for the first work that no pool serves."""
     gang_size: int = 0
     avoids_any: bool = False
@@ -153,9 +153,9 @@ def _plan(tables: Tables, record: PoolRecord, market: Market, wall_ms: int) -> _
     pool, machines = pool_of(record.order), machines_of(tables, record.name)
     plan = _Plan(record, pool, machines, market, obstacle(tables, record, wall_ms))
     if plan.obstacle is None and market.error:
-        plan.obstacle = Verdict("provider", market.error)
+        plan.obstacle = GrowthObstacle("provider", market.error)
     if plan.obstacle is None and market.wait:
-        plan.obstacle = Verdict("backing_off", market.wait)
+        plan.obstacle = GrowthObstacle("backing_off", market.wait)
     slots = pool.setting("slots")
     for machine in machines:
         if _is_coming(tables, pool, machine, wall_ms):
@@ -197,24 +197,28 @@ def _is_coming(tables: Tables, pool: Pool, machine: MachineRecord, wall_ms: int)
     return machine.state in STARTING
 
 
-def obstacle(tables: Tables, record: PoolRecord, wall_ms: int) -> Verdict | None:
+def obstacle(tables: Tables, record: PoolRecord, wall_ms: int) -> GrowthObstacle | None:
     """Why the pool rents nothing, as far as the log tells."""
     name, order, machines = record.name, record.order, machines_of(tables, record.name)
     if record.state == REMOVING:
-        return Verdict("removing", "it is being removed, and goes when the provider has confirmed every deletion")
+        return GrowthObstacle(
+            "removing", "it is being removed, and goes when the provider has confirmed every deletion"
+        )
     if record.state == PAUSED:
         fix = f"{'when that is settled, ' if record.why else ''}run ringraft pool resume {name}"
-        return Verdict("paused", f"it is paused: {record.why}" if record.why else "it is paused", fix)
+        return GrowthObstacle("paused", f"it is paused: {record.why}" if record.why else "it is paused", fix)
     if is_spent(tables, record, wall_ms):
         detail = f"its budget of {dollars((order.budget_micros or 0) / MICROS)} is spent"
-        return Verdict("budget_spent", detail, "raise budget in pool.yaml, and run ringraft pool add again")
+        return GrowthObstacle("budget_spent", detail, "raise budget in pool.yaml, and run ringraft pool add again")
     if len(machines) >= order.machines_max:
-        return Verdict("full", f"it has reached machines_max ({order.machines_max})")
+        return GrowthObstacle("full", f"it has reached machines_max ({order.machines_max})")
     if order.is_trial and record.ended:
-        return Verdict("full", "a trial rents only one machine")
+        return GrowthObstacle("full", "a trial rents only one machine")
     if record.retry_wall_ms > wall_ms:
         seconds = math.ceil((record.retry_wall_ms - wall_ms) / 1000)
-        return Verdict("backing_off", f"it tries again in {seconds} s, because the last try failed: {record.error}")
+        return GrowthObstacle(
+            "backing_off", f"it tries again in {seconds} s, because the last try failed: {record.error}"
+        )
     if any(one.state == QUEUED for one in machines) and pool_of(order).spec.provider not in QUEUE_TOGETHER:
         return IN_QUEUE
     return None
@@ -258,7 +262,7 @@ def _missing_slots(plan: _Plan, work: Waiting) -> float:
     return missing
 
 
-def _open(plan: _Plan, work: Waiting | None, wanted: float) -> tuple[float, Verdict | None]:
+def _open(plan: _Plan, work: Waiting | None, wanted: float) -> tuple[float, GrowthObstacle | None]:
     """Plan new machines for ``wanted`` items, or that many machines. Return how many are served, or why none is."""
     if plan.obstacle is not None:
         return 0, None
@@ -270,7 +274,7 @@ def _open(plan: _Plan, work: Waiting | None, wanted: float) -> tuple[float, Verd
         return wanted, None
     purpose = b"" if work is None else work.requirements
     rental = _cheapest(plan, work, purpose)
-    if isinstance(rental, Verdict):
+    if isinstance(rental, GrowthObstacle):
         return 0, rental
     served = 0.0
     while wanted - served > SMALL and plan.room > 0:
@@ -281,7 +285,7 @@ def _open(plan: _Plan, work: Waiting | None, wanted: float) -> tuple[float, Verd
     return served, None
 
 
-def _cheapest(plan: _Plan, work: Waiting | None, purpose: bytes) -> Rental | Verdict:
+def _cheapest(plan: _Plan, work: Waiting | None, purpose: bytes) -> Rental | GrowthObstacle:
     spec, limit = plan.pool.spec, plan.record.order.price_max_micros
     fitting = next((one for one in plan.offers if hardware_refusal(purpose, one[1]) is None), None)
     if fitting is not None and (limit is None or micros(fitting[0].price_per_hour) <= limit):
@@ -293,29 +297,31 @@ def _cheapest(plan: _Plan, work: Waiting | None, purpose: bytes) -> Rental | Ver
     if plan.market.offers or plan.avoids_any:
         detail = f"all that {spec.provider} offers has been taken, or has failed before"
         if plan.record.error:
-            return Verdict("no_offer", f"{detail}, the last with: {plan.record.error}", "wait, or check pool.yaml")
-        return Verdict("no_offer", detail, "wait")
+            return GrowthObstacle(
+                "no_offer", f"{detail}, the last with: {plan.record.error}", "wait, or check pool.yaml"
+            )
+        return GrowthObstacle("no_offer", detail, "wait")
     return no_offer(plan.pool)
 
 
-def too_dear(limit: float, cheapest: Offer) -> Verdict:
+def too_dear(limit: float, cheapest: MachineOffer) -> GrowthObstacle:
     price = dollars(math.ceil(round(cheapest.price_per_hour * 1000, 6)) / 1000)
     detail = f"there is no offer at {dollars(limit)} an hour or less, and the cheapest costs {price}"
-    return Verdict("no_offer", detail, f"raise price_max_per_hour to {price[1:]}, or wait for prices to fall")
+    return GrowthObstacle("no_offer", detail, f"raise price_max_per_hour to {price[1:]}, or wait for prices to fall")
 
 
-def no_offer(pool: Pool) -> Verdict:
+def no_offer(pool: Pool) -> GrowthObstacle:
     detail = f"{pool.spec.provider} has no offer of {pool.spec.gpu_count} x {pool.spec.gpu} at any price"
-    return Verdict("no_offer", detail, "check gpu, gpu_count, disk_gb and cuda in pool.yaml, or wait")
+    return GrowthObstacle("no_offer", detail, "check gpu, gpu_count, disk_gb and cuda in pool.yaml, or wait")
 
 
-def starting_verdict(count: int) -> Verdict:
-    return Verdict("starting", f"it waits for {count} starting machine{'s' * (count != 1)}")
+def starting_verdict(count: int) -> GrowthObstacle:
+    return GrowthObstacle("starting", f"it waits for {count} starting machine{'s' * (count != 1)}")
 
 
-def _unfit(work: Waiting, why: str) -> Verdict:
+def _unfit(work: Waiting, why: str) -> GrowthObstacle:
     detail = f"its machines cannot take the waiting {work.name} items ({why})"
-    return Verdict("unfit", detail, f"if they should, {FIXES.get(why, 'change pool.yaml')}")
+    return GrowthObstacle("unfit", detail, f"if they should, {FIXES.get(why, 'change pool.yaml')}")
 
 
 def _conclude(plan: _Plan, is_work_waiting: bool, wall_ms: int) -> Growth:
@@ -331,7 +337,7 @@ def _conclude(plan: _Plan, is_work_waiting: bool, wall_ms: int) -> Growth:
     if plan.obstacle is not None:
         growth.verdict = plan.obstacle
     elif plan.new and sum(one.state == REQUESTED and not one.machine_id for one in plan.machines) >= UNKNOWN_MAX:
-        growth.verdict = Verdict("starting", "it waits to learn whether its last requests made machines")
+        growth.verdict = GrowthObstacle("starting", "it waits to learn whether its last requests made machines")
     elif plan.new and starting < max(min(at_once, STARTING_MAX), plan.gang_size):
         growth.rental = plan.new[0]
     elif queued and not starting:
@@ -339,10 +345,10 @@ def _conclude(plan: _Plan, is_work_waiting: bool, wall_ms: int) -> Growth:
     elif plan.new or (starting and growth.is_wanted):
         growth.verdict = starting_verdict(starting)
     elif growth.needs_offers and plan.market.offers is None:
-        growth.verdict = Verdict("asking", f"it is asking {plan.pool.spec.provider} for offers")
+        growth.verdict = GrowthObstacle("asking", f"it is asking {plan.pool.spec.provider} for offers")
     elif plan.unserved is not None:
         growth.verdict = plan.unserved
     else:
         served = "the workers that are there or on their way are enough for the waiting work"
-        growth.verdict = Verdict("no_demand", served if is_work_waiting else "no work waits for a worker")
+        growth.verdict = GrowthObstacle("no_demand", served if is_work_waiting else "no work waits for a worker")
     return growth

@@ -20,7 +20,7 @@ from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES
 from ringraft.pools.growth import FAILURES_MAX, offer_key
 from ringraft.pools.losses import explain_loss
-from ringraft.pools.providers.base import Blame, Cause, Machine, Offer, Phase, ProviderError
+from ringraft.pools.providers.base import Blame, Cause, Machine, MachineOffer, Phase, ProviderError
 from ringraft.pools.replacing import poorest
 from ringraft.pools.status import is_outdated
 from ringraft.pools.waiting import Activity
@@ -504,7 +504,7 @@ def _is_proved(tables: Tables, record: PoolRecord, *, by_joining: bool) -> bool:
     return any(one.setup == setup and (one.has_worked or (by_joining and one.state == RUNNING)) for one in known)
 
 
-def refusal(tables: Tables, record: PoolRecord, node_id: str, offer: Offer, error: ProviderError) -> MoveMachine:
+def refusal(tables: Tables, record: PoolRecord, node_id: str, offer: MachineOffer, error: ProviderError) -> MoveMachine:
     """The command after a request that certainly made no machine."""
     if error.cause is Cause.OFFER_GONE:
         # A wait, however short, makes the pool keep the reason. RunPod answers a wrong request in the same way.

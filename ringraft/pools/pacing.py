@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ringraft.pools.growth import offer_key
-from ringraft.pools.providers.base import Offer, Pace, ProviderError, Search
+from ringraft.pools.providers.base import MachineOffer, Pace, ProviderError, Search
 
 DAY_MS: Final = 86_400_000
 RETRY_MS_MAX: Final = 60_000
@@ -80,7 +80,7 @@ class Quota:
 class Shelf:
     """The offers that a pool has fetched."""
 
-    offers: list[Offer] | None = None
+    offers: list[MachineOffer] | None = None
     taken: dict[str, str] = field(default_factory=dict)
     """By offer id: the hosts of the offers that are listed although they cannot be rented."""
 

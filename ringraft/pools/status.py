@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, cast
 from ringraft.base.problem_kinds import Kind
 from ringraft.pools import accounts
 from ringraft.pools.document import dollars, pool_of
-from ringraft.pools.growth import Verdict
+from ringraft.pools.growth import GrowthObstacle
 from ringraft.responses.pools import MachineState, Obstacle, Pool, PoolState, RentedMachine
 from ringraft.scheduling.speeds import shown_per_dollar
 from ringraft.state.matching import unpack_map
@@ -160,14 +160,14 @@ def _about(hours: float) -> str:
     return f"about {60 * hours:.0f} minutes" if 60 * hours >= 2 else "less than 2 minutes"
 
 
-def obstacle_view(verdict: Verdict | None) -> Obstacle | None:
+def obstacle_view(verdict: GrowthObstacle | None) -> Obstacle | None:
     return None if verdict is None else {"code": verdict.code, "detail": verdict.detail, "fix": verdict.fix}
 
 
 def pool_view(
     tables: Tables,
     record: PoolRecord,
-    verdict: Verdict | None,
+    verdict: GrowthObstacle | None,
     notes: Mapping[str, str],
     problems: Sequence[PoolProblem],
     wall_ms: int,

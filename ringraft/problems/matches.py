@@ -21,7 +21,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.failed_items import failures_view
 from ringraft.state.training.outliers import set_aside
-from ringraft.training.history.lines import Verdicts
+from ringraft.training.history.lines import VerdictCache
 from ringraft.training.history.loops import settings_of
 from ringraft.training.history.result_table import VoidGames
 from ringraft.training.history.results import Results
@@ -110,7 +110,7 @@ def is_held_back_by_draws(total: Tally, test: MinScore) -> bool:
     return test.decide(flawless) is Decision.NOT_BETTER and total.score_among(players) >= 1 / players
 
 
-async def of_results(tables: Tables, verdicts: Verdicts, results: Results) -> list[Problem]:
+async def of_results(tables: Tables, verdicts: VerdictCache, results: Results) -> list[Problem]:
     """The problems that only the archive shows. Raises ArchiveBusy, TimeoutError."""
     found = list(void_workers(tables, await results.void_by_worker(None)))
     for training in trainings(tables):

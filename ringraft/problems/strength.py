@@ -21,7 +21,7 @@ from ringraft.state.records import DONE, PAUSED, Check, LoopRecord, StopCause
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, protection
 from ringraft.training.controller import recovery, safeguards
-from ringraft.training.history.lines import Verdicts
+from ringraft.training.history.lines import VerdictCache
 from ringraft.training.history.loops import run_or_id, settings_of
 from ringraft.training.ratings import trend
 from ringraft.training.ratings.decline import WARM_UP_GENERATIONS, is_slight
@@ -235,7 +235,7 @@ def _rejections(training: Training, count: int) -> Problem | None:
     return replace(problem, notice=None)
 
 
-async def of_ratings(tables: Tables, verdicts: Verdicts) -> list[Problem]:
+async def of_ratings(tables: Tables, verdicts: VerdictCache) -> list[Problem]:
     """The running or paused trainings whose verdict is "No", and the campaigns with "Not lately".
 
     The state has a loop's plateau. Raises ArchiveBusy, TimeoutError.

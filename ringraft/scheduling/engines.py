@@ -38,7 +38,7 @@ class Engine(NamedTuple):
     worker_slots: int
 
 
-class Verdict(NamedTuple):
+class EngineDecision(NamedTuple):
     action: Literal["keep", "next", "stop"]
     why: str = ""
     """The reason for a stop."""
@@ -50,7 +50,7 @@ class _Unwanted(Exception):
     """The engine has no successor. The message says why."""
 
 
-def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log_ms: int) -> Verdict:
+def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log_ms: int) -> EngineDecision:
     """Return what the worker should do with the engine of a running item."""
     try:
         _check_worker(tables, item)
@@ -60,14 +60,14 @@ def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log
         if is_other_model and not engine.switches_models:
             raise _Unwanted("its run has another model, and its command has no {models_dir}")
     except _Unwanted as why:
-        return Verdict("stop", str(why))
+        return EngineDecision("stop", str(why))
     if not engine.has_room:
-        return Verdict("keep")  # Its worker could not claim for a free slot either.
+        return EngineDecision("keep")  # Its worker could not claim for a free slot either.
     if (taker := scheduler.taker_of(tables, item, engine.warm_up_ms, engine.worker_slots, log_ms)) is not None:
-        return Verdict("stop", f"its slot goes to {taker}")
+        return EngineDecision("stop", f"its slot goes to {taker}")
     if engine.is_due or is_other_model:
-        return Verdict("next", queued=queued)
-    return Verdict("keep")
+        return EngineDecision("next", queued=queued)
+    return EngineDecision("keep")
 
 
 def _check_worker(tables: Tables, item: Item) -> None:

@@ -9,7 +9,7 @@ The state is cut by subject. Each subject has its own records, tables, commands 
 - ``cluster``, ``schedules`` and ``training`` are built on the queue. ``pools`` also uses the cluster's tokens,
   ``training`` reads schedules, and ``notices`` follows training.
 
-Above them, ``machine`` applies entries. It finds a command's decider in ``dispatch``, and then runs the ``followers``.
+Above them, ``machine`` applies entries. It finds a command's decider in ``dispatch``, and then runs the ``hooks``.
 ``tables`` joins the subjects' tables. ``encoding``, ``snapshot`` and ``digest`` serialize and hash the state, ``view``
 and ``waiting`` render it for the API, and ``invariants`` checks it in tests. Other packages import commands and records
 from ``commands`` and ``records``.

@@ -2,7 +2,7 @@
 
 ``apply`` runs one entry in three phases: due timers, the commands in order, and the dependents of items that became
 final. In each step a decider reads the state and returns a ``Decision``. ``_install`` then applies it with assignments
-that cannot fail halfway, and lets the other subjects react (``followers``). A bug in a decider therefore costs one
+that cannot fail halfway, and lets the other subjects react (``hooks``). A bug in a decider therefore costs one
 rejected command, identically on every replica.
 """
 
@@ -21,7 +21,7 @@ from ringraft.state.containers.lazy_heap import LazyHeap
 from ringraft.state.digest import Digest
 from ringraft.state.dispatch import DECIDERS, Decider
 from ringraft.state.encoding.versions import agreed_version
-from ringraft.state.followers import EARLY_FOLLOWERS, FOLLOWERS, UPGRADES, Follower, concerns_followers
+from ringraft.state.hooks import EARLY_HOOKS, HOOKS, UPGRADES, Hook, concerns_hooks
 from ringraft.state.legacy import gangs, preemption
 from ringraft.state.model import (
     BASELINE,
@@ -236,9 +236,9 @@ class StateMachine:
                 if new.end is not None and time.notifies_dependents(tables, old, new):
                     finished.append(work_id)
             indexes.replace(old, new)
-        is_followed = concerns_followers(tables, changes)
-        if is_followed and decision.added:
-            self._follow(EARLY_FOLLOWERS, changes, decision.events, at)
+        triggers_hooks = concerns_hooks(tables, changes)
+        if triggers_hooks and decision.added:
+            self._run_hooks(EARLY_HOOKS, changes, decision.events, at)
         if decision.classes:
             for class_key, record in decision.classes.items():
                 self._put("class", tables.classes, class_key, record)
@@ -260,20 +260,20 @@ class StateMachine:
         if decision.epoch or decision.mode or decision.membership or decision.limits:
             self._put_settings(decision, at)
         self._emit(decision.events, at)
-        if is_followed:
-            self._follow(FOLLOWERS, changes, decision.events, at)
+        if triggers_hooks:
+            self._run_hooks(HOOKS, changes, decision.events, at)
 
-    def _follow(
-        self, followers: Iterable[Follower], changes: list[Change], events: Sequence[PendingEvent], at: EntryContext
+    def _run_hooks(
+        self, hooks: Iterable[Hook], changes: list[Change], events: Sequence[PendingEvent], at: EntryContext
     ) -> None:
         tables = self._tables
-        for needs, select, decide, is_followed in followers:
+        for needs, select, decide, triggers_hooks in hooks:
             if needs and not tables.by_kind[needs]:
                 continue
             for argument in select(tables, changes, events):
                 if not isinstance(decision := self._guarded(decide, argument, at), Decision):
                     continue
-                if is_followed:
+                if triggers_hooks:
                     self._install(decision, at)
                 else:
                     self._put_records(decision.records)

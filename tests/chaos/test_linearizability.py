@@ -15,7 +15,7 @@ from chaos.checkers import items
 from chaos.checkers.history import Ending, FinalState, History, Op
 from chaos.checkers.item_history import ItemHistory, UnreportedGrants
 from chaos.checkers.item_model import Event, Spec, View
-from chaos.checkers.linearizability import Model, Verdict, check
+from chaos.checkers.linearizability import Linearizability, Model, check
 from chaos.checkers.report import report
 from tests.breadth import examples
 from tests.chaos.random_histories import RandomProgram
@@ -401,5 +401,7 @@ def small_events(draw: st.DrawFn) -> list[Event]:
 )
 def test_checker_agrees_with_brute_force(events: list[Event], claims: HistoryBuilder) -> None:
     model = items.model_of(ItemHistory("a", Spec(may_retire=False)), UnreportedGrants(claims.ops))
-    expected = Verdict.LINEARIZABLE if brute_force(model, events, model.start) else Verdict.NOT_LINEARIZABLE
+    expected = (
+        Linearizability.LINEARIZABLE if brute_force(model, events, model.start) else Linearizability.NOT_LINEARIZABLE
+    )
     assert check(model, events) is expected

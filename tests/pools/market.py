@@ -10,9 +10,9 @@ from ringraft.pools.providers.base import (
     Blame,
     Cause,
     Machine,
+    MachineOffer,
     Made,
     NotMade,
-    Offer,
     Pace,
     Phase,
     ProviderError,
@@ -67,13 +67,13 @@ class Market:
     detail: str = ""
     blame: Blame = Blame.UNKNOWN
     starts: list = field(default_factory=list)
-    stock: list[Offer] = field(
+    stock: list[MachineOffer] = field(
         default_factory=lambda: [
-            Offer(f"o{n}", "RTX 4090", 1, round(0.3 + n / 100, 2), f"h{n}", 4, 32, 24) for n in range(30)
+            MachineOffer(f"o{n}", "RTX 4090", 1, round(0.3 + n / 100, 2), f"h{n}", 4, 32, 24) for n in range(30)
         ]
     )
     rented: list[Rented] = field(default_factory=list)
-    requests: list[tuple[str, Offer]] = field(default_factory=list)
+    requests: list[tuple[str, MachineOffer]] = field(default_factory=list)
 
     def access(self, spec):
         return Access(self, spec)

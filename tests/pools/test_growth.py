@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import msgpack
 import pytest
 
-from ringraft.pools.providers.base import Cause, Offer, Phase, ProviderError
+from ringraft.pools.providers.base import Cause, MachineOffer, Phase, ProviderError
 from ringraft.problems.nodes import drained_nodes
 from ringraft.state import commands as ops
 from ringraft.state.model import RUN_TYPE
@@ -109,13 +109,13 @@ async def test_a_registered_games_stage_needs_allow_code_and_the_stages_requirem
         world.add_pool(worker=worker)
         await world.after(4)
         assert why in world.verdict().detail and not world.market.requests
-    world.market.stock = [Offer("two", "RTX 4090", 2, 0.4)]
+    world.market.stock = [MachineOffer("two", "RTX 4090", 2, 0.4)]
     await world.until(world.market.live, 12)
 
 
 @simulated
 async def test_the_cheapest_offer_that_fits_the_item_is_rented(world):
-    world.market.stock.append(Offer("big", "RTX 4090", 1, 0.44, "big", 16, 128, 24))
+    world.market.stock.append(MachineOffer("big", "RTX 4090", 1, 0.44, "big", 16, 128, 24))
     world.market.stock.sort(key=lambda offer: offer.price_per_hour)
     world.add_pool()
     world.add(memory_gb=100)
@@ -171,7 +171,7 @@ async def test_a_gang_gets_all_its_machines_and_the_first_waits_for_the_last(wor
 
 @simulated
 async def test_a_machine_whose_gang_cannot_be_completed_counts_as_a_failure(world):
-    world.market.stock = [Offer("only", "RTX 4090", 1, 0.3, "h0")]
+    world.market.stock = [MachineOffer("only", "RTX 4090", 1, 0.3, "h0")]
     world.add_pool()
     world.add(1, {"gang_size": 2, "gang_timeout_ms": 60_000})
     await world.until(lambda: world.tables.pools["cheap"].failed_starts, 700)
@@ -192,7 +192,7 @@ async def test_only_the_cheaper_pool_rents_for_an_item_and_the_other_takes_the_o
 
 @simulated
 async def test_a_queued_allocation_has_no_boot_timeout_and_is_withdrawn_with_the_work(world):
-    world.market.stock, world.market.first_phase = [Offer("any", "", 1, 0)], Phase.QUEUED
+    world.market.stock, world.market.first_phase = [MachineOffer("any", "", 1, 0)], Phase.QUEUED
     world.add_pool(**SLURM, gpu_count=1)
     world.add(5, {"group": "g"}, gpu="A100")
     await world.after(150)

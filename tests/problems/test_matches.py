@@ -5,7 +5,7 @@ import pytest
 from ringraft.problems.matches import is_held_back_by_draws, of_gates, of_results
 from ringraft.state.view import rfc3339
 from ringraft.training.campaign_view import counted_games
-from ringraft.training.history.lines import Verdicts
+from ringraft.training.history.lines import VerdictCache
 from ringraft.training.planners.judging import MinScore
 from ringraft.training.ratings.statistics import Tally
 from tests.api.finishing import archive
@@ -36,7 +36,7 @@ class Scripted(Toy):
     async def of_results(self):
         node = self.run.api.node
         await archive(node)
-        return await of_results(self.run.tables, Verdicts(node.archive, node.results), node.results)
+        return await of_results(self.run.tables, VerdictCache(node.archive, node.results), node.results)
 
 
 async def add(run, tmp_path_factory, text):

@@ -34,7 +34,7 @@ from ringraft.problems.strength import of_ratings, of_strength, still_open
 from ringraft.problems.training import of_leagues, of_training
 from ringraft.responses.cluster import Problems
 from ringraft.state.tables import Tables
-from ringraft.training.history.lines import Verdicts
+from ringraft.training.history.lines import VerdictCache
 from ringraft.training.history.loops import is_in_lockstep, run_or_id
 
 LISTED_MAX: Final = 200
@@ -164,7 +164,7 @@ def verdict_check(service: Service) -> Callable[[], Awaitable[None]]:
     """The body of the background loop that lists the trainings which have stopped improving, or cannot be rated."""
     node, results = service.node, service.node.results
     assert results is not None
-    verdicts = Verdicts(node.archive, results)
+    verdicts = VerdictCache(node.archive, results)
     refresh = service.problems.polled(lambda: of_ratings(node.replica.machine.tables, verdicts), still_open)
     refresh_matches = service.problems.polled(lambda: of_results(node.replica.machine.tables, verdicts, results))
 

@@ -65,7 +65,7 @@ async def _cancel_surplus(call: Call) -> None:
     await asyncio.gather(*submitted, return_exceptions=True)
 
 
-def _decide(call: Call) -> tuple[Item, engines.Verdict]:
+def _decide(call: Call) -> tuple[Item, engines.EngineDecision]:
     """Raises Problem."""
     replica, body = call.node.replica, call.body
     tables = replica.machine.tables
@@ -73,7 +73,7 @@ def _decide(call: Call) -> tuple[Item, engines.Verdict]:
     if isinstance(item, Rejected):
         raise Problem(item.code, item.detail)
     if item.has_exited:
-        return item, engines.Verdict("next")  # A repeated request gets its first answer, by its idempotency key.
+        return item, engines.EngineDecision("next")  # A repeated request gets its first answer, by its idempotency key.
     if item.state is not RUNNING or not is_continuous(tables, item):
         raise Problem("wrong_state", f"{body['work_id']} is no RUNNING item of continuous self-play")
     warm_up_ms, slots = round(1000 * body["warm_up_s"]), body.get("slots") or 1

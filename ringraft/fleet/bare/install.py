@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from ringraft.fleet.bare.deferred import LINK, PACKAGES, STAND_INS, WANTED
-from ringraft.fleet.bare.voters import Offer, Unavailable, Voters
+from ringraft.fleet.bare.voters import ReleaseOffer, Unavailable, Voters
 from ringraft.fleet.onhost.packages import LOCKS, install_lock, link_or_copy
 from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Prefix, Refused, link, run, write
 from ringraft.release.stub import pause, say
@@ -75,7 +75,7 @@ class Releases:
         self._here = Prefix(str(directory))
         self._voters = voters
 
-    def install(self, offer: Offer) -> Installed:
+    def install(self, offer: ReleaseOffer) -> Installed:
         """Install the offered release unless it is there. Raises Unavailable, Refused."""
         name = f"{offer.release}-{PLATFORM}"
         directory = self._here.releases / name
@@ -148,7 +148,7 @@ class Releases:
         fcntl.flock(file, fcntl.LOCK_EX)
         return file
 
-    def _build(self, offer: Offer, directory: Path) -> None:
+    def _build(self, offer: ReleaseOffer, directory: Path) -> None:
         say(f"installing {offer.release} from {offer.address} into {directory}")
         # A voter of release 0.3 serves the dependencies only whole.
         part, platform = "start" if "start" in offer.manifest else "dependencies", offer.manifest["platform"]
@@ -166,7 +166,7 @@ class Releases:
             needs = {"needs": ""}
         write(directory / "release.json", json.dumps({"release": offer.release, **needs}), 0o644)
 
-    def _from_voter(self, offer: Offer, part: str, directory: Path) -> None:
+    def _from_voter(self, offer: ReleaseOffer, part: str, directory: Path) -> None:
         site = _create_environment(directory)
         if same := self._having("needs", offer.manifest[part]):
             shutil.copytree(_site(same[0]), site, copy_function=link_or_copy, dirs_exist_ok=True)
@@ -178,7 +178,7 @@ class Releases:
             _defer(directory, offer.manifest["deferred_modules"])
         _finish(directory, CHECK_START if part == "start" else CHECK)
 
-    def _from_index(self, offer: Offer, directory: Path) -> None:
+    def _from_index(self, offer: ReleaseOffer, directory: Path) -> None:
         site = _create_environment(directory)
         self._unpack(offer, "package", site)
         with tempfile.TemporaryDirectory(dir=directory) as tools:
@@ -193,7 +193,7 @@ class Releases:
                 install_lock(_python(directory), pip, site / "ringraft" / "requirements" / lock, options, remedy=remedy)
         _finish(directory, CHECK)
 
-    def _unpack(self, offer: Offer, part: str, site: Path) -> None:
+    def _unpack(self, offer: ReleaseOffer, part: str, site: Path) -> None:
         with tempfile.TemporaryFile(dir=site) as file:
             download(partial(self._voters.archive, offer.address, offer.manifest[part]), file, part)
             file.seek(0)

@@ -18,7 +18,7 @@ from ringraft.fleet.bare import host_driver, image
 from ringraft.fleet.bare.failure import give_up, is_of_pool
 from ringraft.fleet.bare.install import PLATFORM, Releases, torch_directory
 from ringraft.fleet.bare.supervisor import LOST_STOP_S, Lost, Supervisor
-from ringraft.fleet.bare.voters import Offer, Voters
+from ringraft.fleet.bare.voters import ReleaseOffer, Voters
 from ringraft.fleet.onhost.prefix import Refused, run
 from ringraft.release.stub import EXIT_LOST, EXIT_REFUSED, end_machine, say
 
@@ -128,7 +128,7 @@ def _claim(data_dir: Path) -> IO[bytes] | None:
     return lock
 
 
-def _change_python(offer: Offer, program: Path) -> None:
+def _change_python(offer: ReleaseOffer, program: Path) -> None:
     """Start again in the voter's version of Python if the machine has it, because that needs no package index."""
     other = shutil.which(f"python{offer.manifest['python']}")
     if other is None or offer.manifest["platform"] == PLATFORM or torch_directory() is not None:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from ringraft.fleet.bare.install import Installed, Releases
 from ringraft.fleet.bare.last_words import LastWords
-from ringraft.fleet.bare.voters import Offer, Unavailable, Voters
+from ringraft.fleet.bare.voters import ReleaseOffer, Unavailable, Voters
 from ringraft.fleet.onhost.prefix import Refused
 from ringraft.release.stub import EXIT_REFUSED, PAUSE_MAX_S, pause, say
 
@@ -66,7 +66,7 @@ class Supervisor:
         self._earlier: Installed | None = None
         """The release to go back to, while the current one is on trial."""
 
-    def first_release(self, prepare: Callable[[Offer], None]) -> Installed:
+    def first_release(self, prepare: Callable[[ReleaseOffer], None]) -> Installed:
         """Install the cluster's release, and wait for the cluster if needed. Raises Refused, Lost."""
         begun_s, refusals = time.monotonic(), 0
         while True:

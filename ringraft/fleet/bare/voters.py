@@ -33,7 +33,7 @@ class Busy(Unavailable):
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class ReleaseOffer:
     """One voter's answer to ``GET /release``."""
 
     address: str
@@ -58,7 +58,7 @@ class Voters:
         self.failures: dict[str, Exception] = {}
         """Why each voter made no offer in the last round."""
 
-    def offers(self) -> Iterator[Offer]:
+    def offers(self) -> Iterator[ReleaseOffer]:
         """Ask the voters one by one, and yield their answers. Those that fail are asked last next time."""
         self.failures = {}
         for address in list(self.addresses):
@@ -71,7 +71,7 @@ class Voters:
                 continue
             if manifest["has_leader"]:
                 self._follow(address, manifest)
-            yield Offer(address, manifest)
+            yield ReleaseOffer(address, manifest)
 
     def _follow(self, address: str, manifest: dict[str, Any]) -> None:
         # The line's addresses stay, because the voters may know each other only by private ones.

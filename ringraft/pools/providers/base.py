@@ -58,7 +58,7 @@ class ProviderError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class MachineOffer:
     """A machine that can be rented now."""
 
     id: str
@@ -216,11 +216,11 @@ class Provider(Protocol):
         """The account's dollars, if the provider tells. Raises ProviderError."""
         ...
 
-    async def offers(self, search: Search) -> list[Offer]:
+    async def offers(self, search: Search) -> list[MachineOffer]:
         """The offers that fit the pool, cheapest first. They may be above its price limit. Raises ProviderError."""
         ...
 
-    async def create(self, offer: Offer, label: str, start: Start) -> Outcome:
+    async def create(self, offer: MachineOffer, label: str, start: Start) -> Outcome:
         """Ask once for a machine. An offer above the price limit is refused. A cancelled call is ``Unknown``."""
         ...
 

@@ -14,7 +14,7 @@ import msgspec
 
 from ringraft import __version__
 from ringraft.base.credentials import CredentialError, read_credentials
-from ringraft.pools.providers.base import Cause, NotMade, Offer, ProviderError, Unknown, fingerprint, quoted
+from ringraft.pools.providers.base import Cause, MachineOffer, NotMade, ProviderError, Unknown, fingerprint, quoted
 from ringraft.pools.providers.spec import Spec
 from ringraft.release.stub import PYTHON_VARIABLE
 
@@ -171,7 +171,7 @@ def failed_create(error: ProviderError, answer: Answer | None = None) -> NotMade
     return NotMade(error) if is_certain else Unknown(error)
 
 
-def above_limit(spec: Spec, offer: Offer) -> NotMade | None:
+def above_limit(spec: Spec, offer: MachineOffer) -> NotMade | None:
     """The outcome for an offer that costs more than the pool allows."""
     if spec.price_max_per_hour is not None and offer.price_per_hour <= spec.price_max_per_hour:
         return None

@@ -23,9 +23,9 @@ from ringraft.pools.providers.base import (
     Account,
     Cause,
     Machine,
+    MachineOffer,
     Made,
     NotMade,
-    Offer,
     Outcome,
     Pace,
     Phase,
@@ -117,12 +117,12 @@ class RunPod:
     async def credit(self) -> float | None:
         return None
 
-    async def offers(self, search: Search) -> list[Offer]:
+    async def offers(self, search: Search) -> list[MachineOffer]:
         wanted = self.spec.options.get("cloud", "secure")
         offers = [offer for cloud in CLOUDS if wanted in (cloud, "any") for offer in await self._offers(cloud)]
         return sorted(offers, key=lambda offer: offer.price_per_hour)
 
-    async def create(self, offer: Offer, label: str, start: Start) -> Outcome:
+    async def create(self, offer: MachineOffer, label: str, start: Start) -> Outcome:
         cloud, _, gpu_id = offer.id.partition("/")
         try:
             current = next((one for one in await self._offers(cloud) if one.id == offer.id), None)
@@ -179,7 +179,7 @@ class RunPod:
             query["cursor"] = cursor
             cursors.add(cursor)
 
-    async def _offers(self, cloud: str) -> list[Offer]:
+    async def _offers(self, cloud: str) -> list[MachineOffer]:
         spec = self.spec
         query = {"include": "AVAILABILITY", "product": "POD", "count": str(spec.gpu_count), "cloud": cloud.upper()}
         query |= {"minCudaVersion": spec.cuda} if spec.cuda else {}
@@ -190,7 +190,7 @@ class RunPod:
             fix = f"did you mean {quoted(near)}?" if near else "write gpu as RunPod's price list does, such as RTX 4090"
             raise ProviderError(Cause.REQUEST, f"RunPod has no GPU named {spec.gpu!r}; {fix}")
         return [
-            Offer(
+            MachineOffer(
                 f"{cloud}/{gpu.id}", quoted(gpu.id), spec.gpu_count, _with_disk(price * spec.gpu_count, spec.disk_gb),
                 vram_gb=gpu.memory, location=f"{cloud} cloud",
             )
@@ -199,7 +199,7 @@ class RunPod:
             if (price := gpu.price.get(cloud) or 0) > 0
         ]  # fmt: skip
 
-    def _no_capacity(self, offer: Offer, said: str) -> ProviderError:
+    def _no_capacity(self, offer: MachineOffer, said: str) -> ProviderError:
         fix = "if that lasts, choose another gpu, or set runpod.cloud to any"
         return ProviderError(Cause.OFFER_GONE, f"RunPod cannot place {offer.gpu_count} × {offer.gpu} ({said}); {fix}")
 

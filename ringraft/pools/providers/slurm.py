@@ -18,9 +18,9 @@ from ringraft.pools.providers.base import (
     Blame,
     Cause,
     Machine,
+    MachineOffer,
     Made,
     NotMade,
-    Offer,
     Outcome,
     Pace,
     Phase,
@@ -140,16 +140,16 @@ class Slurm:
     async def credit(self) -> float | None:
         return None
 
-    async def offers(self, search: Search) -> list[Offer]:
+    async def offers(self, search: Search) -> list[MachineOffer]:
         """What Slurm would accept. It finds most impossible requests here, before anything waits."""
         gres = await self._gres()
         said = await self._run(*self._sbatch(gres), "--test-only", script="#!/bin/sh\n")
         cpus = re.search(r"using (\d+) processors", said)
         spec = self.spec
         place = spec.options.get("partition", "")
-        return [Offer(gres, spec.gpu, spec.gpu_count, 0.0, cpus=int(cpus[1]) if cpus else None, location=place)]
+        return [MachineOffer(gres, spec.gpu, spec.gpu_count, 0.0, cpus=int(cpus[1]) if cpus else None, location=place)]
 
-    async def create(self, offer: Offer, label: str, start: Start) -> Outcome:
+    async def create(self, offer: MachineOffer, label: str, start: Start) -> Outcome:
         words = [
             *self._sbatch(offer.id, start.avoided_hosts),
             f"--job-name={label}",

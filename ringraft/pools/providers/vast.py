@@ -21,9 +21,9 @@ from ringraft.pools.providers.base import (
     Blame,
     Cause,
     Machine,
+    MachineOffer,
     Made,
     NotMade,
-    Offer,
     Outcome,
     Pace,
     Phase,
@@ -80,7 +80,7 @@ class _Funds(msgspec.Struct):
     balance: float | None = None
 
 
-class _Offer(msgspec.Struct):
+class _SearchResult(msgspec.Struct):
     id: int
     machine_id: int
     gpu_name: str
@@ -99,7 +99,7 @@ class _Offer(msgspec.Struct):
     geolocation: str | None = None
 
 
-class _Offers(msgspec.Struct):
+class _SearchResults(msgspec.Struct):
     offers: list[msgspec.Raw]
 
 
@@ -165,26 +165,26 @@ class Vast:
         funds = self.api.decoded(await self.api.send("GET", "/api/v0/users/current/"), _Funds)
         return None if funds.credit is None else funds.credit + (funds.balance or 0)
 
-    async def offers(self, search: Search) -> list[Offer]:
+    async def offers(self, search: Search) -> list[MachineOffer]:
         names = await self._gpu_names()
         found = await self._offers(names, search)
         if found or not search.is_within_limit:
             return found
         return await self._offers(names, Search(DEAR_ROWS, avoided_hosts=search.avoided_hosts))
 
-    async def _offers(self, names: list[str], search: Search) -> list[Offer]:
+    async def _offers(self, names: list[str], search: Search) -> list[MachineOffer]:
         answer = await self.api.send("POST", "/api/v0/bundles/", body=self._query(names, search))
         offers = []
-        for raw in self.api.decoded(answer, _Offers).offers:
+        for raw in self.api.decoded(answer, _SearchResults).offers:
             try:
-                one = msgspec.json.decode(raw, type=_Offer)
+                one = msgspec.json.decode(raw, type=_SearchResult)
             except (msgspec.MsgspecError, UnicodeDecodeError):
                 continue  # One host's odd offer must not hide the others.
             if one.num_gpus == self.spec.gpu_count and is_named(self.spec.gpu, one.gpu_name, _vram_gb(one)):
                 offers.append(self._offer(one))
         return sorted(offers, key=lambda offer: offer.price_per_hour)
 
-    async def create(self, offer: Offer, label: str, start: Start) -> Outcome:
+    async def create(self, offer: MachineOffer, label: str, start: Start) -> Outcome:
         if refusal := rest.above_limit(self.spec, offer):
             return refusal
         if len(start.command) > COMMAND_CHARS_MAX:
@@ -276,12 +276,12 @@ class Vast:
             query["gpu_ram"] = {"gte": int(REPORTED_SHARE_MIN * size_gb * MB_PER_GB)}
         return query
 
-    def _offer(self, one: _Offer) -> Offer:
+    def _offer(self, one: _SearchResult) -> MachineOffer:
         disk = one.storage_cost * self.spec.disk_gb / rest.HOURS_PER_MONTH
         bid = round(max(one.min_bid * BID_FACTOR, 0.001), 3) if self.spec.options.get("interruptible") else None
         # The total should include the disk that was asked for. The limit must hold even if it does not.
         price = max(one.dph_total, one.dph_base + disk) if bid is None else bid + disk
-        return Offer(
+        return MachineOffer(
             str(one.id), quoted(one.gpu_name), one.num_gpus, round(price, rest.PRICE_DIGITS), str(one.machine_id),
             cpus=one.cpu_cores_effective, memory_gb=one.cpu_ram and round(one.cpu_ram / MB_PER_GB, 1),
             vram_gb=_vram_gb(one), location=quoted(one.geolocation or ""), bid_per_hour=bid,
@@ -318,7 +318,7 @@ class Vast:
         return self.api.decoded(answer, _Page)
 
 
-def _vram_gb(offer: _Offer) -> float:
+def _vram_gb(offer: _SearchResult) -> float:
     return round(offer.gpu_ram / MB_PER_GB)
 
 

@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringraft.state.queue.records import GatheringRecord, Item, Offer, PlannedPreemption
+from ringraft.state.queue.records import GangOffer, GatheringRecord, Item, PlannedPreemption
 from ringraft.state.queue.scheduling.policy import FreeCapacity, has_leases, has_room, room_for
 from ringraft.state.queue.tables import QueueTables
 
@@ -41,7 +41,7 @@ def may_offer(tables: QueueTables, item: Item, spare: FreeCapacity, work_types: 
     return has_room(tables, spare.node_id, shape.work_type) and spare.refuses(shape) is None and spare.fits(shape)
 
 
-def valid_offers(tables: QueueTables, record: GatheringRecord, log_ms: int) -> Iterator[Offer]:
+def valid_offers(tables: QueueTables, record: GatheringRecord, log_ms: int) -> Iterator[GangOffer]:
     """The offers to join a gang that have not expired and whose nodes are up, not drained and within their limits."""
     for offer in record.offers:
         name = offer.node_id.lower()

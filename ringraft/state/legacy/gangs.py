@@ -13,10 +13,10 @@ from ringraft.state.queue.decide.gang import grant_to_all
 from ringraft.state.queue.decide.item import item_event_data
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.queue.records import (
+    GangOffer,
     GangTimeout,
     GatheringRecord,
     Item,
-    Offer,
     RestRecord,
     class_of_shape,
 )
@@ -55,7 +55,7 @@ def offer(
     A non-binding gang reservation for another item is dropped.
     """
     record, records = open_gang_reservation(tables, item, at)
-    own = Offer(op.node_id, lease_ms, at.log_ms + OFFER_MS)
+    own = GangOffer(op.node_id, lease_ms, at.log_ms + OFFER_MS)
     others = [one for one in valid_offers(tables, record, at.log_ms) if one.node_id.lower() != op.node_id.lower()]
     size = item.spec.shape.gang_size
     free = [one for one in others if is_free(tables, one.node_id, item)]
@@ -87,7 +87,7 @@ def open_gang_reservation(
     }
 
 
-def gang_reservation_events(tables: QueueTables, item: Item, offers: Iterable[Offer]) -> tuple[PendingEvent, ...]:
+def gang_reservation_events(tables: QueueTables, item: Item, offers: Iterable[GangOffer]) -> tuple[PendingEvent, ...]:
     """The event for a gang reservation that starts now; none if it exists already."""
     if item.spec.id in tables.gang_reservations:
         return ()
@@ -96,7 +96,7 @@ def gang_reservation_events(tables: QueueTables, item: Item, offers: Iterable[Of
 
 
 def _granted_to_all(
-    tables: QueueTables, item: Item, offers: tuple[Offer, ...], op: ops.Claim, spare: FreeCapacity, at: EntryContext
+    tables: QueueTables, item: Item, offers: tuple[GangOffer, ...], op: ops.Claim, spare: FreeCapacity, at: EntryContext
 ) -> Decision:
     decision = grant_to_all(tables, item, [(one.node_id, one.lease_ms) for one in offers], op, spare, at)
     turn, clock, submitter = after_grant(tables, class_of_shape(item.spec.shape))

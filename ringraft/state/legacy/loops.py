@@ -8,7 +8,7 @@ from typing import Any
 from ringraft.state.model import COMPLETED, Purpose, WorkState
 from ringraft.state.queue.records import Item
 from ringraft.state.training import loops
-from ringraft.state.training.decide.loop_items import LoopFollower
+from ringraft.state.training.decide.loop_items import LoopHook
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE
 from ringraft.state.training.records import FAILED
 
@@ -16,7 +16,7 @@ TRIES_MAX = 3
 SLOWER_MS = 1000
 
 
-class FailingFollower(LoopFollower):
+class FailingLoopHook(LoopHook):
     def _count_end(self, item: Item, result: dict[str, Any]) -> None:
         assert item.end is not None
         new, record = item.spec.new, self.record

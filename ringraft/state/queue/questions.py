@@ -1,7 +1,7 @@
 """What the queue asks of the subjects that are built on it. ``training.answers`` has the only implementation.
 
 The questions are methods of the tables, so every decider can ask them. Answers only read the state, and are part of the
-replicated rules. What merely reacts to the queue is a follower instead (``state.followers``).
+replicated rules. What merely reacts to the queue is a hook instead (``state.hooks``).
 """
 
 from __future__ import annotations

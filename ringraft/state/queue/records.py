@@ -149,7 +149,7 @@ def class_of_shape(shape: ShapeKey) -> ClassKey:
 
 
 @positional
-class Offer(NamedTuple):
+class GangOffer(NamedTuple):
     """A node's offer to join a gang."""
 
     node_id: str
@@ -695,7 +695,7 @@ class GatheringRecord(Stored):
     work_id: str
     """In lower case."""
     until_log_ms: int
-    offers: tuple[Offer, ...]
+    offers: tuple[GangOffer, ...]
     """Oldest first."""
     promises: Annotated[tuple[PlannedPreemption, ...], Since(5)] = ()
 

@@ -23,7 +23,7 @@ from ringraft.state.queue.scheduling.run_items import NO_SECRET
 from ringraft.state.training.boards import game_named, game_of_variant, registered_name
 from ringraft.state.training.datasets import without_window
 from ringraft.state.training.loops import loop_of, version_of
-from ringraft.state.training.records import GameRecord, Offers, TrainingTables
+from ringraft.state.training.records import GameRecord, OfferedWork, TrainingTables
 from ringraft.state.training.releases import FIRST_WITH_OWN_GAMES, FIRST_WITH_STATES, release_of
 
 GAMES_SINCE = 6
@@ -181,7 +181,7 @@ def offered_games(tables: TrainingTables) -> frozenset[str]:
     return offers_of(tables).games
 
 
-def offers_of(tables: TrainingTables) -> Offers:
+def offers_of(tables: TrainingTables) -> OfferedWork:
     """The work types and games that the registered workers offer, combined."""
     if tables.offers is None:
         kinds = {(node.work_types, node.games) for node in tables.nodes.values() if node.is_worker}
@@ -192,7 +192,7 @@ def offers_of(tables: TrainingTables) -> Offers:
                 names[work_type] = None if own is None or others is None else own | others
         takes_all = any(work_types is None for work_types, _ in kinds)
         games = frozenset(name.removeprefix(OPEN_SPIEL) for own in names.values() for name in own or ())
-        tables.offers = Offers(None if takes_all else frozenset(names), names, games)
+        tables.offers = OfferedWork(None if takes_all else frozenset(names), names, games)
     return tables.offers
 
 

@@ -1220,7 +1220,7 @@ class DeletedOutputsRecord(Stored):
     wall_ms: int
 
 
-class Offers(NamedTuple):
+class OfferedWork(NamedTuple):
     """The work types and games that the registered workers offer, combined."""
 
     work_types: frozenset[str] | None
@@ -1277,4 +1277,4 @@ class TrainingTables(ScheduleTables, ClusterTables):
 
     def forget_matches(self) -> None:
         super().forget_matches()
-        self.offers: Offers | None = None
+        self.offers: OfferedWork | None = None

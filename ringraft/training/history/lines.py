@@ -236,7 +236,7 @@ def _fall_in(line: Line) -> Fall | None:
     return None
 
 
-class Verdicts:
+class VerdictCache:
     """The verdicts that the leader watches. A long run's are reused, because each new result costs a fit."""
 
     def __init__(self, archive: Archive, results: Results) -> None:

@@ -10,7 +10,7 @@ from ringraft.duties.strength import StrengthWatch
 from ringraft.problems.strength import of_ratings, of_strength
 from ringraft.state.model import Purpose
 from ringraft.training.history import lines
-from ringraft.training.history.lines import Verdicts
+from ringraft.training.history.lines import VerdictCache
 from ringraft.worker.files.window import why_empty
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control, finish, ok
@@ -199,7 +199,7 @@ async def test_a_running_training_that_does_not_improve_is_a_problem(api, count,
     verdict = (await ok(api.get("/training/progress?config=hex5_2p")))["verdict"]
 
     async def problems():
-        return await of_ratings(api.node.replica.machine.tables, Verdicts(api.node.archive, api.node.results))
+        return await of_ratings(api.node.replica.machine.tables, VerdictCache(api.node.archive, api.node.results))
 
     assert await problems() == [], "nothing trains it"
     loop = await ok(api.post("/loop/start", HEX | {"endless": True}))
@@ -229,7 +229,7 @@ async def test_a_model_whose_gate_is_running_is_not_called_rejected(api):
 async def test_the_verdict_of_a_long_run_stands_for_a_while_or_until_its_best_model_changes(api, monkeypatch):
     monkeypatch.setattr(lines, "REUSED_AGENTS_MIN", 2)
     monkeypatch.setattr(lines, "REUSED_MS_PER_AGENT", 30_000)
-    verdicts, tables = Verdicts(api.node.archive, api.node.results), api.node.replica.machine.tables
+    verdicts, tables = VerdictCache(api.node.archive, api.node.results), api.node.replica.machine.tables
 
     async def gain_after(wins):
         await ok(api.post("/elo/result", HEX | {"candidate": B, "opponent": A, "wins": wins, "losses": 10}))

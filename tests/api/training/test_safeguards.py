@@ -23,7 +23,7 @@ from ringraft.state.model import Command
 from ringraft.state.training import generations, protection
 from ringraft.state.training.decide.cost import cost_of_run
 from ringraft.training.controller import recovery
-from ringraft.training.history.lines import Verdicts
+from ringraft.training.history.lines import VerdictCache
 from ringraft.training.ratings.decline import LASTING
 from ringraft.training.ratings.statistics import expected_score
 from tests.api.finishing import archive, control, ok
@@ -203,7 +203,7 @@ async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(
     assert toy.problems["models_collapsed"].cause == Naming("generation 8", "generation 4")
     assert (await toy.verdict())["answer"] == "No"
     assert trend_text(await toy.verdict()).startswith("No. Generation 8 fell ")
-    assert await of_ratings(run.tables, Verdicts(node.archive, node.results)) == []
+    assert await of_ratings(run.tables, VerdictCache(node.archive, node.results)) == []
     await toy.until(11)
     assert generations.kept(run.tables, KEY) == [2, 5, 10, 11] and list(toy.told.values()) == ["models_collapsed"]
     node.cluster.append(Command(Configure(replace(run.tables.limits, training_window=1))))

@@ -3,7 +3,7 @@
 import pytest
 
 from ringraft.pools import lifecycle
-from ringraft.pools.providers.base import Blame, Offer, Phase
+from ringraft.pools.providers.base import Blame, MachineOffer, Phase
 from ringraft.pools.providers.kubernetes.pod_status import machine_of
 from ringraft.state import commands as ops
 from tests.pools.world import simulated
@@ -13,7 +13,11 @@ NO_DRIVER = "failed to create shim task: " * 12 + "nvidia-container-cli: initial
 
 
 def add_pool(world, jobs, first_phase=Phase.STARTING, machines_max=8):
-    world.market.stock, world.market.first_phase, world.run_s = [Offer("pod", "RTX 4090", 1, 0)], first_phase, 10_000
+    world.market.stock, world.market.first_phase, world.run_s = (
+        [MachineOffer("pod", "RTX 4090", 1, 0)],
+        first_phase,
+        10_000,
+    )
     world.add_pool(provider="kubernetes", price_max_per_hour=None, machines_max=machines_max, start_within_s=10)
     world.add(jobs)
 

@@ -10,7 +10,17 @@ import pytest
 import uvloop
 
 from ringraft.pools.providers import slurm, slurm_commands
-from ringraft.pools.providers.base import Cause, Made, NotMade, Offer, Phase, ProviderError, Search, Start, Unknown
+from ringraft.pools.providers.base import (
+    Cause,
+    MachineOffer,
+    Made,
+    NotMade,
+    Phase,
+    ProviderError,
+    Search,
+    Start,
+    Unknown,
+)
 from ringraft.pools.providers.catalog import open_provider
 from ringraft.pools.providers.spec import spec_of
 from tests.integration.cluster import ROOT
@@ -21,7 +31,7 @@ from tests.waiting import leave_time, until
 ODD = 'it\'s $(touch ~/ran) `touch ~/ran`; "é" {x} %j'
 WAITS = "while :; do sleep 0.1; done"
 MEASURE = '"from ringraft.worker.machine.container import *; print(cpus(), memory().total)"'
-PLAIN = Offer(slurm.NO_GRES, "", 0, 0.0)
+PLAIN = MachineOffer(slurm.NO_GRES, "", 0, 0.0)
 
 
 @pytest.fixture(scope="module")
@@ -130,7 +140,9 @@ async def test_a_request_that_slurm_refuses_is_not_made(site, options, fields, s
     provider = provider_of(options, **fields)
     with pytest.raises(ProviderError, match=said) as caught:
         await provider.offers(Search())
-    outcome = await provider.create(Offer("gpu:3", "", 3, 0.0) if fields else PLAIN, "refused-1", start_of(WAITS))
+    outcome = await provider.create(
+        MachineOffer("gpu:3", "", 3, 0.0) if fields else PLAIN, "refused-1", start_of(WAITS)
+    )
     assert (caught.value.cause, type(outcome), outcome.error.cause) == (Cause.REQUEST, NotMade, Cause.REQUEST)
 
 

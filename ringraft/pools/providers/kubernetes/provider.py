@@ -14,9 +14,9 @@ from ringraft.pools.providers.base import (
     CALL_TIMEOUT_S,
     Account,
     Machine,
+    MachineOffer,
     Made,
     NotMade,
-    Offer,
     Outcome,
     Pace,
     ProviderError,
@@ -57,7 +57,7 @@ class Kubernetes:
     async def credit(self) -> float | None:
         return None
 
-    async def offers(self, search: Search) -> list[Offer]:
+    async def offers(self, search: Search) -> list[MachineOffer]:
         """What the API server would accept now. Its dry run checks permissions, quotas and admission rules."""
         spec, label, start = self.spec, f"rr-{secrets.token_hex(5)}-dry-run", Start("true")
         async with _time_limit():
@@ -67,9 +67,9 @@ class Kubernetes:
             # This is first needed when a Pod already runs.
             await self._kubectl.require(namespace, "delete", "", "pods")
         cpus, memory_gb = objects.size_of(spec)
-        return [Offer("pod", spec.gpu, spec.gpu_count, 0.0, cpus=cpus, memory_gb=memory_gb, location=namespace)]
+        return [MachineOffer("pod", spec.gpu, spec.gpu_count, 0.0, cpus=cpus, memory_gb=memory_gb, location=namespace)]
 
-    async def create(self, offer: Offer, label: str, start: Start) -> Outcome:
+    async def create(self, offer: MachineOffer, label: str, start: Start) -> Outcome:
         """The Pod comes before its Secret, so that no Secret is ever without an owner."""
         is_sent, pod = False, None
         try:

@@ -20,7 +20,7 @@ UNNAMED_GAMES_RELEASES = ("0.1.", "0.2.")
 """The releases whose workers may not list their games. A 0.2 worker registers again soon after an upgrade."""
 
 
-class Offer(NamedTuple):
+class WorkerOffer(NamedTuple):
     """The games, secrets and permission to run code that a worker has registered."""
 
     allows_code: bool
@@ -35,7 +35,7 @@ class Offer(NamedTuple):
 
 
 @lru_cache(maxsize=256)
-def offer_of(packed: bytes) -> Offer:
+def offer_of(packed: bytes) -> WorkerOffer:
     """Decode the games that a worker offers. Raises ValueError if the data is invalid."""
     given = unpack_map(packed)
     types = given.get("types", {})
@@ -47,7 +47,7 @@ def offer_of(packed: bytes) -> Offer:
     if not isinstance(secrets, list) or not all(isinstance(name, str) for name in secrets):
         raise ValueError("not a list of secret names")
     by_type = {work_type: frozenset(names) for work_type, names in types.items()}
-    return Offer(given.get("code") is True, by_type, given.get("first_release") is True, frozenset(secrets))
+    return WorkerOffer(given.get("code") is True, by_type, given.get("first_release") is True, frozenset(secrets))
 
 
 def offer_fault(packed: bytes) -> str | None:

@@ -1,1 +1,1 @@
-"""The deciders of training's commands, and its followers of the queue."""
+"""The deciders of training's commands, and its hooks on the queue."""

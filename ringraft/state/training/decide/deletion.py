@@ -116,8 +116,8 @@ def why_not(tables: TrainingTables, op: ops.DeleteRuns, at: EntryContext) -> Rej
     if (refusal := _why_in_use(tables, keys, op.game)) is not None:
         return Rejected("conflict", refusal)
     for key in sorted(keys):
-        for follower in (other for other in trainers_on(tables, key) if other not in keys):
-            if isinstance(takeover := branch.set_games_from(tables, ops.SetGamesFrom(follower, ""), at), Rejected):
+        for dependent in (other for other in trainers_on(tables, key) if other not in keys):
+            if isinstance(takeover := branch.set_games_from(tables, ops.SetGamesFrom(dependent, ""), at), Rejected):
                 return takeover
     return None
 
@@ -298,8 +298,8 @@ def _next_step(tables: TrainingTables, deletion: DeletionRecord, key: str, at: E
         return names or _without_generations(tables, key)
     if key in tables.costs and tables.costs[key].holdings:
         return Rejected("conflict", f"{key} has a running attempt, which its deletion waits for")
-    if followers := trainers_on(tables, key):
-        return _records_of(branch.set_games_from(tables, ops.SetGamesFrom(followers[0], ""), at))
+    if dependents := trainers_on(tables, key):
+        return _records_of(branch.set_games_from(tables, ops.SetGamesFrom(dependents[0], ""), at))
     if records := _with_remains(tables, key, deletions.remains_of(key, deletion.number)):
         return records
     records = _without_own_records(tables, key) | (_without_variant(tables, key) if deletion.game else {})

@@ -57,7 +57,7 @@ def by_loop(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEv
     return [*found.values()]
 
 
-class LoopFollower(LoopChanges):
+class LoopHook(LoopChanges):
     """Collects what follows from the changes to one loop's items."""
 
     @classmethod

@@ -1,6 +1,6 @@
-"""How the other subjects follow the queue: fixed lists, whose order is part of the replicated rules.
+"""The hooks by which other subjects react to the queue. Their order is part of the replicated rules.
 
-After a decision has changed items, ``machine`` asks each follower in turn. It installs one's decision before it asks
+After a decision has changed items, ``machine`` asks each hook in turn. It installs one's decision before it asks
 the next.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from ringraft.state.legacy.loops import FailingFollower
+from ringraft.state.legacy.loops import FailingLoopHook
 from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.notices import decide as notice
 from ringraft.state.queue.decide import copies, reservations
@@ -19,19 +19,19 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import books, placement
 from ringraft.state.training.datasets import DATASETS_SINCE
 from ringraft.state.training.decide import campaign, cost, dataset, generation, pace
-from ringraft.state.training.decide.loop_items import LoopFollower, by_loop
+from ringraft.state.training.decide.loop_items import LoopHook, by_loop
 from ringraft.state.training.generations import GENERATIONS_SINCE
 from ringraft.state.training.loops import CONTROLLER_SINCE
 
 
-class Follower(NamedTuple):
+class Hook(NamedTuple):
     needs: str
     """The tag of a record without which it has nothing to do; empty if there is none."""
     select: Callable[[Tables, list[Change], Sequence[PendingEvent]], Sequence[Any]]
     """Picks from a decision's changes and events one argument for each call of ``decide``. It must not fail."""
     decide: Callable[[Tables, Any, EntryContext], Decision | None]
-    is_followed: bool = False
-    """Whether its decisions are installed whole, and followed in turn. Otherwise they have only ``records``."""
+    triggers_hooks: bool = False
+    """Whether its decisions are installed whole, and run the hooks again. Otherwise they have only ``records``."""
 
 
 def ended_or_retried(_: Tables, changes: list[Change], __: Sequence[PendingEvent]) -> Sequence[Any]:
@@ -41,24 +41,24 @@ def ended_or_retried(_: Tables, changes: list[Change], __: Sequence[PendingEvent
 
 
 def follow_loop(tables: Tables, changes: Sequence[Change], at: EntryContext) -> Decision | None:
-    follower = LoopFollower if tables.version >= CONTROLLER_SINCE else FailingFollower
-    return follower.follow(tables, changes, at)
+    hook = LoopHook if tables.version >= CONTROLLER_SINCE else FailingLoopHook
+    return hook.follow(tables, changes, at)
 
 
-EARLY_FOLLOWERS = (Follower("dataset", dataset.new_trainings, dataset.follow_training),)
-"""They follow only a decision that adds items, and before its own records are installed, which take precedence."""
+EARLY_HOOKS = (Hook("dataset", dataset.new_trainings, dataset.follow_training),)
+"""They run only for a decision that adds items, and before its own records are installed, which take precedence."""
 
-FOLLOWERS = (
-    Follower("", cost.metered, cost.follow),
-    Follower("", pace.completed, pace.follow),
-    Follower("", pace.whole_runs, pace.follow_run),
-    Follower("receiver", ended_or_retried, notice.follow_items),
-    Follower("receiver", notice.ends_of_loops, notice.follow_loop),
-    Follower("campaign", ended_or_retried, campaign.follow, is_followed=True),
-    Follower("", by_loop, follow_loop, is_followed=True),
-    Follower("dataset", placement.placed, placement.follow, is_followed=True),
-    Follower("copy", copies.ended_leases, copies.follow, is_followed=True),
-    Follower("ancestry", books.unnumbered, books.follow, is_followed=True),
+HOOKS = (
+    Hook("", cost.metered, cost.follow),
+    Hook("", pace.completed, pace.follow),
+    Hook("", pace.whole_runs, pace.follow_run),
+    Hook("receiver", ended_or_retried, notice.follow_items),
+    Hook("receiver", notice.ends_of_loops, notice.follow_loop),
+    Hook("campaign", ended_or_retried, campaign.follow, triggers_hooks=True),
+    Hook("", by_loop, follow_loop, triggers_hooks=True),
+    Hook("dataset", placement.placed, placement.follow, triggers_hooks=True),
+    Hook("copy", copies.ended_leases, copies.follow, triggers_hooks=True),
+    Hook("ancestry", books.unnumbered, books.follow, triggers_hooks=True),
 )
 
 UPGRADES: tuple[tuple[int, Callable[[Tables, EntryContext], Decision]], ...] = (
@@ -70,8 +70,8 @@ UPGRADES: tuple[tuple[int, Callable[[Tables, EntryContext], Decision]], ...] = (
 """(command version, the records that change when the voters agree on it)."""
 
 
-def concerns_followers(tables: Tables, changes: list[Change]) -> bool:
-    """Whether any follower may have something to do. The writes of a plain queue stop here."""
+def concerns_hooks(tables: Tables, changes: list[Change]) -> bool:
+    """Whether any hook may have something to do. The writes of a plain queue stop here."""
     if tables.campaigns or tables.receivers or tables.copies:
         return True
     for _, item in changes:
