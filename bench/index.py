@@ -34,7 +34,7 @@ from ringraft.duties.retention import Retention
 from ringraft.state.records import GamesPageRecord, VolumeRecord
 from ringraft.state.training import pages
 from ringraft.state.training.totals import Totals
-from ringraft.state.training.volumes import VOLUME_PAGES_MAX, Summing
+from ringraft.state.training.volumes import VOLUME_PAGES_MAX, SummaryBuilder
 
 T = TypeVar("T")
 FILE_BYTES: Final = 90_000
@@ -77,7 +77,7 @@ def pages_of(first: int, end: int) -> Iterator[GamesPageRecord]:
 
 def volume_bytes() -> tuple[int, float, float]:
     """The files in a full volume with origins, and for each the bytes of the volume and of its record's summary."""
-    chance, made, summing = random.Random(1), [GamesPageRecord("g", 0, Totals(), b"")], Summing()
+    chance, made, summing = random.Random(1), [GamesPageRecord("g", 0, Totals(), b"")], SummaryBuilder()
     for number in range(1 << 20):
         model = name_of(number // 6000)
         origin = pages.Origin(f"loop-1f3a9c2e-play-{9_000_000 + number}", f"cheap-{number % WORKERS:06x}", model, 1, 1)

@@ -131,7 +131,7 @@ scaling:                   # read by the leader, so set it on every voter
   idle_s: 900              # how long a worker must be unneeded before it is drained
   label: rented            # only workers with this key in worker.capabilities.labels are removed
   credentials: {}          # PROVIDER: the file with its API key, for pools. The providers with a key are vast and runpod
-  endpoints: {}            # PROVIDER: the URL of its API, in place of the provider's own; for a stand-in or a proxy
+  endpoints: {}            # PROVIDER: the URL of its API, in place of the provider's own; for a mock or a proxy
 
 lease:
   default_s: 30            # default lease duration; three renewals fit with room for a failover. cluster-wide

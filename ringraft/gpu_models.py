@@ -8,10 +8,10 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.state.gpu_names import is_named, parse_gpu_name
 
-__all__ = ["Card", "card", "is_named", "is_other_vendor", "memory_gb", "nominal_gb", "with_memory"]
+__all__ = ["GpuModel", "find_model", "is_named", "is_other_vendor", "memory_gb", "nominal_gb", "with_memory"]
 
 
-class Card(NamedTuple):
+class GpuModel(NamedTuple):
     """The specification of a GPU model."""
 
     vram_gb: float
@@ -22,41 +22,101 @@ class Card(NamedTuple):
     """Other memory sizes that are sold under the same model name."""
 
 
-CARDS: Final = {
+MODELS: Final = {
     # GeForce
-    "1080ti": Card(11, 11), "2060": Card(6, 26, (12,)), "2070": Card(8, 30), "2080": Card(8, 40),
-    "2080ti": Card(11, 54, (22,)), "titanrtx": Card(24, 130), "titanv": Card(12, 110),
-    "3060": Card(12, 26, (8,)), "3060ti": Card(8, 32), "3070": Card(8, 41), "3070ti": Card(8, 43),
-    "3080": Card(10, 60, (12, 20)), "3080ti": Card(12, 68), "3090": Card(24, 71), "3090ti": Card(24, 80),
-    "4060": Card(8, 30), "4060ti": Card(8, 44, (16,)), "4070": Card(12, 58), "4070super": Card(12, 71),
-    "4070ti": Card(12, 80), "4070tisuper": Card(16, 88), "4080": Card(16, 98), "4080super": Card(16, 104),
-    "4090d": Card(24, 147, (48,)), "4090": Card(24, 165, (48,)),
-    "5060": Card(8, 38), "5060ti": Card(8, 47, (16,)), "5070": Card(12, 62), "5070ti": Card(16, 88),
-    "5080": Card(16, 113), "5090": Card(32, 210),
+    "1080ti": GpuModel(11, 11),
+    "2060": GpuModel(6, 26, (12,)),
+    "2070": GpuModel(8, 30),
+    "2080": GpuModel(8, 40),
+    "2080ti": GpuModel(11, 54, (22,)),
+    "titanrtx": GpuModel(24, 130),
+    "titanv": GpuModel(12, 110),
+    "3060": GpuModel(12, 26, (8,)),
+    "3060ti": GpuModel(8, 32),
+    "3070": GpuModel(8, 41),
+    "3070ti": GpuModel(8, 43),
+    "3080": GpuModel(10, 60, (12, 20)),
+    "3080ti": GpuModel(12, 68),
+    "3090": GpuModel(24, 71),
+    "3090ti": GpuModel(24, 80),
+    "4060": GpuModel(8, 30),
+    "4060ti": GpuModel(8, 44, (16,)),
+    "4070": GpuModel(12, 58),
+    "4070super": GpuModel(12, 71),
+    "4070ti": GpuModel(12, 80),
+    "4070tisuper": GpuModel(16, 88),
+    "4080": GpuModel(16, 98),
+    "4080super": GpuModel(16, 104),
+    "4090d": GpuModel(24, 147, (48,)),
+    "4090": GpuModel(24, 165, (48,)),
+    "5060": GpuModel(8, 38),
+    "5060ti": GpuModel(8, 47, (16,)),
+    "5070": GpuModel(12, 62),
+    "5070ti": GpuModel(16, 88),
+    "5080": GpuModel(16, 113),
+    "5090": GpuModel(32, 210),
     # Laptops
-    "3060laptop": Card(6, 22), "3070laptop": Card(8, 32), "3080laptop": Card(8, 38, (16,)),
-    "4050laptop": Card(6, 18), "4060laptop": Card(8, 23), "4070laptop": Card(8, 31), "4080laptop": Card(12, 49),
-    "4090laptop": Card(16, 66), "5080laptop": Card(16, 70), "5090laptop": Card(24, 90),
+    "3060laptop": GpuModel(6, 22),
+    "3070laptop": GpuModel(8, 32),
+    "3080laptop": GpuModel(8, 38, (16,)),
+    "4050laptop": GpuModel(6, 18),
+    "4060laptop": GpuModel(8, 23),
+    "4070laptop": GpuModel(8, 31),
+    "4080laptop": GpuModel(12, 49),
+    "4090laptop": GpuModel(16, 66),
+    "5080laptop": GpuModel(16, 70),
+    "5090laptop": GpuModel(24, 90),
     # Workstations
-    "a2000": Card(6, 32, (12,)), "a4000": Card(16, 77), "a4500": Card(20, 95), "a5000": Card(24, 111),
-    "a6000": Card(48, 155), "2000ada": Card(16, 48), "4000ada": Card(20, 107), "4500ada": Card(24, 158),
-    "5000ada": Card(32, 261), "5880ada": Card(48, 277), "6000ada": Card(48, 364),
-    "pro4000": Card(24, 160), "pro4500": Card(32, 210), "pro5000": Card(48, 260, (72,)), "pro6000": Card(96, 500),
+    "a2000": GpuModel(6, 32, (12,)),
+    "a4000": GpuModel(16, 77),
+    "a4500": GpuModel(20, 95),
+    "a5000": GpuModel(24, 111),
+    "a6000": GpuModel(48, 155),
+    "2000ada": GpuModel(16, 48),
+    "4000ada": GpuModel(20, 107),
+    "4500ada": GpuModel(24, 158),
+    "5000ada": GpuModel(32, 261),
+    "5880ada": GpuModel(48, 277),
+    "6000ada": GpuModel(48, 364),
+    "pro4000": GpuModel(24, 160),
+    "pro4500": GpuModel(32, 210),
+    "pro5000": GpuModel(48, 260, (72,)),
+    "pro6000": GpuModel(96, 500),
     # Data centres
-    "p100": Card(16, 19, (12,)), "p40": Card(24, 12), "t4": Card(16, 65), "v100": Card(16, 125), "v100s": Card(32, 130),
-    "l4": Card(24, 121), "l20": Card(48, 120), "l40": Card(48, 181), "l40s": Card(48, 362),
-    "a2": Card(16, 18), "a10": Card(24, 125), "a10g": Card(24, 70), "a16": Card(16, 18), "a30": Card(24, 165),
-    "a40": Card(48, 150), "a100": Card(40, 312), "a800": Card(40, 312),
-    "h20": Card(96, 148, (141,)), "h100": Card(80, 989, (94, 96)), "h800": Card(80, 989, (94,)), "h200": Card(141, 989),
-    "b200": Card(180, 2250), "b300": Card(288, 2250),
+    "p100": GpuModel(16, 19, (12,)),
+    "p40": GpuModel(24, 12),
+    "t4": GpuModel(16, 65),
+    "v100": GpuModel(16, 125),
+    "v100s": GpuModel(32, 130),
+    "l4": GpuModel(24, 121),
+    "l20": GpuModel(48, 120),
+    "l40": GpuModel(48, 181),
+    "l40s": GpuModel(48, 362),
+    "a2": GpuModel(16, 18),
+    "a10": GpuModel(24, 125),
+    "a10g": GpuModel(24, 70),
+    "a16": GpuModel(16, 18),
+    "a30": GpuModel(24, 165),
+    "a40": GpuModel(48, 150),
+    "a100": GpuModel(40, 312),
+    "a800": GpuModel(40, 312),
+    "h20": GpuModel(96, 148, (141,)),
+    "h100": GpuModel(80, 989, (94, 96)),
+    "h800": GpuModel(80, 989, (94,)),
+    "h200": GpuModel(141, 989),
+    "b200": GpuModel(180, 2250),
+    "b300": GpuModel(288, 2250),
     # Modules with a Grace CPU. The GB10 shares its memory with the CPU.
-    "gh200": Card(96, 989, (144,)), "gb200": Card(186, 2500), "gb300": Card(288, 2500), "gb10": Card(128, 125),
+    "gh200": GpuModel(96, 989, (144,)),
+    "gb200": GpuModel(186, 2500),
+    "gb300": GpuModel(288, 2500),
+    "gb10": GpuModel(128, 125),
     # AMD
-    "mi300x": Card(192, 1307),
-}  # fmt: skip
+    "mi300x": GpuModel(192, 1307),
+}
 """The known GPUs, keyed by the model name that ``parse_gpu_name`` returns."""
 
-NVL_CARDS: Final = {"h100": Card(94, 835), "h800": Card(94, 835), "h200": Card(141, 835)}
+NVL_MODELS: Final = {"h100": GpuModel(94, 835), "h800": GpuModel(94, 835), "h200": GpuModel(141, 835)}
 MIG_SLICES: Final = 7
 """The number of compute slices into which MIG (Multi-Instance GPU) can divide a data-centre GPU."""
 MODULES_WITH_CPU: Final = ("gh200", "gb200", "gb300")
@@ -71,18 +131,18 @@ USUAL_RESERVED_SHARE: Final = 0.07
 """The memory of an unknown NVIDIA GPU is rounded up to a common size if it is at most this fraction smaller."""
 
 
-def card(name: str) -> Card | None:
+def find_model(name: str) -> GpuModel | None:
     """Look up a GPU's model, ignoring trailing words of the name. Return None if it is unknown."""
     parsed = parse_gpu_name(name)
-    if parsed.mig and parsed.memory_gb and parsed.model in CARDS:
+    if parsed.mig and parsed.memory_gb and parsed.model in MODELS:
         compute_slices = int(re.split("[cg]", parsed.mig)[0])
-        return Card(parsed.memory_gb, CARDS[parsed.model].speed * compute_slices / MIG_SLICES)
-    if "nvl" in parsed.forms and parsed.model in NVL_CARDS:
-        return NVL_CARDS[parsed.model]
-    if parsed.model in CARDS or parsed.model.endswith("laptop"):
-        return CARDS.get(parsed.model)
+        return GpuModel(parsed.memory_gb, MODELS[parsed.model].speed * compute_slices / MIG_SLICES)
+    if "nvl" in parsed.forms and parsed.model in NVL_MODELS:
+        return NVL_MODELS[parsed.model]
+    if parsed.model in MODELS or parsed.model.endswith("laptop"):
+        return MODELS.get(parsed.model)
     shorter = re.sub(r"[\W_]+[^\W_]+[\W_]*$", "", name)
-    return None if shorter == name else card(shorter)
+    return None if shorter == name else find_model(shorter)
 
 
 def is_other_vendor(name: str) -> bool:
@@ -92,7 +152,7 @@ def is_other_vendor(name: str) -> bool:
 
 def memory_gb(name: str) -> float | None:
     """Return a GPU's memory size from its name (``A100-SXM4-80GB``) or from the table. None if it is unknown."""
-    parsed, known = parse_gpu_name(name), card(name)
+    parsed, known = parse_gpu_name(name), find_model(name)
     if parsed.mig is not None:
         return parsed.memory_gb if parsed.mig else None
     if known is None:
@@ -103,7 +163,7 @@ def memory_gb(name: str) -> float | None:
 
 def nominal_gb(name: str, found_gb: float) -> float:
     """Round the memory that the driver reports up to the nominal size: 80 for an H100 that reports 79.6."""
-    known, named_gb = card(name), memory_gb(name)
+    known, named_gb = find_model(name), memory_gb(name)
     sizes = [*(() if named_gb is None else (named_gb,)), *(known.other_sizes_gb if known else ())]
     near = [size for size in sizes if (1 - RESERVED_SHARE) * size <= found_gb <= size]
     if not sizes and NVIDIA.search(name):

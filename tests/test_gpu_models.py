@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from ringraft.api.server.verbs import capabilities
-from ringraft.gpu_models import card, memory_gb, nominal_gb
+from ringraft.gpu_models import find_model, memory_gb, nominal_gb
 from ringraft.state.matching import mismatch
 from ringraft.worker.machine.gpu_detection import detect
 
@@ -29,7 +29,7 @@ def test_memory_size_is_derived_from_the_gpu_name(name: str, size_gb: float | No
 
 
 def test_the_longest_known_model_name_matches() -> None:
-    l40, l40s = card("L40"), card("NVIDIA L40S")
+    l40, l40s = find_model("L40"), find_model("NVIDIA L40S")
     assert l40 is not None and l40s is not None and l40.speed < l40s.speed
 
 

@@ -40,13 +40,13 @@ def main(
     gpu_faults: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Serve a stand-in for a provider until Ctrl-C. Its machines are processes on this one, with made-up GPUs."""
+    """Serve a mock of a provider until Ctrl-C. Its machines are processes on this one, with made-up GPUs."""
     if gpu_faults and COMPILER is None:
         raise click.UsageError("--gpu-fault needs a C compiler named cc; install gcc")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         with (
-            tempfile.TemporaryDirectory(prefix="ringraft-stand-in-") as directory,
+            tempfile.TemporaryDirectory(prefix="ringraft-mock-") as directory,
             stand_in(provider, Path(directory), port=port) as server,
         ):
             server.market.fault_rate, server.market.list_delay_s = fault_rate, list_delay_s

@@ -1,4 +1,4 @@
-"""A stand-in for NVIDIA's driver, which the real pynvml and programs load. Its cards can fail at any time."""
+"""A mock of NVIDIA's driver, which the real pynvml and programs load. Its GPUs can fail at any time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NVML, CUDA = "libnvidia-ml.so.1", "libcuda.so.1"
 
 class GpuFault(StrEnum):
     HANG = "hang"
-    """No call of NVML returns, nor of CUDA on this card."""
+    """No call of NVML returns, nor of CUDA on this GPU."""
     CUDA = "cuda"
     """``cuInit`` fails. NVML and the programs that already run go on working."""
     CUDA_HANG = "cuda_hang"
@@ -26,7 +26,7 @@ class GpuFault(StrEnum):
     CORRUPT = "corrupt"
     """The memory changes what is written to it."""
     OTHER = "other"
-    """The card is a slower model than the offer said."""
+    """The GPU is a slower model than the offer said."""
 
 
 def build(directory: Path) -> Path:
@@ -40,7 +40,7 @@ def build(directory: Path) -> Path:
 
 
 class Driver:
-    """The cards of one machine. A process sees them if it starts with ``environment``."""
+    """The GPUs of one machine. A process sees them if it starts with ``environment``."""
 
     def __init__(self, libraries: Path, directory: Path, name: str, vram_gb: int, count: int) -> None:
         self.environment = {"LD_LIBRARY_PATH": str(libraries), "CUDA_STAND_IN": str(directory)}
@@ -52,7 +52,7 @@ class Driver:
             self.set(None, index)
 
     def set(self, fault: GpuFault | None, index: int = 0) -> None:
-        """Give a card a fault, or repair it."""
+        """Give a GPU a fault, or repair it."""
         new = self._directory / "new"
         new.write_text(f"{self.uuids[index]}\n{self._mib}\n{fault or 'none'}\n{self._name}\n")
         new.replace(self._directory / str(index))

@@ -1,4 +1,4 @@
-"""What both stand-ins share: the GPUs for rent, the rented machines and their processes, and the faults."""
+"""What both mocks share: the GPUs for rent, the rented machines and their processes, and the faults."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 import psutil
 
 from chaos.providers.driver import COMPILER, Driver, GpuFault, build
-from ringraft.pools.providers.rest import STAND_IN_KEY_PREFIX
+from ringraft.pools.providers.rest import MOCK_KEY_PREFIX
 
 PASSED_VARIABLES = ("PATH", "LANG", "PIP_", "SSL_CERT_", "REQUESTS_CA_BUNDLE")
 """Prefixes of the variables that a machine inherits, so that it finds Python and its package index."""
@@ -112,7 +112,7 @@ class Market:
     def __init__(self, directory: Path | None, now_s: Callable[[], float] = time.monotonic) -> None:
         """Each machine gets a folder in ``directory``. Without one, machines run nothing."""
         self.directory, self.now_s = directory, now_s
-        self.key = f"{STAND_IN_KEY_PREFIX}-{secrets.token_hex(16)}"
+        self.key = f"{MOCK_KEY_PREFIX}-{secrets.token_hex(16)}"
         self.user_id: int | None = secrets.randbelow(10**6)
         """None if the key may not read its user."""
         self.rentals: dict[int, Rental] = {}
@@ -217,7 +217,7 @@ class Market:
 def _adapted(script: str, rental: Rental, shared: Path) -> str:
     """Let a pool's start command install the release once for all machines.
 
-    A machine without the driver's stand-in declares its GPUs, which a worker trusts where NVIDIA's library is missing.
+    A machine without the driver's mock declares its GPUs, which a worker trusts where NVIDIA's library is missing.
     """
     key = "worker.capabilities="
     given = [word.removeprefix(key) for word in shlex.split(script) if word.startswith(key)]

@@ -1,4 +1,4 @@
-"""Serves a stand-in on loopback from a thread, checks keys, injects the faults and records what was said."""
+"""Serves a mock on loopback from a thread, checks keys, injects the faults and records what was said."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Exchange:
 
 
 class StandIn:
-    """A running stand-in."""
+    """A running mock."""
 
     def __init__(self, provider: str, market: Market, key_file: Path) -> None:
         self.provider, self.market, self.key_file = provider, market, key_file
@@ -124,7 +124,7 @@ class StandIn:
 
 @contextlib.contextmanager
 def stand_in(provider: str, directory: Path, *, boots: bool = True, port: int = 0) -> Iterator[StandIn]:
-    """Run a stand-in for ``vast`` or ``runpod``. Its machines end with it; without ``boots`` they run nothing."""
+    """Run a mock of ``vast`` or ``runpod``. Its machines end with it; without ``boots`` they run nothing."""
     market = Market(directory / "machines" if boots else None)
     directory.mkdir(parents=True, exist_ok=True)
     server = StandIn(provider, market, directory / f"{provider}.key")
@@ -132,7 +132,7 @@ def stand_in(provider: str, directory: Path, *, boots: bool = True, port: int = 
     server.key_file.touch(mode=0o600)
     server.key_file.write_text(market.key + "\n")
     with contextlib.closing(asyncio.new_event_loop()) as loop:
-        thread = threading.Thread(target=loop.run_forever, name="stand-in", daemon=True)
+        thread = threading.Thread(target=loop.run_forever, name="mock", daemon=True)
         thread.start()
         try:
             runner = asyncio.run_coroutine_threadsafe(server.listen(port), loop).result()

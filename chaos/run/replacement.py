@@ -181,7 +181,7 @@ class _Run:
                 await Admin(client).backup(pieces.append, {}, stall_s=STALL_S)
                 await asyncio.to_thread(path.write_bytes, b"".join(pieces))
                 with FileCopies.for_writing(files_dir) as copies:
-                    await backup_files.download(client, await backup_files.Wanted.of(path), copies)
+                    await backup_files.download(client, await backup_files.ReferencedFiles.of(path), copies)
             return True
 
         async def has_left() -> bool:
@@ -249,7 +249,7 @@ class _Run:
 
     async def _check_backup(self, path: Path, before: History, name: str, files_at: Path | backups.Backup) -> None:
         """A restored cluster must have the history, and every file that its state needs."""
-        wanted = await backup_files.Wanted.of(path)
+        wanted = await backup_files.ReferencedFiles.of(path)
         needed = {sha256 for one in await lacking(wanted.tables, lambda _: True) for sha256 in one.files}
         if not needed:
             raise NotSettled(f"{name} refers to no files")

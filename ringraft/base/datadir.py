@@ -68,7 +68,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class Whereabouts:
+class DirectoryLocation:
     """Where a data directory is in use. A copy has the same contents, so only this tells it from the original."""
 
     data_id: str
@@ -117,10 +117,10 @@ class DataDirectory:
         lock = os.fstat(self._lock)
         return _hashed(identity.data_id, _boot_id(), lock.st_dev, lock.st_ino)
 
-    def whereabouts(self, identity: Identity, address: str) -> Whereabouts:
+    def whereabouts(self, identity: Identity, address: str) -> DirectoryLocation:
         machine = MACHINE_ID_FILE.read_bytes().hex() if os.access(MACHINE_ID_FILE, os.R_OK) else ""
         location = _hashed(machine, bytes(self.path.resolve()).hex(), os.fstat(self._lock).st_ino, address)
-        return Whereabouts(identity.data_id, location, _hashed(_boot_id()))
+        return DirectoryLocation(identity.data_id, location, _hashed(_boot_id()))
 
     def reset_at_start(self) -> None:
         """Durably mark the directory to be emptied at the next start."""

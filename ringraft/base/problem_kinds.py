@@ -68,7 +68,7 @@ class Kind(StrEnum):
         Area.NODES,
         "A resource limit is set on workers that cannot create cgroups.",
     )
-    GPU_WITHDRAWN = "gpu_withdrawn", Area.NODES, "A worker does not offer a faulty card."
+    GPU_WITHDRAWN = "gpu_withdrawn", Area.NODES, "A worker does not offer a faulty GPU."
     GPUS_UNUSED = "gpus_unused", Area.NODES, "Programs have left their GPUs idle for {unused_minutes:g} minutes."
     IDLE_GPUS = "idle_gpus", Area.NODES, "GPUs with a price have been idle for `notify.idle_s`."
     NODES_DRAINED = "nodes_drained", Area.NODES, "Somebody has drained these nodes."

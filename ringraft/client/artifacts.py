@@ -218,7 +218,7 @@ class _OutputDownload:
         if not await self._fetch(sha256, fetched, None):
             return False
         listing = await asyncio.to_thread(saved_output.read_listing, fetched)
-        lacking = await asyncio.to_thread(self._lacking, listing.files)
+        lacking = await asyncio.to_thread(self._find_missing, listing.files)
         targets = {scratch / str(number): file for number, file in enumerate(lacking.values())}
         by_pack = await asyncio.to_thread(saved_output.create_files, targets)
         self._done_bytes, self._total_bytes = 0, sum(listing.packs.get(pack, 0) for pack in by_pack)
@@ -234,7 +234,7 @@ class _OutputDownload:
         await asyncio.to_thread(self._install, whole)
         return not broken
 
-    def _lacking(self, files: Iterable[SavedFile]) -> dict[Artifact, SavedFile]:
+    def _find_missing(self, files: Iterable[SavedFile]) -> dict[Artifact, SavedFile]:
         """Give each file its path, and return those that are not there yet."""
         files = saved_output.distinct(files)
         names, lacking = saved_output.result_names((file.name, file.sha256) for file in files), {}

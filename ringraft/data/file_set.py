@@ -24,12 +24,12 @@ class FileSet(Set[str]):
     def update(self, names: Iterable[str]) -> None:
         """A name of another length is no file's, and is left out."""
         for sha256 in (one for one in names if len(one) == 2 * NAME_BYTES):
-            if not _has(shard := self._shards[hash(sha256) % SHARDS], name := bytes.fromhex(sha256)):
+            if not _contains(shard := self._shards[hash(sha256) % SHARDS], name := bytes.fromhex(sha256)):
                 shard += name
 
     def __contains__(self, sha256: object) -> bool:
         shard = self._shards.get(hash(sha256) % SHARDS)
-        return shard is not None and isinstance(sha256, str) and _has(shard, bytes.fromhex(sha256))
+        return shard is not None and isinstance(sha256, str) and _contains(shard, bytes.fromhex(sha256))
 
     def __iter__(self) -> Iterator[str]:
         for shard in self._shards.values():
@@ -39,7 +39,7 @@ class FileSet(Set[str]):
         return sum(map(len, self._shards.values())) // NAME_BYTES
 
 
-def _has(shard: bytearray, name: bytes) -> bool:
+def _contains(shard: bytearray, name: bytes) -> bool:
     at = shard.find(name)
     while at > 0 and at % NAME_BYTES:
         at = shard.find(name, at + 1)

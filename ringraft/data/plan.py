@@ -114,7 +114,7 @@ class Plan:
 Rank = tuple[float, float, str]
 
 
-class _Best:
+class _TopFiles:
     """The ``count`` files of the highest rank."""
 
     def __init__(self, count: int) -> None:
@@ -164,8 +164,8 @@ class Planner:
         self._up = {name for name, site in sites.items() if site.is_up}
         short = {name: rules.spare_bytes - sites[name].room_bytes for name in sorted(self._up)}
         self._short = {name: bytes_ for name, bytes_ in short.items() if bytes_ > 0 and self._may_delete}
-        self._rarest = _Best(COPIES_PLANNED_MAX)
-        self._surplus = {name: _Best(max(1, REMOVALS_PLANNED_MAX // len(self._short))) for name in self._short}
+        self._rarest = _TopFiles(COPIES_PLANNED_MAX)
+        self._surplus = {name: _TopFiles(max(1, REMOVALS_PLANNED_MAX // len(self._short))) for name in self._short}
         self._copies: list[Copy] = []
         self._removals: list[Removal] = []
         self._only_here: dict[str, list[str]] = {}

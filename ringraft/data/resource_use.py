@@ -90,7 +90,7 @@ def findings(counters: Sequence[Counters], asked: ResourceAmounts) -> Iterator[R
     if (asked["cpus"] or 0) >= 2 and cpus <= ONE_THREAD_CPUS and not is_gpu_busy:
         detail = f"it uses {cpus:g} of its {asked['cpus']:g} CPUs, as a program with one thread does"
         yield {"code": "one_thread", "detail": f"{detail}; run more threads or processes, or ask for fewer CPUs"}
-    # A card's figure includes the other items on it, and an item with a part of one is not meant to fill it.
+    # A GPU's figure includes the other items on it, and an item with a part of one is not meant to fill it.
     if gpu_percent is not None and not is_gpu_busy and (asked["gpus"] or 0) >= 1:
         detail = f"its GPU is busy {gpu_percent:.0f}% of the time, so it probably waits for its data loader"
         advice = "give the loader more processes and CPUs" if gpu_percent else "check that the program uses the GPU"

@@ -104,7 +104,7 @@ class Piece:
 
 
 @dataclass(slots=True)
-class Wishes:
+class UploadOptions:
     """What an upload asks of the peer beyond storing the file."""
 
     renames: bool = False
@@ -379,7 +379,9 @@ class Transfers:
         await self.files.set_name(sha256, name)
         errors: dict[str, str] = {}
         ends_s = self._clock.monotonic_s() + PATIENCE_S
-        voters = await self._upload_to_voters(sha256, self._copies, errors, ends_s, Wishes(renames=name is not None))
+        voters = await self._upload_to_voters(
+            sha256, self._copies, errors, ends_s, UploadOptions(renames=name is not None)
+        )
         have = [peer.url for peer in voters]
         if not have and self._copies and needs_other:
             causes = _causes(errors) if errors else "no other voter is up"
@@ -388,7 +390,9 @@ class Transfers:
             others = [peer for peer in self._holders(sha256) if peer.url not in have]
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SEARCH_S):
-                    await asyncio.gather(*(self._upload(peer, sha256, {}, Wishes(renames=True)) for peer in others))
+                    await asyncio.gather(
+                        *(self._upload(peer, sha256, {}, UploadOptions(renames=True)) for peer in others)
+                    )
         return have
 
     def _distrust(self, peer: Peer, sha256: str) -> None:
@@ -411,7 +415,7 @@ class Transfers:
         """
         errors: dict[str, str] = {}
         ends_s, copies = self._clock.monotonic_s() + PATIENCE_S, 0
-        wishes = Wishes(replicates=self._copies > 1)
+        wishes = UploadOptions(replicates=self._copies > 1)
         if not self.is_durable and (first := await self._upload_to_voters(sha256, 1, errors, ends_s, wishes)):
             copies = 1 if self._copies <= 1 else wishes.copies or await self._have_replicated(first[0], sha256)
             if copies >= self._copies or copies >= len(_unique(self._targets(sha256))):
@@ -451,11 +455,11 @@ class Transfers:
         return 1
 
     async def _upload_to_voters(
-        self, sha256: str, wanted: int, errors: dict[str, str], ends_s: float, wishes: Wishes | None = None
+        self, sha256: str, wanted: int, errors: dict[str, str], ends_s: float, wishes: UploadOptions | None = None
     ) -> list[Peer]:
         """Upload to up to ``wanted`` voters and return those that hold the file. Retries end at ``ends_s``."""
         have: list[Peer] = []
-        wishes = wishes or Wishes()
+        wishes = wishes or UploadOptions()
         while True:
             targets = _unique((*have, *self._targets(sha256)))[len(have) :]
             silent = 0
@@ -468,7 +472,7 @@ class Transfers:
                 return have
             await asyncio.sleep(RETRY_S)
 
-    async def _upload(self, peer: Peer, sha256: str, errors: dict[str, str], wishes: Wishes) -> bool | None:
+    async def _upload(self, peer: Peer, sha256: str, errors: dict[str, str], wishes: UploadOptions) -> bool | None:
         """Upload to one peer.
 
         Returns whether it holds the file, or None without an answer. Errors go into ``errors``.
@@ -518,7 +522,7 @@ class Transfers:
             raise Refused(f"the peer sent only {len(piece)} bytes at offset {offset} of a file of {size} bytes")
         return Piece(piece, int(size), name, peer, is_from_store)
 
-    async def _upload_pieces(self, peer: Peer, sha256: str, wishes: Wishes, investment: Investment) -> None:
+    async def _upload_pieces(self, peer: Peer, sha256: str, wishes: UploadOptions, investment: Investment) -> None:
         name, file = await self.files.open_with_name(sha256)
         name = name and replace(name, renames=wishes.renames)
         with file:
@@ -542,7 +546,14 @@ class Transfers:
         raise Refused("the upload makes no progress, because the peer keeps requesting earlier offsets")
 
     async def _put(
-        self, peer: Peer, sha256: str, offset: int, size: int, piece: bytes, name: FileName | None, wishes: Wishes
+        self,
+        peer: Peer,
+        sha256: str,
+        offset: int,
+        size: int,
+        piece: bytes,
+        name: FileName | None,
+        wishes: UploadOptions,
     ) -> int:
         """Upload one piece. Returns the next offset, or ``size`` once the peer has the complete file."""
         path = f"/data/file/{sha256}"

@@ -18,7 +18,7 @@ from typing import Final
 
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.membership.base import Member, health_faults
-from ringraft.pools.demand import Peak, RunTimes, Wanted, gpu_of, survey, wanted
+from ringraft.pools.demand import Peak, RunTimes, WorkerDemand, gpu_of, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state.commands import DrainNode, UndrainNode
 from ringraft.state.matching import unpack_map
@@ -98,7 +98,7 @@ class Autoscaler(Duty):
         """True after logging that demand exceeds ``workers_max``."""
         self._removal_requested_s: dict[str, float] = {}
         """Time at which the program was asked to remove a node, by lower-case node id."""
-        self.last: Mapping[str, Wanted] = {}
+        self.last: Mapping[str, WorkerDemand] = {}
         """Demand by GPU model in the last round. Empty unless this node is the leader."""
 
     def applied(self, applied: Applied) -> None:

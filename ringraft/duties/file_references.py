@@ -166,7 +166,7 @@ def _kept_windows(tables: Tables, key: str) -> Iterator[_Window]:
             yield _Window(first, min(own_end, end + (end - first)), OTHER, f"generation {number} of {run}")
 
 
-class Needed(NamedTuple):
+class WindowPositions(NamedTuple):
     """The positions in a dataset that windows have."""
 
     first: int
@@ -179,7 +179,7 @@ class Needed(NamedTuple):
         return [name for name, window in self.queued.items() if window.start < end and first < window.stop]
 
 
-async def needed_of(tables: Tables, key: str) -> Needed:
+async def needed_of(tables: Tables, key: str) -> WindowPositions:
     queued, after_seq = {}, -1
     while page := list(islice(tables.items.after(after_seq), ITEMS_AT_ONCE)):
         for item in (one for one in page if one.spec.new.span is not None and one.state is not COMPLETED):
@@ -190,8 +190,10 @@ async def needed_of(tables: Tables, key: str) -> Needed:
         await asyncio.sleep(0)
     queued |= {window.by: range(window.first, window.end) for window in _kept_windows(tables, key)}
     if (dataset := tables.datasets.get(key)) is None:
-        return Needed(0, queued)
-    return Needed(min(datasets.window_start(tables, dataset, one).items for one in next_sizes(tables, dataset)), queued)
+        return WindowPositions(0, queued)
+    return WindowPositions(
+        min(datasets.window_start(tables, dataset, one).items for one in next_sizes(tables, dataset)), queued
+    )
 
 
 def next_sizes(tables: Tables, dataset: DatasetRecord) -> list[WindowSize]:

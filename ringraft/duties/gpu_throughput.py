@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from statistics import fmean, geometric_mean
 from typing import Any, Final
 
-from ringraft.gpu_models import card, memory_gb
+from ringraft.gpu_models import find_model, memory_gb
 from ringraft.state.matching import unpack_map
 from ringraft.state.records import NodeRecord
 from ringraft.state.tables import Tables
@@ -41,7 +41,7 @@ def speeds(tables: Tables, work_type: str) -> dict[str, float]:
 
 
 def _estimated_speed(node: NodeRecord) -> float:
-    return sum(one.speed for gpu in _gpus(node) if (one := card(gpu["name"]))) or PROCESSORS_SPEED
+    return sum(one.speed for gpu in _gpus(node) if (one := find_model(gpu["name"]))) or PROCESSORS_SPEED
 
 
 def _gpus(node: NodeRecord) -> Iterator[dict[str, Any]]:

@@ -75,14 +75,14 @@ class _Site:
 
 
 @dataclass(slots=True)
-class _Watch:
+class _PoolState:
     """What the leader remembers of one revision of a pool."""
 
     revision: int
     since_ms: int
     peak: Peak
     poll: Poll = field(default_factory=Poll)
-    shelf: pacing.Shelf = field(default_factory=pacing.Shelf)
+    shelf: pacing.OfferCache = field(default_factory=pacing.OfferCache)
     growth: Growth | None = None
     wanted_ms: int = 0
     vain_since_ms: int | None = None
@@ -117,7 +117,7 @@ class _Term:
     round_ms: int = 0
     away_since_ms: int | None = None
     sites: dict[str, _Site] = field(default_factory=dict)
-    pools: dict[str, _Watch] = field(default_factory=dict)
+    pools: dict[str, _PoolState] = field(default_factory=dict)
     campaigns: dict[ShapeKey, tuple[float, int]] = field(default_factory=dict)
     unwell: dict[str, tuple[str, int]] = field(default_factory=dict)
     lacking: dict[str, tuple[str, int]] = field(default_factory=dict)
@@ -144,9 +144,9 @@ class Pools(Duty):
         members: Callable[[], Mapping[str, Member]],
         provider_of: Callable[[Spec], Provider],
         join_target: Callable[[], JoinTarget],
-        stand_ins: Collection[str] = (),
+        mock_providers: Collection[str] = (),
     ) -> None:
-        """``stand_ins`` names the providers with an endpoint of their own, whose machines may run on this host."""
+        """``mock_providers`` names the providers with an endpoint of their own, whose machines may run on this host."""
         self._node_id = node_id
         self._address = address
         super().__init__(context)
@@ -154,7 +154,7 @@ class Pools(Duty):
         self._members = members
         self.provider_of = provider_of
         self.join_target = join_target
-        self._stand_ins = stand_ins
+        self._mock_providers = mock_providers
         self._activity = Activity()
         self._term: _Term | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -240,8 +240,8 @@ class Pools(Duty):
         term.pools = {name: one for name, one in term.pools.items() if name in tables.pools}
         for name, record in tables.pools.items():
             if name not in term.pools or term.pools[name].revision != record.revision:
-                term.pools[name] = _Watch(record.revision, now_ms, Peak(now_ms / 1000), wanted_ms=now_ms)
-                # Whoever has changed or resumed the pool may also have mended the access.
+                term.pools[name] = _PoolState(record.revision, now_ms, Peak(now_ms / 1000), wanted_ms=now_ms)
+                # Whoever has changed or resumed the pool may also have fixed the access.
                 if (poll := term.sites[record.order.site].poll).error is not None:
                     poll.ended_ms = None
         members = self._members()
@@ -323,7 +323,7 @@ class Pools(Duty):
         pools = {name for name, one in self._tables.pools.items() if one.order.site == order.site}
         return sum(one.pool in pools and not listing.covers(one) for one in self._tables.machines.values())
 
-    async def _search(self, watch: _Watch, provider: Provider, search: Search) -> None:
+    async def _search(self, watch: _PoolState, provider: Provider, search: Search) -> None:
         watch.shelf.offers = await provider.offers(search)
 
     # Giving back.
@@ -423,7 +423,7 @@ class Pools(Duty):
 
     def unreachable(self, provider: str) -> str:
         """Why the provider's machines could never join; empty if they might."""
-        return "" if provider in self._stand_ins else unreachable(provider, self.join_target())
+        return "" if provider in self._mock_providers else unreachable(provider, self.join_target())
 
     async def _rent(self, term: _Term, record: PoolRecord, node_id: str, rental: Rental) -> None:
         try:

@@ -138,7 +138,7 @@ class RunFiles:
         # The queue comes first, because an item leaves it only after it has reached the archive.
         after_seq = -1
         while items := list(islice(tables.items.after(after_seq), ITEMS_AT_ONCE)):
-            with_files = ((item, [*_files_of(item), *_of_dependencies(tables, item)]) for item in items)
+            with_files = ((item, [*_files_of(item), *_dependency_artifacts(tables, item)]) for item in items)
             for batch in self._of_items(with_files, singled_out):
                 yield batch
             after_seq = items[-1].spec.seq
@@ -340,7 +340,7 @@ def _files_of(item: Item) -> list[Batch]:
     return [batch for batch in batches if batch.files]
 
 
-def _of_dependencies(tables: Tables, item: Item) -> Iterator[Batch]:
+def _dependency_artifacts(tables: Tables, item: Item) -> Iterator[Batch]:
     """Yield the artifacts of the items that an unfinished item depends on, which its program may still fetch."""
     if item.end is not None:
         return

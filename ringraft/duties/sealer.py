@@ -100,7 +100,7 @@ class Sealer(Duty):
                 names = listed(needed.trainings_in(0, needed.first))
                 raise VolumeFault(f"the windows of {names} hold too many of them, until they have run or are cancelled")
             return False
-        end_position, summing = tables.game_pages[key, end].before.items, volumes.Summing()
+        end_position, summing = tables.game_pages[key, end].before.items, volumes.SummaryBuilder()
         for page in pages:
             summing.add(items_of(page))
             await asyncio.sleep(0)

@@ -17,7 +17,7 @@ import secrets
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from ringraft.base.datadir import Whereabouts
+from ringraft.base.datadir import DirectoryLocation
 from ringraft.consensus.base import NotLeader, ProposalError
 from ringraft.data.objects.layout import family_of
 from ringraft.data.objects.service import ObjectStore
@@ -44,7 +44,7 @@ class FolderLeft(Exception):
 class StoreOwner(Duty):
     """All but ``follow`` is for the leader. The methods raise FolderLeft, ProposalError and StoreFault."""
 
-    def __init__(self, context: DutyContext, store: ObjectStore, where: Whereabouts) -> None:
+    def __init__(self, context: DutyContext, store: ObjectStore, where: DirectoryLocation) -> None:
         super().__init__(context)
         self._store = store
         self._where = where

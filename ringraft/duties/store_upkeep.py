@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from ringraft.archive.store import ArchiveBusy, HistoryIncomplete
-from ringraft.base.datadir import Whereabouts
+from ringraft.base.datadir import DirectoryLocation
 from ringraft.consensus.base import NotLeader, ProposalError
 from ringraft.data.checkpoints import HEADER_BYTES_MAX, TRAINER_STATE, Origin
 from ringraft.data.file_set import FileSet
@@ -109,7 +109,7 @@ class StoreUpkeep(Duty):
         backup: Callable[[Container[bytes]], AsyncGenerator[Part, None]],
         settings: Settings,
         cache: Path,
-        where: Whereabouts,
+        where: DirectoryLocation,
     ) -> None:
         """``backup`` yields the parts of a backup (``rescue.live``). ``cache`` is a directory of its own."""
         self._store = store

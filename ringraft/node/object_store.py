@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ringraft.base.clock import Clock
-from ringraft.base.datadir import Identity, StartRefused, Whereabouts
+from ringraft.base.datadir import DirectoryLocation, Identity, StartRefused
 from ringraft.base.loops import Loops
 from ringraft.config import aws_variables
 from ringraft.data.objects.access import BadAccess, configured_access
@@ -73,7 +73,7 @@ def start_store(
     identity: Identity,
     loops: Loops,
     *,
-    where: Whereabouts,
+    where: DirectoryLocation,
 ) -> StoreUpkeep:
     """Start the loops that probe the store, move this voter's files to it, and do the leader's work on it."""
     assert isinstance(transfers, StoreTransfers)

@@ -198,7 +198,7 @@ class Voter:
             members=self._members,
             provider_of=partial(open_provider, credentials=settings.credentials, endpoints=settings.endpoints),
             join_target=join_target,
-            stand_ins=settings.endpoints.keys(),
+            mock_providers=settings.endpoints.keys(),
         )
 
     def _members(self) -> Mapping[str, Member]:

@@ -12,7 +12,7 @@ from ringraft.state.records import MachineRecord
 from ringraft.state.tables import Tables
 
 SAME_SHARE: Final = 0.75
-"""A card with this part of the promised memory and speed passes. Providers and drivers name cards differently."""
+"""A GPU with this part of the promised memory and speed passes. Providers and drivers name GPUs differently."""
 
 
 def shortfall(tables: Tables, machine: MachineRecord) -> str:
@@ -30,7 +30,7 @@ def _shortfall(promised: bytes, offered: bytes) -> str:
         return ""
     name, vram_gb = wanted[0]["name"], wanted[0].get("vram_gb") or UNKNOWN
     for gpu in gpus:
-        model, found = gpu_models.card(name), gpu_models.card(gpu["name"])
+        model, found = gpu_models.find_model(name), gpu_models.find_model(gpu["name"])
         if model is not None and found is not None and found.speed < SAME_SHARE * model.speed:
             return f"it was rented with {name}, and has {gpu['name']}"
         if vram_gb != UNKNOWN and (gpu.get("vram_gb") or UNKNOWN) < SAME_SHARE * vram_gb:

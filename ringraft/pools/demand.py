@@ -113,7 +113,7 @@ class Peak:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class WorkerDemand:
     """The number of workers of one GPU model that are needed, and the number that are available."""
 
     workers: int
@@ -181,9 +181,9 @@ class GpuClass:
         else:
             self.due += count
 
-    def wanted(self) -> Wanted:
+    def wanted(self) -> WorkerDemand:
         derived = self.pinned + _round_up(self.late / self.at_once)
-        return Wanted(max(derived, _round_up((self.late + self.due) / self.at_once)), self.there)
+        return WorkerDemand(max(derived, _round_up((self.late + self.due) / self.at_once)), self.there)
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +213,7 @@ def survey(
     return Survey(gpu_classes(tables, rates, unwell), nlargest(NEEDS_MAX, needs, key=lambda one: one.at_once))
 
 
-def wanted(found: Survey) -> dict[str, Wanted]:
+def wanted(found: Survey) -> dict[str, WorkerDemand]:
     """Return the numbers of needed and available workers by GPU model. Modifies ``found``."""
     classes, choices = found.classes, []
     for need in found.needs:

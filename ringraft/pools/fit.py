@@ -78,8 +78,11 @@ def capabilities_of(record: PoolRecord, pool: Pool, offer: MachineOffer) -> byte
     seen = unpack_map(record.sample[2]) if record.sample is not None else {}
     given: Mapping[str, Any] = pool.worker["capabilities"]
     # A provider that names neither the GPU nor its memory leaves them to be seen.
-    card = (seen.get("gpus") or [{}])[0]
-    gpu = {"name": offer.gpu or card.get("name", ""), "vram_gb": offer.vram_gb or card.get("vram_gb") or UNKNOWN}
+    reported_gpu = (seen.get("gpus") or [{}])[0]
+    gpu = {
+        "name": offer.gpu or reported_gpu.get("name", ""),
+        "vram_gb": offer.vram_gb or reported_gpu.get("vram_gb") or UNKNOWN,
+    }
     packed: bytes = msgpack.packb({
         "cpus": given.get("cpus") or offer.cpus or seen.get("cpus") or UNKNOWN,
         "gpus": given.get("gpus") or [gpu] * offer.gpu_count,

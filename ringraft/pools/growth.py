@@ -291,7 +291,7 @@ def _cheapest(plan: _Plan, work: Waiting | None, purpose: bytes) -> Rental | Gro
     if fitting is not None and (limit is None or micros(fitting[0].price_per_hour) <= limit):
         return Rental(*fitting, purpose)
     if fitting is not None:
-        return too_dear(spec.price_max_per_hour or 0, fitting[0])
+        return too_expensive(spec.price_max_per_hour or 0, fitting[0])
     if plan.offers and work is not None:
         return _unfit(work, hardware_refusal(purpose, plan.offers[0][1]) or "gpu")
     if plan.market.offers or plan.avoids_any:
@@ -304,7 +304,7 @@ def _cheapest(plan: _Plan, work: Waiting | None, purpose: bytes) -> Rental | Gro
     return no_offer(plan.pool)
 
 
-def too_dear(limit: float, cheapest: MachineOffer) -> GrowthObstacle:
+def too_expensive(limit: float, cheapest: MachineOffer) -> GrowthObstacle:
     price = dollars(math.ceil(round(cheapest.price_per_hour * 1000, 6)) / 1000)
     detail = f"there is no offer at {dollars(limit)} an hour or less, and the cheapest costs {price}"
     return GrowthObstacle("no_offer", detail, f"raise price_max_per_hour to {price[1:]}, or wait for prices to fall")

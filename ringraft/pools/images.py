@@ -95,7 +95,7 @@ def _old_python(image: str, torch: _Torch | None) -> str:
 def _cuda_warnings(spec: Spec, cuda: str, torch: _Torch | None) -> Iterator[str]:
     says = f"the image's name says CUDA {cuda}"
     if is_other_vendor(spec.gpu):
-        yield f"{says}, and its programs cannot use the {spec.gpu}; choose one for that card, such as a ROCm image"
+        yield f"{says}, and its programs cannot use the {spec.gpu}; choose one for that GPU, such as a ROCm image"
     model = parse_gpu_name(spec.gpu).model
     if advice := _cuda_advice(model, _numbers(cuda)):
         yield f"{says}, and its programs cannot use the {spec.gpu}; choose an image with {advice}"

@@ -407,7 +407,7 @@ class _Round:
         return failure(self._tables, machine, why, state)
 
     def _failed_gpus(self, machine: MachineRecord, why: str) -> MoveMachine:
-        """Unless the worker names a faulty card, the image may be what hides the GPUs on every host."""
+        """Unless the worker names a faulty GPU, the image may be what hides the GPUs on every host."""
         cause = self._seen.lacking.get(machine.node_id, ("", 0))[0]
         return failure(self._tables, machine, why, most=BAD_HOSTS_MAX if cause else FAILURES_MAX)
 

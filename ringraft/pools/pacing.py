@@ -77,7 +77,7 @@ class Quota:
 
 
 @dataclass(slots=True)
-class Shelf:
+class OfferCache:
     """The offers that a pool has fetched."""
 
     offers: list[MachineOffer] | None = None

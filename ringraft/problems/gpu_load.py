@@ -1,8 +1,8 @@
 """Finds the loops whose self-play holds GPUs and leaves them mostly idle, from the workers' reports.
 
-A card's *load* is the share of the time in which any kernel ran. It shows a slow start or a program that waits for the
-CPU, but a batch of 20 games can keep it as high as one of 256. Such a card draws less power. So does a small network on
-a large card, and therefore power counts only while the items are too small to fill a batch.
+A GPU's *load* is the share of the time in which any kernel ran. It shows a slow start or a program that waits for the
+CPU, but a batch of 20 games can keep it as high as one of 256. Such a GPU draws less power. So does a small network on
+a large GPU, and therefore power counts only while the items are too small to fill a batch.
 
 The samples are only in the leader's memory, so a new leader starts again.
 """
@@ -67,19 +67,19 @@ class SelfPlayLoads:
     def sample(self, tables: Tables, machines: Sequence[Machine], settings: NotifySettings) -> None:
         """Add one sample to each loop that plays now. Call it every ``LOOK_S``."""
         playing = _playing_items(tables)
-        cards_by_loop = _cards_by_loop(self._last_playing | playing, machines, settings)
+        samples_by_loop = _samples_by_loop(self._last_playing | playing, machines, settings)
         self._last_playing = playing
         count = min(SAMPLES_MAX, max(1, math.ceil(settings.idle_s / LOOK_S)))
         earlier, self._by_loop = self._by_loop, {}
-        for loop_id in earlier.keys() | cards_by_loop.keys():
+        for loop_id in earlier.keys() | samples_by_loop.keys():
             loop = tables.loops.get(loop_id)
             if loop is None or loop.state != ACTIVE or (game := game_of_variant(tables, loop.key)) is None:
                 continue
             history, setup = earlier.get(loop_id), (game.version, loop.changes)
             if history is None or history.setup != setup:
                 history = History(setup, deque(maxlen=count))
-            if cards := cards_by_loop.get(loop_id):
-                history.samples.append(_combined(cards))
+            if gpu_samples := samples_by_loop.get(loop_id):
+                history.samples.append(_combined(gpu_samples))
             self._by_loop[loop_id] = history
 
     def problems(self, tables: Tables) -> Iterator[Problem]:
@@ -102,19 +102,19 @@ def _playing_items(tables: Tables) -> dict[str, Playing]:
     return playing
 
 
-def _cards_by_loop(
+def _samples_by_loop(
     playing: Mapping[str, Playing], machines: Sequence[Machine], settings: NotifySettings
 ) -> dict[str, list[Sample]]:
-    """Return the figures of the cards that have only ``playing`` items. An unused card is a problem of its own."""
-    cards: dict[str, list[Sample]] = defaultdict(list)
+    """Return the figures of the GPUs that have only ``playing`` items. An unused GPU is a problem of its own."""
+    gpu_samples: dict[str, list[Sample]] = defaultdict(list)
     for gpu in (gpu for machine in machines if machine.is_up for gpu in machine.gpus):
         items = [playing[work_id.lower()] for work_id in gpu.work_ids if work_id.lower() in playing]
         percent = gpu.measures["percent"]
         if percent is None or is_unused(gpu, settings) or len(items) < len(gpu.work_ids):
             continue
         for item in set(items):
-            cards[item.loop_id].append(Sample(percent, gpu.measures["power_percent"], item.games))
-    return cards
+            gpu_samples[item.loop_id].append(Sample(percent, gpu.measures["power_percent"], item.games))
+    return gpu_samples
 
 
 def _combined(samples: Sequence[Sample]) -> Sample:
@@ -144,7 +144,7 @@ def _underused(tables: Tables, loop: LoopRecord, mean: Sample) -> Problem | None
 
 
 def _fix(training: Training, loop: LoopRecord, declaration: Declaration, item_games: int) -> str:
-    share = "give it more CPUs, or let items share a card with a smaller gpu count in selfplay.requirements"
+    share = "give it more CPUs, or let items share a GPU with a smaller gpu count in selfplay.requirements"
     see_load = "see the load with ringraft status"
     if declaration.is_continuous:
         return f"let it play more games at once, or {share}; {see_load}"

@@ -125,7 +125,7 @@ def withdrawn_gpus(machines: Sequence[Machine]) -> Iterator[Problem]:
             node_id = member.node_id
             notice = Notice("out_of_service", f"Worker {node_id} has withdrawn a GPU", after_s=UNHEALTHY_S)
             cause, page = f"{node_id} has withdrawn a GPU: {fault}", page_of("machines", node=node_id)
-            fix = "unless a pool replaces the machine, repair or free the card, and check again: ringraft status"
+            fix = "unless a pool replaces the machine, repair or free the GPU, and check again: ringraft status"
             yield Problem(Kind.GPU_WITHDRAWN, node_id, WARNING, cause, fix, page, notice=notice)
 
 

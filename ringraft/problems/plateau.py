@@ -34,7 +34,7 @@ def cause_of_campaign(tables: Tables, key: str, verdict: Verdict) -> str:
 
 def _gain_and_cost(tables: Tables, key: str, after: int, gain_elo: int) -> str:
     text = f"generations {after + 1} to {generations.newest(tables, key)} gained an estimated {gain_elo:+} Elo"
-    marks = _marks_since(tables, key, after)
+    marks = _totals_since(tables, key, after)
     if len(marks) < 2:
         return text
     _, games_before, ms_before, billionths_before = marks[0]
@@ -48,7 +48,7 @@ def _gain_and_cost(tables: Tables, key: str, after: int, gain_elo: int) -> str:
     return text
 
 
-def _marks_since(tables: Tables, key: str, first: int) -> list[RunTotals]:
+def _totals_since(tables: Tables, key: str, first: int) -> list[RunTotals]:
     """Return the run's totals at each training from generation ``first`` on. A very long run has dropped some."""
     numbers = range(first, generations.newest(tables, key) + 1)
     records = filter(None, (generations.generation(tables, key, number) for number in numbers))

@@ -204,10 +204,10 @@ def _frames(path: Path) -> Iterator[tuple[int, bytes, int]]:
         if version is None or version > COMMAND_VERSION:
             yield from _frames_in(path, file)
         else:
-            yield from _frames_in(path, _Unwrapping(path, file))
+            yield from _frames_in(path, _WrapperReader(path, file))
 
 
-class _Unwrapping:
+class _WrapperReader:
     """Reads the backup in a wrapper like a file."""
 
     def __init__(self, path: Path, file: IO[bytes]) -> None:
@@ -226,7 +226,7 @@ class _Unwrapping:
         return found
 
 
-def _frames_in(path: Path, file: IO[bytes] | _Unwrapping) -> Iterator[tuple[int, bytes, int]]:
+def _frames_in(path: Path, file: IO[bytes] | _WrapperReader) -> Iterator[tuple[int, bytes, int]]:
     """Yield (kind, payload, offset) of each frame, and verify the end frame."""
     if (magic := file.read(len(MAGIC))) == LIST_MAGIC:
         raise BackupDamaged(path, 0, "this only lists the parts of a backup in a store, so give its s3:// address")
@@ -255,7 +255,7 @@ def _frames_in(path: Path, file: IO[bytes] | _Unwrapping) -> Iterator[tuple[int,
         raise BackupDamaged(path, offset, "there are bytes after the end frame")
 
 
-def _next_frame(path: Path, file: IO[bytes] | _Unwrapping, offset: int, crc: int) -> tuple[int, bytes, int]:
+def _next_frame(path: Path, file: IO[bytes] | _WrapperReader, offset: int, crc: int) -> tuple[int, bytes, int]:
     header = file.read(FRAME.size)
     if len(header) < FRAME.size:
         raise BackupDamaged(path, offset, "the file ends here: the download was cut short")

@@ -486,7 +486,7 @@ class ResourceSample(TypedDict):
     """The mean since the sample before, like ``gpu_percent``."""
     memory_gb: float
     gpu_percent: float | None
-    """Of the item's whole cards, like ``gpu_memory_gb``."""
+    """Of the item's whole GPUs, like ``gpu_memory_gb``."""
     gpu_memory_gb: float | None
 
 

@@ -18,7 +18,7 @@ CONTEXT_GB: Final = 0.05
 
 @dataclass(slots=True)
 class Use:
-    """The highest load and the most memory that were seen on one card."""
+    """The highest load and the most memory that were seen on one GPU."""
 
     percent: int = 0
     vram_gb: float = 0.0

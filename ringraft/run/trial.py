@@ -44,8 +44,10 @@ def _cuda(task: Task) -> dict[str, Any]:
     if faults:
         step = Step("cuda", "failed", "; ".join(faults))
     elif found.gpus:
-        cards = (f"{gpu['name']} ({gpu['vram_gb']:g} GB)" if "vram_gb" in gpu else gpu["name"] for gpu in found.offered)
-        step = Step("cuda", "ok", f"works on {', '.join(cards)}")
+        gpu_names = (
+            f"{gpu['name']} ({gpu['vram_gb']:g} GB)" if "vram_gb" in gpu else gpu["name"] for gpu in found.offered
+        )
+        step = Step("cuda", "ok", f"works on {', '.join(gpu_names)}")
     else:
         step = Step("cuda", "skipped", "the GPUs are only declared, and NVIDIA's driver lists none")
     return _result([step])
@@ -58,11 +60,11 @@ def _file(task: Task) -> dict[str, Any]:
 
 
 def _game(task: Task) -> dict[str, Any]:
-    config, source, cards = task.config, task.directory / "game", given_gpus() or ()
+    config, source, gpu_ids = task.config, task.directory / "game", given_gpus() or ()
     bundle.unpack(task.file(config["file"]), source)
     game, worker = manifest.load(source), config["worker"]
     offered = resources.capabilities(worker.get("capabilities") or {}, detect({}))
-    offered["gpus"] = offered["gpus"] or [{"name": ""} for _ in cards]
+    offered["gpus"] = offered["gpus"] or [{"name": ""} for _ in gpu_ids]
     with GpuMeter() as meter:
 
         def on_step(name: str) -> None:
@@ -74,9 +76,9 @@ def _game(task: Task) -> dict[str, Any]:
             _show,
             config["games"],
             config["params"],
-            gpus=cards,
+            gpus=gpu_ids,
             passed_variables=tuple(worker.get("pass_environment") or ()),
-            full_load=_full_load(game, offered, worker.get("slots"), cards),
+            full_load=_full_load(game, offered, worker.get("slots"), gpu_ids),
             full_load_s=config["play_s"],
         )
         report = check.check(source, options)
@@ -90,15 +92,17 @@ def _show(output: bytes) -> None:
 
 
 def _full_load(
-    game: manifest.Manifest, offered: Mapping[str, Any], slots: int | None, cards: Sequence[str]
+    game: manifest.Manifest, offered: Mapping[str, Any], slots: int | None, gpu_ids: Sequence[str]
 ) -> list[tuple[str, ...]]:
     """The GPUs of each self-play program that the worker would run at once."""
     if "selfplay" not in game.stages:
         return []
     requirements = msgpack.packb(game.stages["selfplay"].requirements or {})
     at_once = round(1 / max(shares_of(requirements, msgpack.packb(offered), slots)))
-    each = min(need_of(requirements).gpus, len(cards))
-    return [tuple(cards[(number * each + place) % len(cards)] for place in range(each)) for number in range(at_once)]
+    each = min(need_of(requirements).gpus, len(gpu_ids))
+    return [
+        tuple(gpu_ids[(number * each + place) % len(gpu_ids)] for place in range(each)) for number in range(at_once)
+    ]
 
 
 def _misfits(game: manifest.Manifest, offered: Mapping[str, Any]) -> Iterator[str]:

@@ -99,9 +99,9 @@ class NodeEntry:
     gpu: str | None = None
     """The GPU model that the worker offers."""
     gpu_count: int | None = None
-    """How many of those cards it offers, if not all."""
+    """How many of those GPUs it offers, if not all."""
     gpu_vram_gb: float | None = None
-    """The memory of one card, where no driver reports it."""
+    """The memory of one GPU, where no driver reports it."""
     cpus: int | None = None
     """The CPUs that the worker offers, in place of those that it finds."""
     memory_gb: float | None = None

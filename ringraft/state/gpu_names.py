@@ -37,7 +37,7 @@ SPELLINGS = (
     (re.compile(r"^(\d{4})s$"), r"\1super"),
     (re.compile(r"^(\d{4})pro"), r"pro\1"),
     (re.compile(r"^ada(\d{4})"), r"\1ada"),
-    # As vGPU profiles name the card: ``GRID A100D-40C``, ``H100XM-80C``.
+    # As vGPU profiles name the GPU: ``GRID A100D-40C``, ``H100XM-80C``.
     (re.compile(r"^(a100(?=dx?$)|h100(?=xm$)).*"), r"\1"),
 )
 SXM_BY_DEFAULT = ("h20", "h200", "h800", "gh200", "b100", "b200", "b300", "gb200", "gb300")
@@ -45,7 +45,7 @@ SXM_BY_DEFAULT = ("h20", "h200", "h800", "gh200", "b100", "b200", "b300", "gb200
 SEVERAL_FORMS = ("p100", "v100", "a100", "a800", "h100")
 """Models whose bare name does not imply a form factor."""
 REPORTED_SHARE_MIN = 0.9
-"""A driver reports at least this fraction of a card's nominal memory."""
+"""A driver reports at least this fraction of a GPU's nominal memory."""
 
 
 class GpuName(NamedTuple):
@@ -58,7 +58,7 @@ class GpuName(NamedTuple):
     memory_gb: int | None
     """The memory of the slice, if the name has a MIG profile."""
     mig: str | None
-    """The MIG profile; empty for ``MIG`` alone; None for a whole card."""
+    """The MIG profile; empty for ``MIG`` alone; None for a whole GPU."""
 
 
 def fold_gpu_name(name: str) -> str:

@@ -6,7 +6,7 @@ always finds a GPU.
 
 A GPU fraction is placed at the grant. It joins a shared GPU that has room, or starts a new one, which counts as a whole
 GPU until its last lease ends. The lease records the shared GPU's id, and the worker runs all leases with one id on one
-card. Summing fractions would be wrong: three times 0.6 is less than 2, but does not fit on two cards.
+GPU. Summing fractions would be wrong: three times 0.6 is less than 2, but does not fit on two GPUs.
 """
 
 from __future__ import annotations
@@ -299,7 +299,7 @@ class Load:
             left = self._left_of(shared_gpu) - fraction
             if left < 0:
                 continue
-            # The worker chose the card, so every card that it may have chosen must suit the new item.
+            # The worker chose the GPU, so every GPU that it may have chosen must suit the new item.
             candidates = _gpus_for_all(sharers, capabilities, version)
             if candidates and not candidates & ~own:
                 found.append((left, shared_gpu))

@@ -22,7 +22,7 @@ INHERITED: Final = frozenset({
     "VIRTUAL_ENV", "CONDA_PREFIX", "PYENV_ROOT", "PYENV_VERSION",
     # NVIDIA_ is not an inherited prefix, because NVIDIA_API_KEY is a credential.
     "NVIDIA_VISIBLE_DEVICES", "NVIDIA_DRIVER_CAPABILITIES", "NVIDIA_TF32_OVERRIDE",
-    # ROCm needs this for many of AMD's consumer cards.
+    # ROCm needs this for many of AMD's consumer GPUs.
     "HSA_OVERRIDE_GFX_VERSION",
     "PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF", "TORCH_CUDA_ARCH_LIST", "GLOO_SOCKET_IFNAME",
 })  # fmt: skip

@@ -30,7 +30,7 @@ from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import ExecutorError, Executors
 from ringraft.worker.files import trainer_state, window
 from ringraft.worker.files.cache import Cache
-from ringraft.worker.files.directories import Spares
+from ringraft.worker.files.directories import DirectoryPool
 from ringraft.worker.files.item_directories import ItemDirectories
 from ringraft.worker.files.output_cleanup import tidy
 from ringraft.worker.files.prefetch import prefetch_models
@@ -43,7 +43,7 @@ from ringraft.worker.leases.registration import Registration
 from ringraft.worker.leases.renewals import renew_leases
 from ringraft.worker.leases.slots import Slots
 from ringraft.worker.machine import resources
-from ringraft.worker.machine.cards import Cards, CardsConfig
+from ringraft.worker.machine.gpu_checks import GpuChecks, GpuChecksConfig
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.machine.health import Health, HealthConfig
 from ringraft.worker.machine.pod_disk import find_pod_disk
@@ -75,7 +75,7 @@ OUTPUT_DIRECTORY: Final = "output"
 BUNDLES_DIRECTORY: Final = "bundles"
 
 
-class WorkerConfig(HealthConfig, CardsConfig, GroupConfig, Protocol):
+class WorkerConfig(HealthConfig, GpuChecksConfig, GroupConfig, Protocol):
     """The ``worker`` section of the settings."""
 
     @property
@@ -176,7 +176,7 @@ class Worker:
             allow_secrets=config.allow_secrets if config.allow_code else (),
             executors=executors,
             health=health,
-            cards=Cards(config, health, self._services.gpus, self._services.processes, clock),
+            gpu_checks=GpuChecks(config, health, self._services.gpus, self._services.processes, clock),
             gpus=self._services.gpus,
             cluster=client,
             clock=clock,
@@ -239,7 +239,7 @@ class Worker:
             failover=SetupFailover(node_id, client),
             processes=WarmPool(gpus, slots=slots, idle_s=config.warm_idle_s),
             item_directories=ItemDirectories(self._runs_dir),
-            spares=Spares(),
+            spares=DirectoryPool(),
             runs_dir=self._runs_dir,
             output_dir=self._data_dir / OUTPUT_DIRECTORY,
             context=self._context,
@@ -344,7 +344,7 @@ class Worker:
     @property
     def gpu_faults(self) -> list[str]:
         """Why GPUs are not offered."""
-        return self._node.cards.faults
+        return self._node.gpu_checks.faults
 
     def status(self) -> dict[str, Any]:
         """The ``worker`` section of this node's ``/status``."""
@@ -376,8 +376,8 @@ class Worker:
         """The ids of the running items, by the id of each GPU that they hold."""
         holders: dict[str, list[str]] = {}
         for token, attempt in self._slots.attempts.items():
-            for card in self._services.gpus.cards_of(token):
-                holders.setdefault(card, []).append(attempt.work_id)
+            for gpu_id in self._services.gpus.gpu_ids_of(token):
+                holders.setdefault(gpu_id, []).append(attempt.work_id)
         return holders
 
     def gpus_with_programs(self) -> set[str]:
@@ -399,7 +399,7 @@ class Worker:
         await self._reports.deliver()
         self._phase = "registering"
         await asyncio.to_thread(self._node.health.detect_gpus)
-        await self._node.cards.review()
+        await self._node.gpu_checks.review()
         await self._node.register()
         self._phase = "working"
         async with asyncio.TaskGroup() as group:

@@ -1,9 +1,9 @@
 """The variables that choose GPUs: those that the worker was started with, and those that a program gets.
 
-NVIDIA's driver reads ``CUDA_VISIBLE_DEVICES``. AMD's has two layers. ROCr, below every program, shows the cards in
+NVIDIA's driver reads ``CUDA_VISIBLE_DEVICES``. AMD's has two layers. ROCr, below every program, shows the GPUs in
 ``ROCR_VISIBLE_DEVICES`` and numbers them from 0. HIP chooses among those by ``HIP_VISIBLE_DEVICES``, or without it by
-``CUDA_VISIBLE_DEVICES``. An empty list hides all cards, although older releases of HIP ignore it. Unless Slurm knows
-the vendor, it puts the same list into ROCr's variable and CUDA's. That names the same cards twice, and is not meant
+``CUDA_VISIBLE_DEVICES``. An empty list hides all GPUs, although older releases of HIP ignore it. Unless Slurm knows
+the vendor, it puts the same list into ROCr's variable and CUDA's. That names the same GPUs twice, and is not meant
 as two layers. Ray refuses to start with ROCr's variable alone, so a program that gets it also gets HIP's.
 """
 
@@ -19,7 +19,7 @@ CUDA: Final = "CUDA_VISIBLE_DEVICES"
 HIP: Final = "HIP_VISIBLE_DEVICES"
 ROCR: Final = "ROCR_VISIBLE_DEVICES"
 AMD_PREFIX: Final = "ROCR-"
-"""An id with this prefix has a card's entry for ``ROCR_VISIBLE_DEVICES``. Any other id is one for CUDA's variable."""
+"""An id with this prefix has a GPU's entry for ``ROCR_VISIBLE_DEVICES``. Any other id is one for CUDA's variable."""
 
 
 def given_gpus() -> tuple[str, ...] | None:
@@ -28,18 +28,18 @@ def given_gpus() -> tuple[str, ...] | None:
 
 
 def given_amd_gpus() -> tuple[str, ...] | None:
-    """Return the ids of the cards that AMD's variables leave to this process; None if they choose nothing."""
+    """Return the ids of the GPUs that AMD's variables leave to this process; None if they choose nothing."""
     environment = inherited_environment()
     lower, upper = _rocr_entries(environment), _hip_entries(environment)
     if lower is None:
-        cards = upper if HIP in environment else None
+        gpu_ids = upper if HIP in environment else None
     elif upper is None:
-        cards = lower
+        gpu_ids = lower
     else:
-        by_entry = {card: card for card in lower if not card.isdigit()}
-        by_entry |= {str(number): card for number, card in enumerate(lower)}
-        cards = tuple(by_entry[entry] for entry in takewhile(by_entry.__contains__, upper))
-    return None if cards is None else tuple(AMD_PREFIX + card for card in cards)
+        by_entry = {gpu_id: gpu_id for gpu_id in lower if not gpu_id.isdigit()}
+        by_entry |= {str(number): gpu_id for number, gpu_id in enumerate(lower)}
+        gpu_ids = tuple(by_entry[entry] for entry in takewhile(by_entry.__contains__, upper))
+    return None if gpu_ids is None else tuple(AMD_PREFIX + gpu_id for gpu_id in gpu_ids)
 
 
 def gpu_variables(ids: Sequence[str] | None) -> dict[str, str]:
@@ -49,15 +49,15 @@ def gpu_variables(ids: Sequence[str] | None) -> dict[str, str]:
     if ids is None:
         lists |= {CUDA: _entries(environment, CUDA), HIP: _entries(environment, HIP)}
     elif ids and ids[0].startswith(AMD_PREFIX):
-        # ROCr's variable also binds OpenCL, and PyTorch counts the cards by it.
+        # ROCr's variable also binds OpenCL, and PyTorch counts the GPUs by it.
         lists = {ROCR: [name.removeprefix(AMD_PREFIX) for name in ids], CUDA: _numbers(ids)}
     if (lower := lists[ROCR]) is not None and lists.get(HIP) is None:
         lists[HIP] = _numbers(lower) if lists[CUDA] is None else lists[CUDA]
     return {name: ",".join(entries) for name, entries in lists.items() if entries is not None}
 
 
-def _numbers(cards: Sequence[str]) -> list[str]:
-    return [str(number) for number in range(len(cards))]
+def _numbers(gpu_ids: Sequence[str]) -> list[str]:
+    return [str(number) for number in range(len(gpu_ids))]
 
 
 def _hip_entries(environment: Mapping[str, str]) -> tuple[str, ...] | None:

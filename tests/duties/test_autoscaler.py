@@ -15,7 +15,7 @@ from ringraft.config import load_settings
 from ringraft.duties import autoscaler
 from ringraft.duties.autoscaler import BY, PENDING_WORKER_S, Autoscaler, ProgramFailed, ProgramHung, run_program
 from ringraft.duties.duty import DutyContext
-from ringraft.pools.demand import RunTimes, Wanted, survey, wanted
+from ringraft.pools.demand import RunTimes, WorkerDemand, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state import commands as ops
 from ringraft.state.model import Command, Entry, Epoch
@@ -38,7 +38,7 @@ def add(queue: Queue, count: int = 1, **requirements: Any) -> None:
     queue.done(ops.AddBatch(tuple(items)))
 
 
-def demand(queue: Queue, *, run_s: float = 300, later_s: float = 0, **rates: float) -> dict[str, Wanted]:
+def demand(queue: Queue, *, run_s: float = 300, later_s: float = 0, **rates: float) -> dict[str, WorkerDemand]:
     """The wanted and existing workers by GPU model, when an item may wait for ten minutes."""
     wall_ms = WALL_MS + round(later_s * 1000)
     target_rates = {name.replace("_of_", "/"): rate for name, rate in rates.items()}
@@ -61,10 +61,10 @@ def test_the_run_time_of_an_item_ends_when_its_program_exits() -> None:
 def test_demand_is_the_workers_needed_to_finish_the_queue_in_time() -> None:
     queue = Queue(limits=LONG)
     worker(queue, "w1")
-    assert demand(queue) == {"rtx4090": Wanted(0, 1)}
+    assert demand(queue) == {"rtx4090": WorkerDemand(0, 1)}
     add(queue, 8)
-    assert demand(queue) == {"rtx4090": Wanted(4, 1)}, "each worker runs two items in ten minutes"
-    assert demand(queue, run_s=3600) == {"rtx4090": Wanted(8, 1)}, "never more workers than items"
+    assert demand(queue) == {"rtx4090": WorkerDemand(4, 1)}, "each worker runs two items in ten minutes"
+    assert demand(queue, run_s=3600) == {"rtx4090": WorkerDemand(8, 1)}, "never more workers than items"
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_items_that_share_a_gpu_want_fewer_workers(count: float, running: int, w
     add(queue, 8 + running, gpu={"count": count})
     for _ in range(running):
         queue.claim("w1")
-    assert demand(queue, run_s=600) == {"rtx4090": Wanted(workers, 1)}
+    assert demand(queue, run_s=600) == {"rtx4090": WorkerDemand(workers, 1)}
 
 
 def test_a_worker_that_runs_four_quarters_does_not_run_four_whole_gpus() -> None:
@@ -85,7 +85,7 @@ def test_a_worker_that_runs_four_quarters_does_not_run_four_whole_gpus() -> None
     add(queue, 4, gpu={"count": 0.25})
     queue.done(ops.Claim("w1", None, 4, None, None))
     add(queue, 4, gpu={"count": 1})
-    assert demand(queue, run_s=600) == {"rtx4090": Wanted(4, 1)}
+    assert demand(queue, run_s=600) == {"rtx4090": WorkerDemand(4, 1)}
 
 
 def test_an_unhealthy_worker_does_not_count_as_capacity() -> None:
@@ -93,7 +93,7 @@ def test_an_unhealthy_worker_does_not_count_as_capacity() -> None:
     worker(queue, "W1")
     add(queue, 1)
     found = survey(queue.machine.tables, RunTimes(300), wait_s=600, rates={}, wall_ms=WALL_MS, unwell={"w1": "hot"})
-    assert wanted(found) == {"rtx4090": Wanted(1, 0)}
+    assert wanted(found) == {"rtx4090": WorkerDemand(1, 0)}
 
 
 def test_existing_workers_are_filled_before_more_are_requested() -> None:
@@ -102,7 +102,7 @@ def test_existing_workers_are_filled_before_more_are_requested() -> None:
     worker(queue, "w2")
     add(queue, 2, gpu={"min_vram_gb": 20})
     add(queue, 2, gpu={"min_vram_gb": 80})
-    assert demand(queue, run_s=600) == {"h100": Wanted(2, 1), "rtx4090": Wanted(2, 1)}, (
+    assert demand(queue, run_s=600) == {"h100": WorkerDemand(2, 1), "rtx4090": WorkerDemand(2, 1)}, (
         "the large items fill the H100, and the others fit on the smaller GPU"
     )
 
@@ -112,14 +112,14 @@ def test_overdue_items_need_workers_in_addition_to_the_busy_ones() -> None:
     worker(queue, "w1")
     add(queue, 2)
     queue.claim("w1")
-    assert demand(queue, later_s=599) == {"rtx4090": Wanted(1, 1)}, "the running item may still finish in time"
-    assert demand(queue, later_s=601) == {"rtx4090": Wanted(2, 1)}, "the waiting item is overdue"
+    assert demand(queue, later_s=599) == {"rtx4090": WorkerDemand(1, 1)}, "the running item may still finish in time"
+    assert demand(queue, later_s=601) == {"rtx4090": WorkerDemand(2, 1)}, "the waiting item is overdue"
 
 
 def test_a_missing_gpu_model_is_requested_but_a_missing_label_is_not() -> None:
     queue = Queue(limits=LONG)
     add(queue)
-    assert demand(queue) == {"none": Wanted(1, 0)}, "the first worker"
+    assert demand(queue) == {"none": WorkerDemand(1, 0)}, "the first worker"
     worker(queue, "w1", None)
     add(queue, gpu="NVIDIA H200")
     add(queue, gpu={"min_vram_gb": 40})
@@ -134,15 +134,17 @@ def test_a_campaign_wants_the_workers_for_its_target_rate_or_else_the_current_on
     for name in ("w1", "w2", "w3"):
         worker(queue, name)
     campaign(queue, "k")
-    assert demand(queue, selfplay_of_hex8_2p=3600) == {"rtx4090": Wanted(1, 3)}, "one worker measures the speed"
+    assert demand(queue, selfplay_of_hex8_2p=3600) == {"rtx4090": WorkerDemand(1, 3)}, "one worker measures the speed"
     for name in ("w1", "w2", "w3"):
         [item] = queue.claim(name)
         queue.done(ops.Start(item["work_id"], item["lease"]["token"]))
         # Ten games in twenty seconds.
         queue.done(ops.Complete(item["work_id"], item["lease"]["token"]), step_ms=20_000)
         queue.claim(name)
-    assert demand(queue, selfplay_of_hex8_2p=3600) == {"rtx4090": Wanted(2, 3)}, "one game a second, two seconds each"
-    assert demand(queue) == {"rtx4090": Wanted(3, 3)}, "without a target rate, all busy workers are wanted"
+    assert demand(queue, selfplay_of_hex8_2p=3600) == {"rtx4090": WorkerDemand(2, 3)}, (
+        "one game a second, two seconds each"
+    )
+    assert demand(queue) == {"rtx4090": WorkerDemand(3, 3)}, "without a target rate, all busy workers are wanted"
 
 
 def test_run_times_are_learned_from_completions() -> None:
@@ -208,7 +210,7 @@ async def test_workers_are_requested_in_steps_up_to_the_limit(caplog: pytest.Log
     worker(queue, "w6")
     assert await harness.after(100) == [] == await harness.after(1)
     assert caplog.text.count("action=scale_full") == 1, "logged only once"
-    assert harness.scaler.last == {"rtx4090": Wanted(20, 6)}, "the full demand is still reported"
+    assert harness.scaler.last == {"rtx4090": WorkerDemand(20, 6)}, "the full demand is still reported"
     harness.leads = False
     assert await harness.after(100) == [] and harness.scaler.last == {}
 

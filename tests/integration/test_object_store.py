@@ -26,7 +26,7 @@ from chaos.live.builds import NO_HISTORY, has_history, last_release
 from chaos.live.object_store import BUCKET, CREDENTIALS, FaultyProxy, find_weed, seaweedfs
 from ringraft.archive import blocks
 from ringraft.base.clock import SystemClock
-from ringraft.base.datadir import Whereabouts
+from ringraft.base.datadir import DirectoryLocation
 from ringraft.cli import main
 from ringraft.client import Client, Queue, SyncQueue, presigned
 from ringraft.data.checkpoints import Origin
@@ -496,7 +496,7 @@ class Leader:
         data = replace(node.settings.data, **{"retention_s": -5, **data})
         node.objects, node.replicator._settings = self.store, data
         self.context = DutyContext(node.replica, node.consensus, self.store.clock, node.replicator.leads)
-        self.where = Whereabouts(self.directory.name, "here", "boot1")
+        self.where = DirectoryLocation(self.directory.name, "here", "boot1")
         self.upkeep = node.store_upkeep = store_upkeep.StoreUpkeep(
             self.context, self.store, where=self.where,
             files=node.replicator,

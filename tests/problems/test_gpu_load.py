@@ -85,7 +85,7 @@ async def test_low_power_at_a_high_load_counts_only_for_small_items(
 
 async def test_full_items_at_a_low_load_are_told_to_share_the_card(run):
     [problem] = (await start(run, 256, endless=True)).after(SPAN, percent=20)
-    assert "share a card" in problem.fix and "parallel_games" not in problem.fix
+    assert "share a GPU" in problem.fix and "parallel_games" not in problem.fix
 
 
 async def test_a_setup_is_not_judged(run):

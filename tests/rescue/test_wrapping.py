@@ -3,7 +3,7 @@
 import pytest
 
 from bench.archive import store
-from ringraft.cli.admin.backup_files import Wanted
+from ringraft.cli.admin.backup_files import ReferencedFiles
 from ringraft.rescue import wrapping
 from ringraft.rescue.backup import BackupDamaged, check
 from ringraft.rescue.generation import RescueRefused
@@ -51,7 +51,7 @@ async def test_a_wrapper_reads_as_the_backup_in_it_and_a_cut_is_noticed(tmp_path
 async def test_a_later_releases_backup_can_be_saved_with_its_files_but_not_restored(tmp_path):
     plain, wrapper = await write_wrapper(tmp_path, COMMAND_VERSION + 1)
     assert check(wrapper).archived == check(plain).archived == 60
-    wanted = await Wanted.of(wrapper)
+    wanted = await ReferencedFiles.of(wrapper)
     assert (wanted.files, wanted.certain.total()) == ([NEW, REPLACED, CHECKPOINT], 2)
     with pytest.raises(RescueRefused, match=f"command version {COMMAND_VERSION + 1}"):
         machine_of(wrapper)

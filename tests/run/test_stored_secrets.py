@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from chaos.live.builds import NO_HISTORY, has_history, release_code
-from ringraft.api.server.trust import vouched_secrets
+from ringraft.api.server.trust import permitted_secrets
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.pools import document
@@ -134,7 +134,7 @@ def test_a_pools_machine_gets_only_what_its_pool_lists():
     pool = document.read(b"name: lab\nprovider: slurm\nmachines_max: 1\nworker: {allow_secrets: [A]}")
     pools = {"lab": SimpleNamespace(order=document.order_of(pool))}
     tables = SimpleNamespace(machines={"m1": SimpleNamespace(pool="lab")}, pools=pools)
-    assert vouched_secrets(tables, Principal("worker:m1", Role.WORKER, "m1"), "M1", ["A", "B", "*"]) == ["A"]
+    assert permitted_secrets(tables, Principal("worker:m1", Role.WORKER, "m1"), "M1", ["A", "B", "*"]) == ["A"]
 
 
 def test_a_submitters_config_names_no_secret(cluster):

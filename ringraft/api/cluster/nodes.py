@@ -9,7 +9,7 @@ from ringraft.api.server.bodies import REGISTRATION
 from ringraft.api.server.context import founding_id_of
 from ringraft.api.server.leader import at_leader, commit, commit_verb
 from ringraft.api.server.route import Answer, Call, Route
-from ringraft.api.server.trust import vouched, vouched_secrets
+from ringraft.api.server.trust import permitted_secrets, vouched
 from ringraft.api.server.verbs import Body, Verb, capabilities, games_offer
 from ringraft.api.server.voters import voter_addresses
 from ringraft.auth.principals import Principal, Role
@@ -112,7 +112,7 @@ async def register(call: Call) -> Registered:
     asked, allowed = body.get("allow_secrets") or [], []
     if asked:
         await at_leader(call)  # A follower may not know the node's machine yet.
-        allowed = vouched_secrets(call.node.replica.machine.tables, call.principal, body["node_id"], asked)
+        allowed = permitted_secrets(call.node.replica.machine.tables, call.principal, body["node_id"], asked)
     op = RegisterNode(
         node_id=body["node_id"],
         incarnation=body["incarnation"],

@@ -112,7 +112,7 @@ async def offers(call: Call) -> Offers:
     cheap = [one for one in found if limit is None or micros(one.price_per_hour) <= limit]
     why = None
     if not cheap:
-        why = growth.too_dear(pool.spec.price_max_per_hour or 0, found[0]) if found else growth.no_offer(pool)
+        why = growth.too_expensive(pool.spec.price_max_per_hour or 0, found[0]) if found else growth.no_offer(pool)
     rows = [asdict(one) | {"is_within_limit": index < len(cheap)} for index, one in enumerate(found[:OFFERS_SHOWN])]
     return {
         "items": cast(list[Offer], rows),

@@ -25,7 +25,7 @@ class ReleaseFaults:
         self._others: dict[str, str | None] = {}
 
     async def run(self) -> None:
-        """Pack again what has failed here, so that a mended fault goes. The leader also asks the other voters."""
+        """Pack again what has failed here, so that a fixed fault goes. The leader also asks the other voters."""
         self._packer.retry()
         own = self._service.node_id
         leads = self._service.status().acting_leader_id == own

@@ -119,7 +119,7 @@ class FileCheck:
 
     async def _ask(self, node_id: str, files: Sequence[str]) -> Collection[str]:
         if node_id == self._service.node_id:
-            return await _lacking(self._service, files)
+            return await _find_missing(self._service, files)
         try:
             answer = await ask_voter(self._service, node_id, "/data/lacking", {}, {"files": files})
         except (PeerError, TimeoutError, aiohttp.ClientError, OSError) as fault:
@@ -130,14 +130,14 @@ class FileCheck:
 FILE_CHECK: Final = web.AppKey("file_check", FileCheck)
 
 
-async def _lacking(service: Service, files: Sequence[str]) -> list[str]:
+async def _find_missing(service: Service, files: Sequence[str]) -> list[str]:
     store = service.node.files.store
     return await asyncio.to_thread(lambda: [sha256 for sha256 in files if not store.has(sha256)])
 
 
 async def lacking(call: Call) -> Lacking:
     """Return those of the files that this node does not have."""
-    return {"files": await _lacking(call.service, call.body["files"])}
+    return {"files": await _find_missing(call.service, call.body["files"])}
 
 
 async def check(call: Call) -> DataCheck:

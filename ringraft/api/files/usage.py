@@ -69,7 +69,7 @@ class Counts(Generic[T]):
             task.cancel()
 
 
-class _Counted(NamedTuple):
+class _UsageCount(NamedTuple):
     rows: list[RunSpace]
     groups: list[GroupSpace]
     warnings: list[str]
@@ -80,7 +80,7 @@ class _Counted(NamedTuple):
 @dataclass(slots=True)
 class Usage:
     counts: Counts[None]
-    last: _Counted | None = None
+    last: _UsageCount | None = None
 
 
 USAGE: Final = web.AppKey("data_usage", Usage)
@@ -118,7 +118,7 @@ async def _count(call: Call) -> None:
     groups: list[GroupSpace] = [{"group": names[owner], **_sizes(spaces[owner])} for owner in largest]
     holds = [f"{owner} holds files: {why}" for owner, why in count.holds.items() if spaces[owner].files]
     due_s = began_s + REST_FACTOR * (clock.monotonic_s() - began_s)
-    call.request.app[USAGE].last = _Counted(rows, groups, [*count.warnings(), *holds], wall_ms, due_s)
+    call.request.app[USAGE].last = _UsageCount(rows, groups, [*count.warnings(), *holds], wall_ms, due_s)
 
 
 async def usage(call: Call) -> DataUsage:

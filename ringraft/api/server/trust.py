@@ -76,7 +76,7 @@ def pool_of_node(tables: Tables, node_id: str) -> Pool | None:
     return pool_of(tables.pools[machine.pool].order)
 
 
-def vouched_secrets(tables: Tables, principal: Principal, node_id: str, asked: Sequence[str]) -> list[str]:
+def permitted_secrets(tables: Tables, principal: Principal, node_id: str, asked: Sequence[str]) -> list[str]:
     """Return those of the stored secrets that a worker asks for which it may get.
 
     A machine's host can send any ``worker.allow_secrets``. So pool.yaml decides for a pool's machine, and any other

@@ -17,7 +17,7 @@ from ringraft.api.server.audit import audit_request
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.work.policy_names import find_namesakes
+from ringraft.api.work.policy_names import match_submitters
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.outcomes import first_few
@@ -199,7 +199,7 @@ def _choose_submitters(call: Call, named: str, submitters: Collection[str]) -> s
     listed = first_few(sorted(submitters), variants.NAMES_SHOWN)
     chosen: set[str] = set()
     for name in call.body.get("submitters", ()):
-        namesakes = find_namesakes(submitters, name)
+        namesakes = match_submitters(submitters, name)
         if not namesakes:
             raise Problem("not_found", f"submitters: {named} has no items of {name}; give some of {listed}")
         chosen.update([name] if name in submitters else namesakes)

@@ -109,7 +109,7 @@ async def with_games(
     protected_from: int,
 ) -> RolledBack:
     """Add the counts of games, and the warnings about them, to the state machine's answer."""
-    tables, unplaced = call.node.replica.machine.tables, rollback_games.Stretch()
+    tables, unplaced = call.node.replica.machine.tables, rollback_games.ItemRange()
     games, earlier = await rollback_games.counts(call, op.key, before, after)
     target = generations.generation(tables, op.key, op.to)
     if target is not None and not op.keeps_games:

@@ -66,7 +66,7 @@ BODY: Final = Object(
 VERB: Final = Verb("elo_import", Role.SUBMITTER, True, False, Checker(BODY))
 
 
-class _Place(NamedTuple):
+class _LogPosition(NamedTuple):
     """Where the result log has, or would have, a result of the request."""
 
     key: str
@@ -115,20 +115,22 @@ def _further_faults(result: Body, agents: Sequence[str], players: int) -> list[F
     return []
 
 
-async def _places(call: Call, variant: str, excluded: set[str]) -> list[_Place]:
+async def _places(call: Call, variant: str, excluded: set[str]) -> list[_LogPosition]:
     """Find each result of the request. One that was imported again has a key that derives from its excluded copy."""
     results, log = call.body["results"], elo.results_of(call)
     keys = [imports.key_of(variant, result["key"]) for result in results]
     exported = [result.get("exported_key", "") for result in results]
     known = await log.work_ids(variant, [*keys, *filter(None, exported)])
-    places = [_Place(key, known.get(key) or known.get(origin)) for key, origin in zip(keys, exported, strict=True)]
+    places = [
+        _LogPosition(key, known.get(key) or known.get(origin)) for key, origin in zip(keys, exported, strict=True)
+    ]
     waiting = [number for number, place in enumerate(places) if place.known_as in excluded]
     while waiting:
         later_keys = {number: imports.key_of(places[number].key) for number in waiting}
         known = await log.work_ids(variant, list(later_keys.values()))
         for number, key in later_keys.items():
             if key in known or "again" in call.body:
-                places[number] = _Place(key, known.get(key))
+                places[number] = _LogPosition(key, known.get(key))
         waiting = [number for number, key in later_keys.items() if known.get(key) in excluded]
     return places
 

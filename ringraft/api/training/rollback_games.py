@@ -25,17 +25,17 @@ from ringraft.state.training.totals import Totals
 from ringraft.training.controller.recovery import WHY_EXCLUDED
 
 
-class Stretch(NamedTuple):
+class ItemRange(NamedTuple):
     """Some items of a dataset, which lie from position ``first`` to ``last``."""
 
     first: int = 0
     last: int = 0
     totals: Totals = Totals()
 
-    def joined(self, first: int, last: int, totals: Totals) -> Stretch:
+    def joined(self, first: int, last: int, totals: Totals) -> ItemRange:
         if self.totals.items:
             first, last = min(first, self.first), max(last, self.last)
-        return Stretch(first, last, self.totals.joined(totals))
+        return ItemRange(first, last, self.totals.joined(totals))
 
     def text(self) -> str:
         """Release 0.2 did not count games."""
@@ -65,9 +65,11 @@ async def counts(
     return (None, None) if uncounted.items else (new, abandoned.games - new)
 
 
-async def unplaced(tables: Tables, target: GenerationRecord, abandoned: Ranges, rules: Sequence[Exclusion]) -> Stretch:
+async def unplaced(
+    tables: Tables, target: GenerationRecord, abandoned: Ranges, rules: Sequence[Exclusion]
+) -> ItemRange:
     """The games that stay, although a generation that the rollback abandons has or may have played them."""
-    key, found = target.key, Stretch()
+    key, found = target.key, ItemRange()
     numbers = (one for one in generations.numbers(tables, key) if one > target.number)
     dataset, following = tables.datasets.get(key), generations.generation(tables, key, next(numbers, 0))
     if dataset is None or following is None:
@@ -98,7 +100,7 @@ async def unplaced(tables: Tables, target: GenerationRecord, abandoned: Ranges, 
     return found
 
 
-def unplaced_warnings(key: str, found: Stretch) -> list[str]:
+def unplaced_warnings(key: str, found: ItemRange) -> list[str]:
     if not found.totals.items:
         return []
     return [

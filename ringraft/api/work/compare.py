@@ -58,7 +58,7 @@ CHANGES_MAX: Final = 5000
 
 
 @dataclass(frozen=True, slots=True)
-class _Kept:
+class _CachedTable:
     """A table, and what it was built from."""
 
     table: Table
@@ -74,7 +74,7 @@ class Comparisons:
     def __init__(self) -> None:
         self._turn = asyncio.Lock()
         self._waiting = 0
-        self._kept: _Kept | None = None
+        self._kept: _CachedTable | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._extremes = Extremes()
 
@@ -108,7 +108,7 @@ class Comparisons:
             version = None
         table, notes = await _table(call, keys, self._extremes)
         if version is not None and not notes:
-            self._kept = _Kept(table, version, cursor, sort)
+            self._kept = _CachedTable(table, version, cursor, sort)
             if self._expiry is not None:
                 self._expiry.cancel()
             self._expiry = asyncio.get_running_loop().call_later(KEPT_S, setattr, self, "_kept", None)
@@ -243,8 +243,8 @@ async def _page(call: Call, table: Table, notes: list[str]) -> Reply:
             f"columns are left out: this table has room for {table.columns_max} each of parameters, results and "
             "metrics; to see another one, sort by it"
         )
-    if mended := sum("code" in rerun["changed"] for rerun in table.reruns.values()):
-        notes.append(f"rows of a rerun whose code differs from the earlier item's: {mended:,}")
+    if with_other_code := sum("code" in rerun["changed"] for rerun in table.reruns.values()):
+        notes.append(f"rows of a rerun whose code differs from the earlier item's: {with_other_code:,}")
     by_state, end = Counter(table.states), offset + len(encoded)
     answer: Comparison = {
         "columns": [{"name": one.name, "kind": one.kind.value, "better": one.better} for one in table.columns],

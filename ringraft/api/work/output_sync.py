@@ -144,7 +144,7 @@ class OutputSync:
         page = await ask("/work/output/changes", {"after": after, "store_id": store_id or "none"})
         if not page["items"]:
             return False
-        for work_id, token, have in await self.on_disk(self._lacking, page["items"]):
+        for work_id, token, have in await self.on_disk(self._find_missing, page["items"]):
             self._behind.add(node_id)
             query = {"work_id": work_id, "token": token, "size": have.size, "points": have.points}
             if (found := (await ask("/work/output/stream", query))["stream"]) is not None:
@@ -154,7 +154,7 @@ class OutputSync:
         self.share = page["last"] / max(1, page["last"], page.get("end", 0))
         return len(page["items"]) == CHANGES_PER_PAGE
 
-    def _lacking(self, changes: list[Any]) -> list[tuple[str, int, Position]]:
+    def _find_missing(self, changes: list[Any]) -> list[tuple[str, int, Position]]:
         found = []
         for work_id, token, *position in changes:
             stream = self.store.stream(work_id, token)

@@ -32,7 +32,7 @@ def work_type_of(tables: Tables, name: str) -> str:
 
 def submitter_of(tables: Tables, name: str) -> str:
     """Return the submitter that a name stands for. It needs no role if only one has it."""
-    namesakes = find_namesakes(_submitters(tables), name)
+    namesakes = match_submitters(_submitters(tables), name)
     return namesakes[0] if len(namesakes) == 1 else name
 
 
@@ -53,7 +53,7 @@ def node_warnings(tables: Tables, names: Iterable[str]) -> Iterator[str]:
 def submitter_warnings(tables: Tables, names: Iterable[str]) -> Iterator[str]:
     known = _submitters(tables)
     for name in sorted({name or OPERATOR for name in names} - known - {EVERYBODY}):
-        choices = first_few(find_namesakes(known, name) or sorted(known))
+        choices = first_few(match_submitters(known, name) or sorted(known))
         yield f"{name} has no effect so far, because no token or item has that submitter; give one of {choices}"
 
 
@@ -67,5 +67,5 @@ def _submitters(tables: Tables) -> set[str]:
     return {OPERATOR, *of_tokens, *filter(None, tables.indexes.live_of)}
 
 
-def find_namesakes(submitters: Iterable[str], name: str) -> list[str]:
+def match_submitters(submitters: Iterable[str], name: str) -> list[str]:
     return sorted(submitter for submitter in submitters if name in (submitter, submitter.partition(":")[2]))

@@ -15,7 +15,7 @@ from typing import Final
 
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
-from ringraft.api.server.trust import pool_of_node, vouched_secrets
+from ringraft.api.server.trust import permitted_secrets, pool_of_node
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import ADMIN, ANYBODY, Role
 from ringraft.auth.problems import Problem, problem_from_faults
@@ -130,17 +130,17 @@ async def values(call: Call) -> SecretValues:
 
 def _check_allowed(call: Call, item: WorkItem, node_id: str, name: str) -> None:
     tables: Tables = call.node.replica.machine.tables
-    if name not in _named_by(tables, item, node_id):
+    if name not in _granted_secrets(tables, item, node_id):
         raise Problem("forbidden", f"{item['work_id']} does not name the secret {name}")
     node = tables.nodes.get(node_id.lower())
     registered = allowed_of([name], names_in(node.games, ALLOWED)) if node else []
     # Its pool or its token may have changed since it registered.
-    if not vouched_secrets(tables, call.principal, node_id, registered):
+    if not permitted_secrets(tables, call.principal, node_id, registered):
         fix = "list it in worker.allow_secrets of its pool, or of a worker with a trusted token"
         raise Problem("forbidden", f"{node_id} may not get the secret {name}; {fix}")
 
 
-def _named_by(tables: Tables, item: WorkItem, node_id: str) -> Sequence[str]:
+def _granted_secrets(tables: Tables, item: WorkItem, node_id: str) -> Sequence[str]:
     """Return the secrets that a developer or an admin has given the item. Any submitter can write a config."""
     pool, config = pool_of_node(tables, node_id), item["config"]
     is_trial = item["work_type"] == pool_trial.WORK_TYPE and pool and pool.setting("trial") == pool_trial.digest(config)

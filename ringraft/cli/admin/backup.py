@@ -146,7 +146,7 @@ async def create(
         unfinished = stack.enter_context(scratch_directory(file.parent)) / file.name
         async with backup_files.keeping_files(target.client) if copies is not None else nullcontext():
             verified = await _fetch(target, unfinished, params)
-            wanted, files = await backup_files.Wanted.of(unfinished), None
+            wanted, files = await backup_files.ReferencedFiles.of(unfinished), None
             if copies is not None:
                 others = await asyncio.to_thread(copies.note_cluster, verified.head.cluster_id)
                 if prune and others:
@@ -277,7 +277,7 @@ def inspect(
     with reported_errors(), _backup(source, store_endpoint, store_credentials_file) as (file, name):
         verified = check(file)
         machine = machine_of(file)
-        work, wanted = machine.work_status(), asyncio.run(backup_files.Wanted.by(machine.tables))
+        work, wanted = machine.work_status(), asyncio.run(backup_files.ReferencedFiles.by(machine.tables))
         files = None if files_dir is None else asyncio.run(backup_files.verify(wanted, files_dir))[0]
     view = _view(name, verified) | {"by_state": work["by_status"], "by_type": work["by_type"]}
 
@@ -349,7 +349,7 @@ def restore(
     require_linux_for_data_directory("restore all voters from here: ringraft fleet deploy --restore FILE")
     voters = voters_of("--peers", peers) if peers else voters_of("--node-id/--bind", f"{node_id}={bind}")
     with reported_errors(), _backup(source, store_endpoint, store_credentials_file) as (file, origin):
-        files = backup_files.Restore(asyncio.run(backup_files.Wanted.of(file)), files_dir, may_link=staged)
+        files = backup_files.Restore(asyncio.run(backup_files.ReferencedFiles.of(file)), files_dir, may_link=staged)
         done = write_directory(
             file,
             data_dir=data_dir,

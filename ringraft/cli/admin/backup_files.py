@@ -37,7 +37,7 @@ KIND_NAMES: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class ReferencedFiles:
     """The files that a backup refers to."""
 
     tables: Tables
@@ -47,12 +47,12 @@ class Wanted:
     """By kind: the number of those that are certainly files."""
 
     @classmethod
-    async def of(cls, backup: Path) -> Wanted:
+    async def of(cls, backup: Path) -> ReferencedFiles:
         """Raises BackupDamaged, RescueRefused."""
         return await cls.by((await asyncio.to_thread(machine_of, backup, for_files=True)).tables)
 
     @classmethod
-    async def by(cls, tables: Tables) -> Wanted:
+    async def by(cls, tables: Tables) -> ReferencedFiles:
         ranks: dict[str, int] = {}
         async for one in references(tables):
             rank = KINDS.index(one.kind)
@@ -93,7 +93,7 @@ async def keeping_files(client: Client) -> AsyncIterator[None]:
             await asyncio.wait_for(stack.aclose(), LOCK_WAIT_S)
 
 
-async def download(client: Client, wanted: Wanted, copies: FileCopies) -> dict[str, Any]:
+async def download(client: Client, wanted: ReferencedFiles, copies: FileCopies) -> dict[str, Any]:
     """Download the files that ``copies`` lacks, and return the JSON. Raises ClientError, OSError."""
     present: set[str] = set()
     counts: Counter[str] = Counter()
@@ -133,7 +133,7 @@ def is_complete(view: dict[str, Any]) -> bool:
     return all(one["kind"] == CHECKPOINT for one in view["missing"])
 
 
-async def verify(wanted: Wanted, directory: Path) -> tuple[dict[str, Any], set[str]]:
+async def verify(wanted: ReferencedFiles, directory: Path) -> tuple[dict[str, Any], set[str]]:
     """Read the backup's files. Returns the JSON and the intact files. Raises RescueRefused, OSError."""
     with count_bar("verifying files") as progress:
         intact = await asyncio.to_thread(FileCopies(directory).intact, wanted.files, progress)
@@ -143,7 +143,7 @@ async def verify(wanted: Wanted, directory: Path) -> tuple[dict[str, Any], set[s
 class Restore:
     """Copies a backup's files from ``directory``, if one is given. ``view`` is then the JSON. Raises RescueRefused."""
 
-    def __init__(self, wanted: Wanted, directory: Path | None, *, may_link: bool) -> None:
+    def __init__(self, wanted: ReferencedFiles, directory: Path | None, *, may_link: bool) -> None:
         self.wanted = wanted
         self.view: dict[str, Any] | None = None
         self._copies = None if directory is None else FileCopies(directory)
@@ -156,7 +156,7 @@ class Restore:
             self.view = asyncio.run(self.wanted.view(copied, self._copies.root))
 
 
-def say_created(wanted: Wanted, view: dict[str, Any] | None) -> None:
+def say_created(wanted: ReferencedFiles, view: dict[str, Any] | None) -> None:
     if view is None:
         if wanted.certain:
             echo_err(f"warning: this backup leaves out the {wanted.described()} that the state refers to")

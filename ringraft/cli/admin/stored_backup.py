@@ -79,7 +79,7 @@ async def remove_stored(
         """Raises CommandFailed if a running cluster would be left without a backup."""
         whole = [backup for backup in await backups.backups_in(bucket, folder) if backup.size_bytes]
         is_whole_folder = not backups.KEY.search(access.prefix) or set(whole) <= set(chosen)
-        if is_whole_folder and (voter := await find_running_voter(bucket, folder, _say_wait)):
+        if is_whole_folder and (voter := await find_running_voter(bucket, folder, _print_wait)):
             fix = "stop its cluster first, or give the URL of one older backup from ringraft backup list"
             raise CommandFailed(ExitCode.ERROR, f"{voter} still writes to {folder_url}, so nothing was removed; {fix}")
         names = [backup.name for backup in reversed(chosen)]
@@ -97,7 +97,7 @@ async def remove_stored(
     return folder_url, len(chosen)
 
 
-def _say_wait(wait_s: float) -> None:
+def _print_wait(wait_s: float) -> None:
     if not wants_document():
         echo_err(f"a voter has just written to that folder; waiting up to {wait_s:.0f} s to see whether it has stopped")
 

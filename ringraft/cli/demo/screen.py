@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from ringraft.cli.support.output import echo_err, stderr_console
+from ringraft.cli.support.output import echo_err, fit_line, stderr_console
 from ringraft.cli.support.tables import Table
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ class Screen:
     def note(self, message: str) -> None:
         """Print a message above the live display."""
         if self._live is not None:
-            self._live.console.print(message)
+            self._live.console.print("\n".join(fit_line(message, stderr=True)))
         else:
             echo_err(message)
 

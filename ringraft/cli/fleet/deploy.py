@@ -159,7 +159,7 @@ async def _files_of(backup: Path, directory: Path | None) -> tuple[Path, list[st
     from ringraft.rescue.file_copies import FileCopies
 
     with reported_errors():
-        wanted = await backup_files.Wanted.of(backup)
+        wanted = await backup_files.ReferencedFiles.of(backup)
         if directory is None:
             if wanted.certain:
                 echo_err(f"warning: {wanted.described()} will not be restored; add --files DIR")

@@ -35,9 +35,9 @@ class Loss:
 
     def covers(self, later: Loss) -> bool:
         """Return whether a user who has agreed to this loss has agreed to ``later`` too."""
-        return later.cluster == self.cluster and later._agreed() <= self._agreed()
+        return later.cluster == self.cluster and later._confirmed_parts() <= self._confirmed_parts()
 
-    def _agreed(self) -> set[str]:
+    def _confirmed_parts(self) -> set[str]:
         return set(self.lines if self.parts is None else self.parts)
 
     def show(self) -> None:

@@ -96,7 +96,7 @@ def _import_id(keyed: dict[str, Entry]) -> str:
     return _id_of(bare[-1]) + (of_all[:SUFFIX_DIGITS] if len(bare) < len(keyed) else "")
 
 
-class Parting(NamedTuple):
+class FirstDifference(NamedTuple):
     """The first bare result in which a file differs from an earlier import that begins like it."""
 
     key: str
@@ -104,7 +104,7 @@ class Parting(NamedTuple):
     earlier_id: str
 
 
-def find_parting(keyed: dict[str, Entry], known: dict[str, str]) -> Parting | None:
+def find_parting(keyed: dict[str, Entry], known: dict[str, str]) -> FirstDifference | None:
     """Return None if a file's bare results are new, or repeat or continue those of an earlier one."""
     bare = list(keyed)
     shared = max((number for number, key in enumerate(bare, 1) if key in known), default=0)
@@ -113,7 +113,7 @@ def find_parting(keyed: dict[str, Entry], known: dict[str, str]) -> Parting | No
     earlier_id = known[bare[shared - 1]]
     if earlier_id[: len(ID_PREFIX) + ID_DIGITS] in map(_id_of, bare):
         return None
-    return Parting(bare[shared], keyed[bare[shared]].line, earlier_id)
+    return FirstDifference(bare[shared], keyed[bare[shared]].line, earlier_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,14 +188,14 @@ class Lookup:
 
     keys: list[str] = field(default_factory=list)
     answers: Answers = field(default_factory=Answers)
-    branch: Parting | None = None
+    branch: FirstDifference | None = None
 
 
 async def _look_up_bare(sender: Sender, entries: Sequence[Entry]) -> Lookup:
     """Bare results share one spelling, as each key depends on the last. It is that of which the cluster has most."""
     best = Lookup()
     for spelling in _distinct_spellings(entries):
-        branch: Parting | None = None
+        branch: FirstDifference | None = None
         while True:
             keys = _keys_of(entries, sender.scope, spelling, branch.key if branch else "")
             keyed = dict(zip(keys, entries, strict=True))
@@ -229,13 +229,13 @@ async def _look_up_detailed(sender: Sender, entries: Sequence[Entry]) -> Lookup:
     return Lookup([chosen_keys[key] for key in standard_keys], answers)
 
 
-class LookedUp(NamedTuple):
+class LookupResult(NamedTuple):
     keyed: dict[str, Entry]
     answers: Answers
-    branch: Parting | None
+    branch: FirstDifference | None
 
 
-async def _look_up(sender: Sender) -> LookedUp:
+async def _look_up(sender: Sender) -> LookupResult:
     """Return the file's results by key, what the cluster has of them, and where they part from an earlier import."""
     entries = sender.file.entries
     bare = await _look_up_bare(sender, [entry for entry in entries if entry.evidence is Evidence.NONE])
@@ -249,7 +249,7 @@ async def _look_up(sender: Sender) -> LookedUp:
         key: work_id for key, work_id in (bare.answers.known | detailed.answers.known).items() if key in keyed
     }
     answers.excluded = (bare.answers.excluded | detailed.answers.excluded).intersection(answers.known.values())
-    return LookedUp(keyed, answers, bare.branch)
+    return LookupResult(keyed, answers, bare.branch)
 
 
 def _caseless(name: str) -> str:
@@ -305,7 +305,9 @@ class Imported:
     warnings: list[str] = field(default_factory=list)
 
 
-async def _import_part(sender: Sender, looked_up: LookedUp, done: Imported, *, is_again: bool, is_dry: bool) -> None:
+async def _import_part(
+    sender: Sender, looked_up: LookupResult, done: Imported, *, is_again: bool, is_dry: bool
+) -> None:
     """Send the new results of one file or part, and add the outcome to ``done``."""
     keyed, before, branch = looked_up
     is_again = is_again and bool(before.excluded)

@@ -269,7 +269,7 @@ async def download_newest(access: Access, to: Path, joiner: Joiner, progress: Ca
     return f"{bucket.access.url}/{newest[0].key}"
 
 
-class Maker(msgspec.Struct):
+class BackupSource(msgspec.Struct):
     """The fields of a backup's header that tell clusters apart."""
 
     cluster_id: str
@@ -277,11 +277,11 @@ class Maker(msgspec.Struct):
     generation: int
 
 
-async def maker_of(bucket: Bucket, backup: Backup) -> Maker | None:
+async def maker_of(bucket: Bucket, backup: Backup) -> BackupSource | None:
     """None if the backup is damaged, or is of an earlier format."""
     with contextlib.suppress(DamagedList, NoSuchKey, msgspec.DecodeError):
         if parts := await read_parts(bucket, backup):
-            return msgspec.msgpack.decode(await bucket.read(parts[0].key(backup.folder)) or b"", type=Maker)
+            return msgspec.msgpack.decode(await bucket.read(parts[0].key(backup.folder)) or b"", type=BackupSource)
     return None
 
 

@@ -1,4 +1,4 @@
-"""Stands in for the packages that a bare machine downloads only when a program first imports one, such as NumPy.
+"""A stub for the packages that a bare machine downloads only when a program first imports one, such as NumPy.
 
 The installer copies this file under the name of each. It asks the supervisor for the packages, waits, and then
 replaces itself with the real module. So it may import only the standard library.
@@ -12,7 +12,7 @@ import threading
 import time
 from pathlib import Path
 
-LINK, STAND_INS, PACKAGES = "deferred", "stand-ins", "packages"
+LINK, STUBS, PACKAGES = "deferred", "stand-ins", "packages"
 """In the virtual environment. The link is on ``sys.path``, and moves from the one directory to the other."""
 WANTED = "wanted"
 """A file beside them. It is not empty while a program waits."""

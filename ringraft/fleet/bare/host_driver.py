@@ -1,6 +1,6 @@
 """Makes programs load the host's ``libcuda`` where an image's own one does not work.
 
-CUDA's images carry a newer *compatibility* library, which goes before the host's and works only on data-centre cards.
+CUDA's images carry a newer *compatibility* library, which goes before the host's and works only on data-centre GPUs.
 Vast.ai's images hide it in their entrypoint, and the line replaces the entrypoint. No file of the image is changed.
 """
 
@@ -19,7 +19,7 @@ from ringraft.fleet.onhost.prefix import Refused, run
 
 LIBRARY = "libcuda.so.1"
 WRONG_LIBRARY = ("803", "804")
-"""``cuInit`` returns these if the library does not suit the kernel's driver, or does not suit the card."""
+"""``cuInit`` returns these if the library does not suit the kernel's driver, or does not suit the GPU."""
 SHOW_INIT = "import ctypes, sys; print(ctypes.CDLL(sys.argv[1]).cuInit(0))"
 VERSIONED_LIBRARY = re.compile(r"libcuda\.so\.(\d+\.[\d.]+)")
 CHECK_S = 60
@@ -35,7 +35,7 @@ def prefer(directory: Path, environment: MutableMapping[str, str]) -> Path | Non
     searched = environment.get("LD_LIBRARY_PATH", "")
     library = next((path for path in _libraries(searched) if _init_code(str(path)) == "0"), None)
     if library is None:
-        return None  # The worker withdraws the cards, and gives the reason.
+        return None  # The worker withdraws the GPUs, and gives the reason.
     links = directory / f"driver-{socket.gethostname()}"  # Hosts may share a home directory.
     try:
         _link_driver(library, links)

@@ -28,7 +28,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
-from ringraft.fleet.bare.deferred import LINK, PACKAGES, STAND_INS, WANTED
+from ringraft.fleet.bare.deferred import LINK, PACKAGES, STUBS, WANTED
 from ringraft.fleet.bare.voters import ReleaseOffer, Unavailable, Voters
 from ringraft.fleet.onhost.packages import LOCKS, install_lock, link_or_copy
 from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Prefix, Refused, link, run, write
@@ -46,7 +46,7 @@ for name in ("pyspiel", "obstore"):
 """
 """Loads the compiled modules, which fails if they need newer system libraries."""
 COMMAND = '#!/bin/sh\nexec "$(dirname "$0")/python" -I -m ringraft "$@"\n'
-STAND_IN = importlib.resources.files("ringraft.fleet.bare").joinpath("deferred.py").read_text("utf-8")
+STUB = importlib.resources.files("ringraft.fleet.bare").joinpath("deferred.py").read_text("utf-8")
 """Read at the start, because this program's archive is deleted before an upgrade needs it."""
 PIECE_BYTES = 1 << 20
 PROGRESS_BYTES = 16 << 20
@@ -271,13 +271,13 @@ def _create_environment(directory: Path) -> Path:
 
 
 def _defer(directory: Path, modules: list[str]) -> None:
-    """Put a stand-in for each module on the path, before the image's packages."""
+    """Put a stub for each module on the path, before the image's packages."""
     environment = directory / "venv"
-    (environment / STAND_INS).mkdir()
+    (environment / STUBS).mkdir()
     for name in filter(str.isidentifier, modules):
-        write(environment / STAND_INS / f"{name}.py", STAND_IN, 0o644)
+        write(environment / STUBS / f"{name}.py", STUB, 0o644)
     write(environment / WANTED, "", 0o666)  # Programs may run as another user.
-    link(environment / LINK, STAND_INS)
+    link(environment / LINK, STUBS)
     write(_site(directory) / "deferred.pth", f"{os.path.relpath(environment / LINK, _site(directory))}\n", 0o644)
 
 

@@ -31,7 +31,7 @@ REFUSALS: Final = frozenset({400, 401, 402, 403, 404, 410, 422, 429})
 """The statuses with which a provider says that it did nothing."""
 HOURS_PER_MONTH: Final = 720
 PRICE_DIGITS: Final = 6
-STAND_IN_KEY_PREFIX: Final = "stand-in"
+MOCK_KEY_PREFIX: Final = "stand-in"
 """A key that starts like this is never sent to a real provider."""
 OWN_REQUEST: Final = (
     "import os,sys,urllib.request as u;m,l,k,b=sys.argv[1:];"
@@ -159,9 +159,9 @@ class Api:
             raise NotSent(Cause.KEY, f"{place} {error}; {fix}") from None
         if not re.fullmatch(r"[!-~]+", key) or re.search(r"""["':]|=[^=]""", key):
             raise NotSent(Cause.KEY, f"{place} has more than a key in its line; leave only the key, without quotes")
-        if self.is_real and key.startswith(STAND_IN_KEY_PREFIX):
-            fix = f"set scaling.endpoints.{self.name} to the stand-in's URL"
-            raise NotSent(Cause.KEY, f"{place} has a stand-in's key, which is not sent to {self.title}; {fix}")
+        if self.is_real and key.startswith(MOCK_KEY_PREFIX):
+            fix = f"set scaling.endpoints.{self.name} to the mock's URL"
+            raise NotSent(Cause.KEY, f"{place} has a mock's key, which is not sent to {self.title}; {fix}")
         return key
 
 

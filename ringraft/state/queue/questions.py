@@ -36,7 +36,7 @@ class ItemMaker(Protocol):
         """The records that the created items change."""
 
 
-class SequelChanges(NamedTuple):
+class CompletionChanges(NamedTuple):
     records: Mapping[RecordId, Any]
     first_events: Sequence[PendingEvent]
     """They directly follow ``WORK_COMPLETED``."""
@@ -44,7 +44,7 @@ class SequelChanges(NamedTuple):
     """They follow the events about workers."""
 
 
-class Sequel(Protocol):
+class CompletionHook(Protocol):
     """What one completion does outside the queue."""
 
     @property
@@ -58,7 +58,7 @@ class Sequel(Protocol):
     def with_origins(self, op: ops.Complete) -> ops.Complete:
         """The completion of such a plan's step, with the origins of its follow-ups."""
 
-    def decide(self, end: End, at: EntryContext) -> SequelChanges | Rejected:
+    def decide(self, end: End, at: EntryContext) -> CompletionChanges | Rejected:
         """The changes to install with the completion, or the reason to reject it."""
 
 
@@ -144,7 +144,7 @@ class Questions(ABC):
     # -- finishing ---------------------------------------------------------------------------------------------
 
     @abstractmethod
-    def sequel_of(self, item: Item, op: ops.Complete) -> Sequel | None:
+    def completion_hook(self, item: Item, op: ops.Complete) -> CompletionHook | None:
         """None if the completion concerns only the queue."""
 
     @abstractmethod

@@ -117,7 +117,7 @@ class Answers(TrainingTables):
     def yields_to(self, item: Item, shape: ShapeKey) -> bool:
         return yields_to_urgent(self, item, shape)
 
-    def sequel_of(self, item: Item, op: Complete) -> Completion | None:
+    def completion_hook(self, item: Item, op: Complete) -> Completion | None:
         new = item.spec.new
         is_of_training = new.work_type in TRAINING_TYPES or new.game or op.trainer_state
         if not is_of_training and not (new.work_type == play.MATCH and play.is_match(self, item)):

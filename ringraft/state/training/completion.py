@@ -21,7 +21,7 @@ from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.commands import Complete
 from ringraft.state.queue.decide.item import lease_event_data
 from ringraft.state.queue.decision import EntryContext, PendingEvent, RecordId
-from ringraft.state.queue.questions import SequelChanges
+from ringraft.state.queue.questions import CompletionChanges
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import loops
 from ringraft.state.training.continuous import CONTINUOUS_SINCE
@@ -46,7 +46,7 @@ VOTERS_PLANNERS = ("gauntlet", "loop", "tournament")
 
 
 class Completion:
-    """The ``Sequel`` of one completion. The queue reads ``then``, calls ``with_origins``, and then calls ``decide``."""
+    """The ``CompletionHook`` of one completion. The queue reads ``then``, calls ``with_origins``, and then calls ``decide``."""
 
     def __init__(self, tables: TrainingTables, item: Item, op: Complete) -> None:
         self._tables = tables
@@ -107,7 +107,7 @@ class Completion:
         origin = Origin(loop="", generation=0, purpose=purpose)
         return replace(op, spawn=tuple(replace(new, origin=origin) for new in op.spawn))
 
-    def decide(self, end: End, at: EntryContext) -> SequelChanges | Rejected:
+    def decide(self, end: End, at: EntryContext) -> CompletionChanges | Rejected:
         """Return the changed records and the events. Each call below adds nothing for an item that it does not concern.
 
         The order matters, because a call that is given ``records`` builds on the changes before it.
@@ -129,10 +129,10 @@ class Completion:
             records |= with_directory_model(tables, item, op.result)
         records |= generation.with_trained(tables, item, end, self._model, records)
         if promotion is None:
-            return SequelChanges(records, first_events=self._events(), last_events=())
+            return CompletionChanges(records, first_events=self._events(), last_events=())
         records |= promotion.records
         records |= generation.with_promoted(tables, key_of(item.spec.new), promotion, at)
-        return SequelChanges(records, first_events=self._events(), last_events=promotion.events)
+        return CompletionChanges(records, first_events=self._events(), last_events=promotion.events)
 
     def _add_to_dataset(
         self, records: dict[RecordId, Any], trainer_state: dict[RecordId, Any], end: End, at: EntryContext

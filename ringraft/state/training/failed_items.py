@@ -69,7 +69,7 @@ def _last_crash(item: Item) -> str | None:
 
 
 def _recipe(tables: TrainingTables, loop: LoopRecord) -> bytes:
-    """A checksum of the loop's code and settings. Either may have been changed to mend the fault."""
+    """A checksum of the loop's code and settings. Either may have been changed to fix the fault."""
     return hashlib.sha256(b"%d " % loops.game_version(tables, loop) + loop.changes).digest()[:RECIPE_BYTES]
 
 

@@ -53,7 +53,7 @@ _decode_summary = msgspec.msgpack.Decoder(Summary).decode
 _decode_players = msgspec.msgpack.Decoder(tuple[msgspec.Raw, list[tuple[int | None, int | None, msgspec.Raw]]]).decode
 
 
-class Summing:
+class SummaryBuilder:
     """Makes the summary of a volume."""
 
     def __init__(self) -> None:

@@ -36,7 +36,7 @@ UNEVEN_GAMES_MIN: Final = 10
 """Smaller items are compared only if they give each seat as often. Otherwise their scores differ by the seats."""
 
 
-class Extra(NamedTuple):
+class ExtraGames(NamedTuple):
     """More games against some opponents, preferably not on the ``avoided`` workers."""
 
     opponents: Sequence[str]
@@ -152,7 +152,7 @@ class Ledger:
         names = sorted({name for one in found for name in one.set_aside})
         return names[:AVOIDED_NODES_MAX] if self._standing.workers is not None else []
 
-    def take_extra(self, found: Mapping[str, Checked], games_max: int, *, is_ending: bool) -> Extra | None:
+    def take_extra(self, found: Mapping[str, Checked], games_max: int, *, is_ending: bool) -> ExtraGames | None:
         """Return the games that must be played now, at most ``games_max``, and count them as asked for."""
         gate = self._judge.gate
         lost = {opponent: each.games_set_aside for opponent, each in found.items()}
@@ -171,9 +171,9 @@ class Ledger:
             games, opponents = min(self._judge.games_per_item, games_max), list(unsure)
             avoided = sorted({*avoided, *(name for names in unsure.values() for name in names)})[:AVOIDED_NODES_MAX]
         self.extra_games += games
-        return Extra(opponents, games, avoided)
+        return ExtraGames(opponents, games, avoided)
 
-    def _take_deciding_games(self, found: Mapping[str, Checked], games_max: int) -> Extra | None:
+    def _take_deciding_games(self, found: Mapping[str, Checked], games_max: int) -> ExtraGames | None:
         """Lengthen a match of a fixed size while its void games could tip it."""
         gate = self._judge.gate
         tipping = [opponent for opponent, one in found.items() if gate.decide(one.tally) is Decision.UNDECIDED]
@@ -181,7 +181,7 @@ class Ledger:
         if not isinstance(gate.test, MinScore) or not tipping or games <= 0:
             return None
         self.extra_games += games
-        return Extra(tipping, games, self.avoided(found.values()))
+        return ExtraGames(tipping, games, self.avoided(found.values()))
 
     def _is_lone_rout(self, opponent: str, found: Checked) -> bool:
         """Return whether one worker alone reports a rout. Routing an agent such as ``random`` is expected."""

@@ -7,7 +7,7 @@ from dataclasses import replace
 from statistics import median
 from typing import Any, Final
 
-from ringraft.training.planners.checking import Extra, Ledger
+from ringraft.training.planners.checking import ExtraGames, Ledger
 from ringraft.training.planners.judging import Gate, Item, Judge, MinScore
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.agreement import Checked
@@ -36,7 +36,7 @@ def decide(gate: Gate, matches: Mapping[str, Checked]) -> Decision:
 
 def take_next_games(
     gate: Gate, ledger: Ledger, matches: Mapping[str, Checked], asked: int, games_per_round: int
-) -> Extra | None:
+) -> ExtraGames | None:
     """Return the games that follow the ``asked`` ones, or None if the gate is over."""
     games = min(games_per_round, gate.games + ledger.extra_games - asked)
     undecided = [opponent for opponent, match in matches.items() if gate.decide(match.tally) is Decision.UNDECIDED]
@@ -45,15 +45,17 @@ def take_next_games(
     extra = ledger.take_extra(matches, min(games_per_round, gate.games), is_ending=is_ending)
     if is_ending or extra is not None:
         return extra
-    return Extra(undecided, games, ledger.avoided(matches.values()))
+    return ExtraGames(undecided, games, ledger.avoided(matches.values()))
 
 
-def take_games_after_void(gate: Gate, ledger: Ledger, played: Collection[FinishedItem], asked: int) -> Extra | None:
+def take_games_after_void(
+    gate: Gate, ledger: Ledger, played: Collection[FinishedItem], asked: int
+) -> ExtraGames | None:
     """Return more games for a gate that has no result yet, if void games may be the only reason. They double."""
     if any(total.games for total in ledger.totals.values()) or asked >= VOID_GAMES_MAX or not has_void_games(played):
         return None
     ledger.extra_games = max(ledger.extra_games, 2 * asked - gate.games)
-    return Extra(list(ledger.totals), asked, ())
+    return ExtraGames(list(ledger.totals), asked, ())
 
 
 def has_void_games(played: Collection[FinishedItem]) -> bool:

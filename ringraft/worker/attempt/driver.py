@@ -27,7 +27,7 @@ from ringraft.data.transfer import TransferFailed
 from ringraft.state.training.results import DIVERGED, SUSPECT
 from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables
-from ringraft.worker.attempt.given import Given
+from ringraft.worker.attempt.given import AttemptInputs
 from ringraft.worker.attempt.input_checks import InputChecks
 from ringraft.worker.attempt.progress import Progress
 from ringraft.worker.attempt.reclaiming import reclaim
@@ -58,7 +58,7 @@ from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_cod
 from ringraft.worker.files.cache import Cache
 from ringraft.worker.files.checkpoint_choice import without_diverged
 from ringraft.worker.files.checkpoints import Checkpoints
-from ringraft.worker.files.directories import Directories, Spares
+from ringraft.worker.files.directories import Directories, DirectoryPool
 from ringraft.worker.files.item_directories import ItemDirectories
 from ringraft.worker.files.job_output import JobOutput, is_job, keep_with_earlier
 from ringraft.worker.files.partial_artifacts import keep_partial
@@ -140,7 +140,7 @@ class Services:
     failover: SetupFailover
     processes: WarmPool
     item_directories: ItemDirectories
-    spares: Spares
+    spares: DirectoryPool
     runs_dir: Path
     output_dir: Path
     context: Callable[[str, Path | None], RunContext]
@@ -197,7 +197,7 @@ class Attempt:
         self._is_upload_noted = self._has_diverged = False
         self._trainer_state: Restored | None = None
         self._output: JobOutput | None = None
-        self._given = Given()
+        self._given = AttemptInputs()
         self._exec_sessions: list[ExecSession] = []
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
         """They end the files, timers and tasks that last until the outcome is known."""

@@ -14,7 +14,7 @@ FILLED_FIELDS: Final = ("model", "candidate", "opponent", "files", *TOTALS)
 
 
 @dataclass(slots=True)
-class Given:
+class AttemptInputs:
     """The inputs that depend on the moment of an attempt."""
 
     filled: dict[str, Any] = field(default_factory=dict)

@@ -110,7 +110,7 @@ def find_artifacts(
         if sources.collect and not is_partial and os.path.lexists(sources.run / MARKS_FILE):
             found.artifacts = _with_marks(found.artifacts, sources)
         if earlier:
-            found.artifacts += _named_beside(found.artifacts, earlier, sources.uid)
+            found.artifacts += _rename_earlier(found.artifacts, earlier, sources.uid)
         if sum(map(_entry_bytes, found.artifacts)) >= PAYLOAD_BYTES_MAX:
             _pack_overflow(found, sources)
     except OSError as error:
@@ -126,7 +126,7 @@ def collected_files(sources: Sources) -> Found:
     return found
 
 
-def _named_beside(newest: Sequence[Artifact], earlier: Sequence[Artifact], uid: int | None) -> list[Artifact]:
+def _rename_earlier(newest: Sequence[Artifact], earlier: Sequence[Artifact], uid: int | None) -> list[Artifact]:
     """Return the earlier files under their names in the result, without those that were written again unchanged."""
     by_version = {(artifact.entry["name"], artifact.entry["sha256"]): artifact for artifact in earlier}
     versions, earlier_names = list(by_version), {name for name, _ in by_version}

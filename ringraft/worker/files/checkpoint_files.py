@@ -77,7 +77,7 @@ Tree = Mapping[str, Entry]
 
 
 @dataclass(frozen=True, slots=True)
-class Separate:
+class SeparateFile:
     """A large file that is stored outside the checkpoint's archive."""
 
     entry: Entry
@@ -93,7 +93,7 @@ class Packed:
 
     tree: Tree
     archive: str
-    separate: Mapping[str, Separate]
+    separate: Mapping[str, SeparateFile]
     borrowed: Tree = field(default_factory=dict)
     """The files of the other ranks of a gang, as they were unpacked. They are not in ``tree``."""
     place: str | None = None
@@ -138,7 +138,7 @@ def scan(directory: Path, kind: Kind = CHECKPOINT, borrowed: Tree | None = None)
     return {name: entry for name, entry in tree.items() if borrowed.get(name) != entry} if borrowed else tree
 
 
-class _Held(NamedTuple):
+class _OpenDirectory(NamedTuple):
     """A directory's open files and the targets of its links, which stay readable when the program removes them."""
 
     files: Mapping[str, BinaryIO]
@@ -157,7 +157,7 @@ class Packer:
     cancelled: threading.Event
     kind: Kind = CHECKPOINT
     borrowed: Tree | None = None
-    held: _Held | None = None
+    held: _OpenDirectory | None = None
 
     def pack_changing(self, tree: Tree, before: Packed | None) -> Packed:
         """Like ``pack``, but the program may meanwhile add, replace and remove files, and append to logs."""
@@ -166,13 +166,13 @@ class Packer:
         with contextlib.ExitStack() as stack:
             files = {name: stack.enter_context(self._open(name)) for name in largest}
             links = {name: self._link_target(name, entry) for name, entry in tree.items() if stat.S_ISLNK(entry.mode)}
-            return replace(self, held=_Held(files, links)).pack(tree, before)
+            return replace(self, held=_OpenDirectory(files, links)).pack(tree, before)
 
     def pack(self, tree: Tree, before: Packed | None) -> Packed:
         """Store the directory as ``tree`` lists it. Raises Changed, BadCheckpoint, StoreError, OSError."""
         large = (name for name, entry in tree.items() if stat.S_ISREG(entry.mode) and entry.size >= SEPARATE_BYTES_MIN)
         known = list(before.separate.values()) if before else []
-        separate: dict[str, Separate] = {}
+        separate: dict[str, SeparateFile] = {}
         reused = {one.stored for one in known}
         try:
             for name in heapq.nlargest(SEPARATE_FILES_MAX, large, key=lambda name: tree[name].size):
@@ -186,7 +186,7 @@ class Packer:
             raise
         return Packed(tree, archive, separate)
 
-    def _separate(self, name: str, entry: Entry, known: list[Separate]) -> Separate:
+    def _separate(self, name: str, entry: Entry, known: list[SeparateFile]) -> SeparateFile:
         candidates = [one for one in known if one.entry.size == entry.size and self.store.has(one.stored)]
         same = next((one for one in candidates if one.entry == entry), None)
         if same is None and candidates:
@@ -205,7 +205,7 @@ class Packer:
                 yield chunk
 
         stored = self.store.put(with_header(), entry.size, name)
-        return Separate(entry, content.hexdigest(), stored.sha256)
+        return SeparateFile(entry, content.hexdigest(), stored.sha256)
 
     def _open(self, name: str) -> contextlib.AbstractContextManager[BinaryIO]:
         if self.held is not None and name in self.held.files:
@@ -230,7 +230,7 @@ class Packer:
         if left or now.st_ino != entry.inode or not is_same:
             raise Changed
 
-    def _archive(self, tree: Tree, separate: Mapping[str, Separate]) -> Iterator[bytes]:
+    def _archive(self, tree: Tree, separate: Mapping[str, SeparateFile]) -> Iterator[bytes]:
         yield self.origin.header()
         place = {PLACE_KEY: os.path.realpath(self.directory)} if self.kind is CHECKPOINT else {}
         for name, entry in sorted(tree.items()):
@@ -290,7 +290,7 @@ def unpack(store: Store, archive: str, directory: Path, user: User | None, other
         found = scan(directory, STATE)
         tree = {name: entry for name, entry in found.items() if name in own or stat.S_ISDIR(entry.mode)}
         separate = {
-            name: Separate(tree[name], one[CONTENT_KEY], one[STORED_KEY])
+            name: SeparateFile(tree[name], one[CONTENT_KEY], one[STORED_KEY])
             for name, one in own.items()
             if STORED_KEY in one
         }

@@ -331,8 +331,8 @@ class Checkpoints:
         was_warned = fatal_signal == signal.SIGTERM and self._at_sigterm is not None
         self._cut_after_ns = math.inf if fatal_signal is None or was_warned else ended_ns - QUIET_S * 1e9
         if self.has_files():
-            await self._try_last(lambda: self._save_unless_torn(fatal_signal, ended_ns))
-        await self._try_last(self._save_output)
+            await self._retry_final_save(lambda: self._save_unless_torn(fatal_signal, ended_ns))
+        await self._retry_final_save(self._save_output)
 
     async def finish(self, progress: Any) -> None:
         """Store the last progress unless that is None, and let the item be granted again."""
@@ -373,7 +373,7 @@ class Checkpoints:
             raise BadCheckpoint(f"it may be incomplete, because {reason}")
         await self._save(tree)
 
-    async def _try_last(self, save: Callable[[], Awaitable[None]]) -> None:
+    async def _retry_final_save(self, save: Callable[[], Awaitable[None]]) -> None:
         for tries_left in reversed(range(FINAL_TRIES)):
             try:
                 return await save()

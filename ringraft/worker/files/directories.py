@@ -39,7 +39,7 @@ class _Made:
     inside: dict[str, Mark]
 
 
-class Spares:
+class DirectoryPool:
     """A worker's spare directories. Of each layout there are never more than were in use at the same time."""
 
     def __init__(self) -> None:
@@ -86,7 +86,7 @@ class Spares:
 class Directories:
     """Creates and removes the directories of one attempt, which is short if it has ``spares``."""
 
-    def __init__(self, spares: Spares | None = None) -> None:
+    def __init__(self, spares: DirectoryPool | None = None) -> None:
         self._spares = spares
         self._made: dict[str, _Made] = {}
 

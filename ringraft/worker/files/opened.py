@@ -35,7 +35,7 @@ PROBE_NAME: Final = "probe"
 _LIBC: Final = ctypes.CDLL(None)
 
 
-class Opened:
+class OpenedFiles:
     """What one process has opened. A warm process may keep what it has read, so this lasts as long as it does."""
 
     def __init__(self) -> None:

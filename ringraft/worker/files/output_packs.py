@@ -124,7 +124,7 @@ class OutputPacker:
                 stored = self.store.put(stream.take(header, pack_bytes), min(pack_bytes, total_bytes), LABEL)
                 new_packs.append(stored.sha256)
                 sizes[stored.sha256] = stored.size_bytes
-            files = tuple(_located(file, new_packs, pack_bytes, len(header)) for file in self._files)
+            files = tuple(_resolve_pieces(file, new_packs, pack_bytes, len(header)) for file in self._files)
             listing = Listing(files, {piece.pack: sizes[piece.pack] for file in files for piece in file.pieces})
             if len(listing.packs) >= CHECKPOINT_FILES_MAX:
                 raise BadCheckpoint(f"{{out}} has {total_bytes} bytes in all attempts; raise data.file_bytes_max")
@@ -242,7 +242,7 @@ class _Stream:
             yield chunk
 
 
-def _located(file: SavedFile, new_packs: Sequence[str], pack_bytes: int, header_bytes: int) -> SavedFile:
+def _resolve_pieces(file: SavedFile, new_packs: Sequence[str], pack_bytes: int, header_bytes: int) -> SavedFile:
     """Return the file with its ``PENDING`` pieces in the packs that the stream was cut into."""
     pieces = []
     for piece in file.pieces:

@@ -15,7 +15,7 @@ from ringraft.client import ApiError, ClientError
 from ringraft.reach.backoff import jittered_s
 from ringraft.worker.executors import Executors
 from ringraft.worker.machine import resources
-from ringraft.worker.machine.cards import Cards
+from ringraft.worker.machine.gpu_checks import GpuChecks
 from ringraft.worker.machine.gpu_detection import Detection
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.machine.health import Health
@@ -43,7 +43,7 @@ class Registration:
     """The capabilities in the settings."""
     executors: Executors
     health: Health
-    cards: Cards
+    gpu_checks: GpuChecks
     gpus: Gpus
     cluster: Cluster
     clock: Clock
@@ -75,7 +75,7 @@ class Registration:
     async def register(self) -> None:
         """Register this incarnation, retrying until it succeeds."""
         async with self._register_lock:
-            await self._register(self.cards.usable())
+            await self._register(self.gpu_checks.usable())
 
     async def _register(self, gpus: Detection) -> None:
         self._registered = None
@@ -147,24 +147,24 @@ class Registration:
 
     async def _offer_gpus(self) -> None:
         async with self._register_lock:
-            before, now = self._registered, self.cards.usable()
+            before, now = self._registered, self.gpu_checks.usable()
             if before is None or (now.gpus.keys(), now.offered) != (before.gpus.keys(), before.offered):
                 await self._register(now)
 
     async def watch_gpus(self, leave_gpu: Callable[[str, str], None]) -> None:
-        """Check the GPUs periodically, because a card may fail while all slots are busy or a claim is waiting."""
+        """Check the GPUs periodically, because a GPU may fail while all slots are busy or a claim is waiting."""
         while True:
             if self.health.detection.gpus or self.health.detection.failures or self.health.faults:
                 await self.is_healthy()
-                await self.cards.review()
+                await self.gpu_checks.review()
                 await self._offer_gpus()
-                for card, fault in self.cards.useless().items():
-                    leave_gpu(card, fault)
+                for gpu_id, fault in self.gpu_checks.useless().items():
+                    leave_gpu(gpu_id, fault)
             await asyncio.sleep(self.poll_s)
 
     async def blame_gpus(self, names: Sequence[str], end_program: Callable[[], None]) -> str | None:
-        """Like ``Cards.blame``, and withdraws a faulty card, so that the item is not granted for it again."""
-        if (fault := await self.cards.blame(names, end_program)) is not None:
+        """Like ``GpuChecks.blame``, and withdraws a faulty GPU, so that the item is not granted for it again."""
+        if (fault := await self.gpu_checks.blame(names, end_program)) is not None:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._offer_gpus(), WITHDRAW_S)
         return fault

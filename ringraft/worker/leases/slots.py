@@ -90,10 +90,10 @@ class Slots:
         """Stop and release an item that uses a GPU without a lease on it, because another item has leased that GPU."""
         self.attempts[token].handle(Stop("gpu_leased", release=True))
 
-    def leave_gpu(self, card: str, fault: str) -> None:
+    def leave_gpu(self, gpu_id: str, fault: str) -> None:
         """Stop and release the items on a GPU that is out of order."""
         for token, attempt in self.attempts.items():
-            if card in self._services.gpus.cards_of(token):
+            if gpu_id in self._services.gpus.gpu_ids_of(token):
                 attempt.leave_gpu(fault)
 
     async def drain(self, drain_s: float, *, at_once: bool) -> None:

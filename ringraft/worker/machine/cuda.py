@@ -1,4 +1,4 @@
-"""Tries CUDA on a card in a new process, as an item's program would. NVML can answer while CUDA does not work."""
+"""Tries CUDA on a GPU in a new process, as an item's program would. NVML can answer while CUDA does not work."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ HANGS: Final = "the call hangs"
 
 
 class Cuda:
-    """Runs ``cuda_program``. A card gets no further process while an earlier one hangs in the kernel."""
+    """Runs ``cuda_program``. A GPU gets no further process while an earlier one hangs in the kernel."""
 
     def __init__(self) -> None:
         self._killed: dict[str, asyncio.subprocess.Process] = {}
         self._turns = asyncio.Semaphore(AT_ONCE)
 
-    async def fault(self, card: str, *, with_memory: bool, wanted_bytes: int = 0) -> str | None:
-        """Why CUDA does not work on the card with this id, or None.
+    async def fault(self, gpu_id: str, *, with_memory: bool, wanted_bytes: int = 0) -> str | None:
+        """Why CUDA does not work on the GPU with this id, or None.
 
         Without ``with_memory`` it takes nothing from a program that runs there, and causes no load. With it,
         it must get ``wanted_bytes``.
         """
-        if card in self._killed and self._killed[card].returncode is None:
+        if gpu_id in self._killed and self._killed[gpu_id].returncode is None:
             return HANGS
         arguments = ["-I", "-S", cuda_program.__file__]
         if with_memory:
@@ -45,14 +45,14 @@ class Cuda:
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.PIPE,
-                    env=inherited() | {"CUDA_VISIBLE_DEVICES": card},
+                    env=inherited() | {"CUDA_VISIBLE_DEVICES": gpu_id},
                     start_new_session=True,
                 )
             except OSError as error:
                 return f"the test cannot start: {error.strerror}"
-            return await self._outcome(card, process)
+            return await self._outcome(gpu_id, process)
 
-    async def _outcome(self, card: str, process: asyncio.subprocess.Process) -> str | None:
+    async def _outcome(self, gpu_id: str, process: asyncio.subprocess.Process) -> str | None:
         try:
             async with asyncio.timeout(ANSWER_S):
                 _, said = await process.communicate()
@@ -60,7 +60,7 @@ class Cuda:
             return HANGS
         finally:
             if process.returncode is None:
-                self._killed[card] = process
+                self._killed[gpu_id] = process
                 with contextlib.suppress(ProcessLookupError, TimeoutError):
                     process.kill()
                     await asyncio.wait_for(process.communicate(), END_S)

@@ -1,4 +1,4 @@
-"""A program that tries CUDA on the card in ``CUDA_VISIBLE_DEVICES``. It exits with the reason if that fails.
+"""A program that tries CUDA on the GPU in ``CUDA_VISIBLE_DEVICES``. It exits with the reason if that fails.
 
 It calls the driver's own library, so it needs no CUDA toolkit. It imports only the standard library.
 """
@@ -11,14 +11,14 @@ from typing import Final
 
 LIBRARY: Final = "libcuda.so.1"
 WITH_MEMORY: Final = "memory"
-"""With this argument it also makes a context, lets the card fill some memory, and reads that back.
+"""With this argument it also makes a context, lets the GPU fill some memory, and reads that back.
 
 A number of bytes may follow, which it must get in one piece. So it takes nothing if less is free.
 """
 BYTES, PATTERN = 1 << 20, 0xA5
 HINTS: Final = {
     46: "another process has it in exclusive mode",
-    100: "a container may have lost its access to the card",
+    100: "a container may have lost its access to the GPU",
     802: "the host's fabric manager may not be running",
     803: "the library and the kernel's driver differ",
     804: "the image's CUDA is newer than the host's driver",
@@ -35,7 +35,7 @@ def main() -> None:
 
     def call(function: str, *arguments: object) -> None:
         if not hasattr(cuda, function):
-            sys.exit(0)  # That says nothing against the card.
+            sys.exit(0)  # That says nothing against the GPU.
         if code := getattr(cuda, function)(*arguments):
             name = ctypes.c_char_p()
             if hasattr(cuda, "cuGetErrorName"):

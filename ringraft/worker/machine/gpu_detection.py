@@ -27,7 +27,7 @@ class Detection:
     gpus: dict[str, Gpu] = field(default_factory=dict)
     """Keyed by the id that ``visibility.gpu_variables`` takes."""
     failures: list[str] = field(default_factory=list)
-    """Errors from a driver or card that does not respond."""
+    """Errors from a driver or GPU that does not respond."""
     differences: list[str] = field(default_factory=list)
     """Mismatches between the machine and the settings or ``CUDA_VISIBLE_DEVICES``."""
     notes: list[str] = field(default_factory=list)
@@ -84,7 +84,7 @@ def _unchecked(named: Sequence[Gpu]) -> Detection:
 
 def _given_ids(named: Sequence[Gpu]) -> tuple[Iterable[str], str]:
     """Return the ids that the worker's environment leaves for declared GPUs, and the variables that chose them."""
-    is_nvidia = any(gpu_models.card(gpu.name) and not gpu_models.is_other_vendor(gpu.name) for gpu in named)
+    is_nvidia = any(gpu_models.find_model(gpu.name) and not gpu_models.is_other_vendor(gpu.name) for gpu in named)
     if not is_nvidia and (amd_ids := given_amd_gpus()) is not None:
         return amd_ids, " with ".join(name for name in (ROCR, HIP, CUDA) if name in inherited_environment())
     if (given := given_gpus()) is None:
@@ -101,7 +101,7 @@ def _visible(devices: Sequence[Device]) -> Detection:
         return found
     if any(entry[0].isdigit() for entry in given):
         devices = _in_cuda_order(devices, found)
-    lost = [device for device in devices if device.card is None]
+    lost = [device for device in devices if device.whole_gpu is None]
     chosen: list[Device | Gpu] = []
     for entry in given:
         match _matching(entry, devices):
@@ -111,7 +111,7 @@ def _visible(devices: Sequence[Device]) -> Detection:
                 found.differences.append(f"CUDA_VISIBLE_DEVICES names {entry} twice, so CUDA shows no GPU")
                 return found
             case [] if lost and entry.startswith(("GPU-", "MIG-")):
-                # A failed card does not report its UUID.
+                # A failed GPU does not report its UUID.
                 chosen += [device for device in lost if device not in chosen]
             case _:
                 message = (
@@ -130,7 +130,7 @@ def _matching(entry: str, devices: Sequence[Device]) -> Sequence[Device | Gpu]:
     if number := re.match(r"[0-9]{1,9}", entry):
         return devices[int(number[0]) :][:1]
     if entry.startswith("GPU-"):
-        return [device for device in devices if device.card is not None and _has_prefix(device.card, entry)]
+        return [device for device in devices if device.whole_gpu is not None and _has_prefix(device.whole_gpu, entry)]
     if not entry.startswith("MIG-"):
         return []
     old = [device.old_slice_ids[entry] for device in devices if entry in device.old_slice_ids]
@@ -145,34 +145,34 @@ def _in_cuda_order(devices: Sequence[Device], found: Detection) -> Sequence[Devi
     """Sort as CUDA does: fastest first and then by PCI address, or by address only if ``CUDA_DEVICE_ORDER`` says so."""
     if all(device.bus is not None for device in devices):
         devices = sorted(devices, key=lambda device: device.bus or ())
-    names = {device.card.name for device in devices if device.card is not None}
+    names = {device.whole_gpu.name for device in devices if device.whole_gpu is not None}
     if len(names) < 2 or inherited_environment().get("CUDA_DEVICE_ORDER") == "PCI_BUS_ID":
         return devices
     found.notes.append(
         "the GPUs differ, so CUDA's fastest-first numbering of CUDA_VISIBLE_DEVICES is estimated: "
         "use UUIDs, or set CUDA_DEVICE_ORDER=PCI_BUS_ID"
     )
-    speeds = {name: known.speed for name in names if (known := gpu_models.card(name)) is not None}
+    speeds = {name: known.speed for name in names if (known := gpu_models.find_model(name)) is not None}
 
     def speed(device: Device) -> float:
-        if device.card is None:
+        if device.whole_gpu is None:
             return 0
-        return speeds[device.card.name] if len(speeds) == len(names) else device.card.vram_gb or 0
+        return speeds[device.whole_gpu.name] if len(speeds) == len(names) else device.whole_gpu.vram_gb or 0
 
     return sorted(devices, key=speed, reverse=True)
 
 
 def _add(found: Detection, one: Device | Gpu) -> None:
-    """Add to the offered GPUs a MIG slice, a whole card, or all the slices of a card in MIG mode."""
+    """Add to the offered GPUs a MIG slice, a whole GPU, or all the slices of a GPU in MIG mode."""
     gpus: Sequence[Gpu] = ()
     if isinstance(one, Gpu):
         gpus = (one,)
-    elif one.card is None:
+    elif one.whole_gpu is None:
         found.failures.append(f"GPU {one.index} does not answer and is not offered ({one.error}): see nvidia-smi")
     elif one.slices == ():
         found.notes.append(f"GPU {one.index} is in MIG mode and has no visible MIG instances, so it is not offered")
     else:
-        gpus = one.slices or (one.card,)
+        gpus = one.slices or (one.whole_gpu,)
     found.gpus |= {gpu.uuid or "": gpu for gpu in gpus}
 
 
@@ -197,7 +197,7 @@ def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> Non
                 message = f"{gpu.name} is declared with {declared_gb:g} GB and has {sizes_gb[1]:g} GB"
                 found.differences += [] if message in found.differences else [message]
     if unmatched and (not all_gpus or not kept):
-        # The machine does not match the settings, so its cards are offered under their real names.
+        # The machine does not match the settings, so its GPUs are offered under their real names.
         kept |= list(left.items())[: None if all_gpus else len(unmatched)]
         where = "" if given_gpus() is None else " within CUDA_VISIBLE_DEVICES"
         found.differences.append(f"{_listed(named)} declared, but the driver lists {_listed(detected.values())}{where}")

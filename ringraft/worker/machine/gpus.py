@@ -135,7 +135,7 @@ class Gpus:
             await self._freed.wait()
         return self._holds[token].ids
 
-    def cards_of(self, token: int) -> tuple[str, ...]:
+    def gpu_ids_of(self, token: int) -> tuple[str, ...]:
         """The ids of the GPUs that an item has leased, or uses without a lease while they are free."""
         if token in self._lent:
             return (self._lent[token],)
@@ -146,8 +146,8 @@ class Gpus:
         if len(self._ever_offered) == len(self._offered):
             return False
         token, wanted, _ = _request(item)
-        cards = self.cards_of(token)
-        return len(cards) < gpu_count(wanted) or any(name not in self._offered for name in cards)
+        gpu_ids = self.gpu_ids_of(token)
+        return len(gpu_ids) < gpu_count(wanted) or any(name not in self._offered for name in gpu_ids)
 
     def begin_program(self, token: int, visible: Sequence[str] | None) -> None:
         """Note that an item's program may use these GPUs, until ``end_program`` or ``release``."""

@@ -15,13 +15,13 @@ from ringraft.worker.visibility import CUDA, given_amd_gpus, given_gpus
 
 class LocalGpus(NamedTuple):
     ids: tuple[str, ...] | None
-    """None leaves the choice to the program, which may find a card that is not known here."""
+    """None leaves the choice to the program, which may find a GPU that is not known here."""
     warning: str = ""
     """How they differ from those that a worker would give. It lacks the sentence's subject."""
 
 
 def local_gpus(requirements: Mapping[str, Any] | None, *, may_borrow: bool = False) -> LocalGpus:
-    """Return the cards that a worker on this machine would give, or else those that there are. Queries the driver."""
+    """Return the GPUs that a worker on this machine would give, or else those that there are. Queries the driver."""
     wanted = (requirements or {}).get("gpu")
     if wanted is None and not may_borrow:
         return LocalGpus(())
@@ -32,7 +32,7 @@ def local_gpus(requirements: Mapping[str, Any] | None, *, may_borrow: bool = Fal
             gpus.note_foreign_memory(name, gpu.vram_used_gb or 0)
         fits = wanted is None or sum(fits_gpu(wanted, gpu) for gpu in found.offered) >= count
         gpus.reserve(0, wanted if fits and wanted is not None else {"count": count})
-        ids = gpus.cards_of(0)
+        ids = gpus.gpu_ids_of(0)
     else:
         ids = (given_amd_gpus() or given_gpus() or ())[:count]
         fits = wanted is None or len(ids) == count
@@ -44,5 +44,5 @@ def local_gpus(requirements: Mapping[str, Any] | None, *, may_borrow: bool = Fal
         return LocalGpus(ids, f"{asked}, which this machine lacks, and runs on {names}")
     causes = "".join(f" ({cause})" for cause in (*found.failures, *found.differences, *found.notes))
     return LocalGpus(
-        None, f"{asked}, and runs without, because none was found{causes}; name a card in {CUDA} if there is one"
+        None, f"{asked}, and runs without, because none was found{causes}; name a GPU in {CUDA} if there is one"
     )

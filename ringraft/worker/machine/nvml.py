@@ -1,4 +1,4 @@
-"""Lists this machine's GPUs through NVIDIA's management library, NVML. A card is a physical GPU, not a MIG slice."""
+"""Lists this machine's GPUs through NVIDIA's management library, NVML. A device is a physical GPU, not a MIG slice."""
 
 from __future__ import annotations
 
@@ -20,36 +20,36 @@ GIB: Final = 1 << 30
 
 @dataclass(frozen=True, slots=True)
 class Gpu:
-    """A card or a MIG slice. A field is None if the driver does not report it."""
+    """A whole GPU or a MIG slice. A field is None if the driver does not report it."""
 
     name: str
     uuid: str | None = None
     vram_gb: float | None = None
     vram_used_gb: float | None = None
     percent: int | None = None
-    """Utilization: the share of the time in which any kernel ran, however little of the card it used."""
+    """Utilization: the share of the time in which any kernel ran, however little of the GPU it used."""
     celsius: int | None = None
     errors: int | None = None
     """Uncorrectable memory errors since the driver was loaded."""
     power_percent: int | None = None
-    """The power that the card draws, as a share of its limit."""
+    """The power that the GPU draws, as a share of its limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Device:
-    """A physical card."""
+    """A physical GPU."""
 
     index: int
     """The index that ``nvidia-smi`` shows."""
-    card: Gpu | None = None
-    """None if the card does not respond."""
+    whole_gpu: Gpu | None = None
+    """None if the GPU does not respond."""
     error: str | None = None
     bus: tuple[int, ...] | None = None
     """The PCI address."""
     slices: tuple[Gpu, ...] | None = None
     """None unless MIG is on."""
     old_slice_ids: dict[str, Gpu] = field(default_factory=dict)
-    """The slices by ``MIG-<card's UUID>/<GPU instance>/<compute instance>``, which CUDA still accepts."""
+    """The slices by ``MIG-<GPU's UUID>/<GPU instance>/<compute instance>``, which CUDA still accepts."""
 
 
 class NoLibrary(Exception):
@@ -70,13 +70,13 @@ class DriverFailure(Exception):
 
 
 class Session:
-    """Keeps NVML open while the cards are sound. A card cannot be reset, or found again, while it is open."""
+    """Keeps NVML open while the GPUs are sound. A GPU cannot be reset, or found again, while it is open."""
 
     def __init__(self) -> None:
         self._is_open = False
 
     def devices(self) -> list[Device]:
-        """The cards that this process may open. It may never return. Raises NoLibrary, DriverFailure."""
+        """The GPUs that this process may open. It may never return. Raises NoLibrary, DriverFailure."""
         try:
             nvml = importlib.import_module("pynvml")
         except ImportError:
@@ -91,7 +91,7 @@ class Session:
             if _is(error, "LibraryNotFound"):
                 raise NoLibrary(NOT_FOUND) from None
             raise DriverFailure(str(error), is_loaded=not _is(error, "DriverNotLoaded")) from None
-        if any(one.card is None or one.card.errors for one in found):
+        if any(one.whole_gpu is None or one.whole_gpu.errors for one in found):
             self._close(nvml)
         return found
 
@@ -103,40 +103,40 @@ class Session:
 
 
 def _device(nvml: Any, index: int) -> Device | None:
-    """Query one card. Returns None if a device cgroup denies access, because CUDA does not count such a card either."""
+    """Query one GPU. Returns None if a device cgroup denies access, because CUDA does not count such a GPU either."""
     handle = None
     try:
         handle = nvml.nvmlDeviceGetHandleByIndex(index)
-        card = _gpu(nvml, handle)
+        whole_gpu = _gpu(nvml, handle)
         pci = _optional(nvml, "nvmlDeviceGetPciInfo", handle)
         bus = None if pci is None else (pci.domain, pci.bus, pci.device)
         mode = _optional(nvml, "nvmlDeviceGetMigMode", handle)
         if not mode or not mode[0]:
-            return Device(index, card, bus=bus)
-        slices = list(_slices(nvml, handle, card))
-        return Device(index, card, None, bus, tuple(gpu for _, gpu in slices), dict(slices))
+            return Device(index, whole_gpu, bus=bus)
+        slices = list(_slices(nvml, handle, whole_gpu))
+        return Device(index, whole_gpu, None, bus, tuple(gpu for _, gpu in slices), dict(slices))
     except nvml.NVMLError as error:
         if handle is None and _is(error, "NoPermission"):
             return None
         return Device(index, error=str(error))
 
 
-def _slices(nvml: Any, parent: Any, card: Gpu) -> Iterator[tuple[str, Gpu]]:
-    """Yield each MIG slice with its id in the legacy form ``MIG-<card UUID>/<GPU instance>/<compute instance>``.
+def _slices(nvml: Any, parent: Any, whole_gpu: Gpu) -> Iterator[tuple[str, Gpu]]:
+    """Yield each MIG slice with its id in the legacy form ``MIG-<GPU UUID>/<GPU instance>/<compute instance>``.
 
-    A slice reports the temperature and memory errors of its card.
+    A slice reports the temperature and memory errors of its GPU.
     """
     for index in range(_optional(nvml, "nvmlDeviceGetMaxMigDeviceCount", parent) or 0):
         handle = _optional(nvml, "nvmlDeviceGetMigDeviceHandleByIndex", parent, index)
         if handle is None:
             continue
-        name = _text(_optional(nvml, "nvmlDeviceGetName", handle) or card.name)
+        name = _text(_optional(nvml, "nvmlDeviceGetName", handle) or whole_gpu.name)
         name = name if "MIG" in name else f"{name} MIG"
         instance = _optional(nvml, "nvmlDeviceGetGpuInstanceId", handle)
         compute = _optional(nvml, "nvmlDeviceGetComputeInstanceId", handle)
         uuid = _text(nvml.nvmlDeviceGetUUID(handle))
-        gpu = Gpu(name, uuid, *_memory_gb(nvml, handle), None, card.celsius, card.errors)
-        yield f"MIG-{card.uuid}/{instance}/{compute}", gpu
+        gpu = Gpu(name, uuid, *_memory_gb(nvml, handle), None, whole_gpu.celsius, whole_gpu.errors)
+        yield f"MIG-{whole_gpu.uuid}/{instance}/{compute}", gpu
 
 
 def _gpu(nvml: Any, handle: Any) -> Gpu:
@@ -162,7 +162,7 @@ def _power_percent(nvml: Any, handle: Any) -> int | None:
 def _memory_gb(nvml: Any, handle: Any) -> tuple[float | None, float | None]:
     """Return the total and used memory in GiB. Both are None if NVML does not report them.
 
-    That happens for NVIDIA's GB10, which shares the host's memory, and for a whole card inside a container that has
+    That happens for NVIDIA's GB10, which shares the host's memory, and for a whole GPU inside a container that has
     only a MIG slice of it.
     """
     try:
@@ -175,9 +175,9 @@ def _memory_gb(nvml: Any, handle: Any) -> tuple[float | None, float | None]:
 
 
 def _optional(nvml: Any, function: str, *args: Any) -> Any:
-    """Call a function that some cards, drivers or pynvml versions lack, or return None.
+    """Call a function that some GPUs, drivers or pynvml versions lack, or return None.
 
-    Raises NVMLError for a lost card.
+    Raises NVMLError for a lost GPU.
     """
     try:
         return getattr(nvml, function)(*args) if hasattr(nvml, function) else None

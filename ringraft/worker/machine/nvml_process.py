@@ -27,7 +27,7 @@ from ringraft.worker.machine.nvml import Device, DriverFailure, NoLibrary
 
 ANSWER_S: Final = 20.0
 FIRST_ANSWER_S: Final = 60.0
-"""Without persistence mode, the driver takes seconds to wake each card."""
+"""Without persistence mode, the driver takes seconds to wake each GPU."""
 GIVE_UP_S: Final = 300
 """A helper ends itself after one question has taken this long, so that a new one can try."""
 END_S: Final = 1.0
@@ -58,7 +58,7 @@ class NvmlProcess:
         self._last = _Answer()
 
     def devices(self) -> list[Device]:
-        """The cards that this process may open. Call it in a thread. Raises NoLibrary, DriverFailure.
+        """The GPUs that this process may open. Call it in a thread. Raises NoLibrary, DriverFailure.
 
         Only the first call after the driver has hung waits for the deadline.
         """

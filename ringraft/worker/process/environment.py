@@ -36,7 +36,7 @@ JAX_FRACTION: Final = "XLA_PYTHON_CLIENT_MEM_FRACTION"
 JAX_NEW_FRACTION: Final = "XLA_CLIENT_MEM_FRACTION"
 """JAX refuses both names together. The older one is set here: every release reads it, and programs that set it win."""
 JAX_DEFAULT_FRACTION: Final = 0.75
-"""JAX takes this much of a card, so it gets this much of a share. Its CUDA context and kernels need the rest."""
+"""JAX takes this much of a GPU, so it gets this much of a share. Its CUDA context and kernels need the rest."""
 RINGRAFT_ONLY: Final = Path(__file__).absolute().parents[1] / "pythonpath"
 """A directory for ``PYTHONPATH`` that provides ``ringraft`` but none of the packages installed beside it."""
 
@@ -82,7 +82,7 @@ def _of_worker(launcher: Launcher, passed: tuple[str, ...]) -> tuple[dict[str, s
 
 
 def with_gpu_share(variables: dict[str, str], wanted: str | Mapping[str, Any] | None) -> dict[str, str]:
-    """Return a program's complete environment, with JAX and TensorFlow kept from taking all of a shared card.
+    """Return a program's complete environment, with JAX and TensorFlow kept from taking all of a shared GPU.
 
     ``wanted`` is the item's ``gpu`` requirement. What the user has set stays.
     """

@@ -29,7 +29,8 @@ def printing_processes(pid: int) -> list[psutil.Process]:
     """Return the first processes of a program that handle the signal, parents first. Needs ``/proc``."""
     try:
         program = psutil.Process(pid)
-        return [process for process in (program, *descendants(program)) if _has(process, "SigCgt")][:PROCESSES_MAX]
+        with_handler = [process for process in (program, *descendants(program)) if _has_signal(process, "SigCgt")]
+        return with_handler[:PROCESSES_MAX]
     except psutil.Error:
         return []
 
@@ -40,13 +41,13 @@ async def print_stacks(processes: list[psutil.Process], note: Callable[[str], No
         with contextlib.suppress(psutil.Error):
             note(f"{STACK_HEADING}{process.pid} ({process.name()}) before it is stopped:")
             process.send_signal(signal.SIGURG)
-            while spare_s > 0 and _has(process, "ShdPnd"):
+            while spare_s > 0 and _has_signal(process, "ShdPnd"):
                 spare_s -= PRINT_S
                 await asyncio.sleep(PRINT_S)
             await asyncio.sleep(PRINT_S)
 
 
-def _has(process: psutil.Process, mask: str) -> bool:
+def _has_signal(process: psutil.Process, mask: str) -> bool:
     """Return whether one of the masks in a process's status has the signal."""
     try:
         status = Path(f"/proc/{process.pid}/status").read_text(errors="replace")

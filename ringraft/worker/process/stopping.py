@@ -51,9 +51,9 @@ class Stopper:
             return
         if processes := printing_processes(pid):
             self._printing = asyncio.create_task(print_stacks(processes, note))
-            self._printing.add_done_callback(lambda _: self._go_on())
+            self._printing.add_done_callback(lambda _: self._start_grace_period())
 
-    def _go_on(self) -> None:
+    def _start_grace_period(self) -> None:
         self._kill_at_s = asyncio.get_running_loop().time() + self._grace_s
         if self._process is not None and self._kill_at_s < math.inf:
             self._signal(self._process)

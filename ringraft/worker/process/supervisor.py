@@ -23,7 +23,7 @@ from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed
 from ringraft.data.store import StoreError
 from ringraft.state.training.results import DIVERGED
 from ringraft.worker.executors import Executor
-from ringraft.worker.files.opened import Opened
+from ringraft.worker.files.opened import OpenedFiles
 from ringraft.worker.files.scratch import has_entries, in_thread
 from ringraft.worker.files.workdir import populate
 from ringraft.worker.machine.user import acting_as
@@ -85,7 +85,7 @@ class Program:
         self._steps: Steps[dict[str, Any]] | None = None
         self._command: Command | None = None
         """The plan's current command."""
-        self._opened: Opened | None = None
+        self._opened: OpenedFiles | None = None
         """For processes that end with the item. A warm one has its own."""
         self._notes: list[str] = []
         self._outcome: Finished | AttemptFailure | None = None
@@ -212,10 +212,10 @@ class Program:
         if self._is_signalled:  # The signal came while the process started, so it has nothing to save.
             self._session.kill()
 
-    def _watcher(self) -> Opened:
+    def _watcher(self) -> OpenedFiles:
         if self._warm is not None:
             return self._warm.opened
-        self._opened = self._opened or Opened()
+        self._opened = self._opened or OpenedFiles()
         return self._opened
 
     async def _launch_again(self) -> None:

@@ -50,7 +50,7 @@ class _Node:
 
 
 @dataclass(slots=True, eq=False)
-class _Later:
+class _DeferredSignal:
     """Processes that get the signal when all of ``after`` have exited."""
 
     nodes: list[_Node]
@@ -71,7 +71,7 @@ class Termination:
         leader = nodes.get(pid)
         self.is_led_by_handler = leader is not None and leader.has_handler and not leader.is_shell
         self._handlers: list[_Node] = []
-        self._later: list[_Later] = []
+        self._later: list[_DeferredSignal] = []
         self._timer: asyncio.TimerHandle | None = None
         self._signal_siblings([node for node in nodes.values() if node.parent not in nodes], leader)
         self._poll()
@@ -89,7 +89,7 @@ class Termination:
         savers = [node for node in nodes if node.may_save]
         first = [node for node in nodes if not savers or node in savers or node is leader]
         handlers = [one for node in savers for one in node.tree if one.has_handler and not one.is_helper]
-        self._later.append(_Later([node for node in nodes if node not in first], handlers or savers))
+        self._later.append(_DeferredSignal([node for node in nodes if node not in first], handlers or savers))
         for node in first:
             self._signal(node)
 
@@ -97,7 +97,7 @@ class Termination:
         if node.has_handler:
             self._handlers.append(node)
         if node.is_torchrun and (ranks := [child for child in node.children if child.session != node.session]):
-            self._later.append(_Later([node], ranks))
+            self._later.append(_DeferredSignal([node], ranks))
             self._signal_siblings(ranks)
             return
         _send(node)
@@ -106,7 +106,7 @@ class Termination:
             return
         own = [child for child in node.children if child.session == node.session]
         programs = [child for child in own if child.may_save and not child.is_helper]
-        self._later.append(_Later([child for child in own if child not in programs], [node], node))
+        self._later.append(_DeferredSignal([child for child in own if child not in programs], [node], node))
         for child in programs:
             self._signal(child)
 

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.directories import Directories
-from ringraft.worker.files.opened import Opened
+from ringraft.worker.files.opened import OpenedFiles
 from ringraft.worker.files.scratch import remove_if_small, remove_tree
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.plan import Command
@@ -53,7 +53,7 @@ class Warm:
     spare: Path | None = None
     """The last item's run directory if the item left it empty. Renaming it is cheaper than making a new one."""
     idle_since_s: float = 0.0
-    opened: Opened = field(default_factory=Opened)
+    opened: OpenedFiles = field(default_factory=OpenedFiles)
 
     async def run(self, command: Command | None, variables: Variables, line: bytes, log: ItemLog) -> Session:
         """Send an item's line to the process, which is started first unless it runs ``command``. Raises OSError."""
@@ -91,8 +91,8 @@ class Warm:
         for directory in filter(None, (self.context.run, self.spare)):
             await asyncio.to_thread(remove_tree, directory)
 
-    def sees(self, card: str) -> bool:
-        return self.gpus is None or card in self.gpus
+    def sees(self, gpu_id: str) -> bool:
+        return self.gpus is None or gpu_id in self.gpus
 
     def watch(self, on_exit: Callable[[], None] | None) -> None:
         if self.session is not None:
@@ -177,15 +177,15 @@ class WarmPool:
         self._others.add(task := asyncio.create_task(ending, name="engine-end"))
         task.add_done_callback(self._others.discard)
 
-    def end_idle(self, card: str | None = None) -> None:
+    def end_idle(self, gpu_id: str | None = None) -> None:
         """End all idle processes in the background, or those that see one GPU."""
         for process in list(self._idle):
-            if card is None or process.sees(card):
+            if gpu_id is None or process.sees(gpu_id):
                 self.end(process)
 
-    def is_on(self, card: str) -> bool:
+    def is_on(self, gpu_id: str) -> bool:
         """Whether a process without an item may have memory on a GPU."""
-        return any(process.sees(card) for process in (*self._idle, *self._ending.values()))
+        return any(process.sees(gpu_id) for process in (*self._idle, *self._ending.values()))
 
     async def close(self) -> None:
         """End all idle processes, and wait for them."""
@@ -217,16 +217,16 @@ class WarmPool:
             return
         room = {name: self._gpus.free_share(name) for name in gpus}
 
-        def cards_of(process: Warm) -> list[str]:
+        def gpu_ids_of(process: Warm) -> list[str]:
             return [name for name in room if process.sees(name)]
 
         for process in self._idle[::-1]:
             if process.key != key:
-                if any(room[name] < process.gpu_share for name in cards_of(process)):
+                if any(room[name] < process.gpu_share for name in gpu_ids_of(process)):
                     self.end(process)
                 else:
-                    room |= {name: room[name] - process.gpu_share for name in cards_of(process)}
-        if tasks := {task for task, process in self._ending.items() if cards_of(process)}:
+                    room |= {name: room[name] - process.gpu_share for name in gpu_ids_of(process)}
+        if tasks := {task for task, process in self._ending.items() if gpu_ids_of(process)}:
             await asyncio.wait(tasks)
 
     def _expire(self) -> None:

@@ -14,7 +14,7 @@ from ringraft.client import ApiError, Client, Queue
 from ringraft.client.output import read_invocation
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.manifest import TOTALS
-from ringraft.worker.attempt.given import FILLED_FIELDS, Given
+from ringraft.worker.attempt.given import FILLED_FIELDS, AttemptInputs
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.window import Listing, Windows
 
@@ -104,7 +104,7 @@ async def _resolve_now(client: Client, original: Original, executor: Executor) -
         config = (await executor.resolve(client, item)).config
     except ArgumentError as error:
         raise InputsGone(str(error)) from None
-    given = Given()
+    given = AttemptInputs()
     given.note_config(item["config"], config)
     is_fixed = bool((item.get("game_dataset") or {}).get("window"))
     defaults = [name for name, value in given.filled.items() if value is not None and not (is_fixed and name in TOTALS)]

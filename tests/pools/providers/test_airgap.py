@@ -25,13 +25,13 @@ def test_the_defaults_are_the_providers_own_addresses():
 
 
 @pytest.mark.parametrize("name", PAID)
-async def test_a_stand_ins_key_is_not_sent_to_the_default_address(name, tmp_path):
+async def test_a_mocks_key_is_not_sent_to_the_default_address(name, tmp_path):
     (tmp_path / "key").write_text(Market(None).key)
     provider = open_provider(
         spec_of({"provider": name, **POOL}), credentials={name: str(tmp_path / "key")}, endpoints={}
     )
     assert provider.api.endpoint == airgap.NOWHERE
-    with pytest.raises(ProviderError, match=f"a stand-in's key, which is not sent .* set scaling.endpoints.{name}"):
+    with pytest.raises(ProviderError, match=f"a mock's key, which is not sent .* set scaling.endpoints.{name}"):
         await provider.machines("")
 
 

@@ -182,7 +182,7 @@ async def test_a_declared_executor_cannot_set_the_key(make, cluster):
 
 @pytest.fixture
 def watcher():
-    yield (made := opened.Opened())
+    yield (made := opened.OpenedFiles())
     made.close()
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ringraft.worker.files import directories
-from ringraft.worker.files.directories import Directories, Spares
+from ringraft.worker.files.directories import Directories, DirectoryPool
 from ringraft.worker.leases import speeds
 from tests.waiting import until
 from tests.worker.kit import Config
@@ -33,7 +33,7 @@ def listing(run):
 
 @pytest.mark.parametrize("trace", TRACES)
 async def test_the_next_item_finds_no_trace_of_the_last(tmp_path, trace):
-    spares = Spares()
+    spares = DirectoryPool()
     first = Directories(spares)
     first.make(tmp_path / "a.1", LAYOUT)
     new = listing(tmp_path / "a.1")
@@ -44,7 +44,7 @@ async def test_the_next_item_finds_no_trace_of_the_last(tmp_path, trace):
 
 
 async def test_an_item_whose_directory_exists_keeps_its_files_and_unused_spares_are_removed(tmp_path):
-    spares = Spares()
+    spares = DirectoryPool()
     first = Directories(spares)
     first.make(tmp_path / "a.1", LAYOUT)
     (tmp_path / "link").symlink_to(tmp_path / "a.1")

@@ -6,7 +6,9 @@ from ringraft.worker.leases.registration import REREGISTER_AFTER_S, Registration
 
 
 def registration(clock):
-    unused = dict.fromkeys(("next_incarnation", "executors", "health", "cards", "gpus", "cluster", "on_registered"))
+    unused = dict.fromkeys(
+        ("next_incarnation", "executors", "health", "gpu_checks", "gpus", "cluster", "on_registered")
+    )
     return Registration(
         node_id="w", addresses=(), declared={}, clock=clock, poll_s=1, slots=1, last_contact_s=0.0, **unused
     )

@@ -25,12 +25,12 @@ from ringraft.state.queue.decide.item import (
 from ringraft.state.queue.decide.quarantine import after_failure, after_success
 from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
-from ringraft.state.queue.questions import Sequel, SequelChanges
+from ringraft.state.queue.questions import CompletionChanges, CompletionHook
 from ringraft.state.queue.records import End, Grant, Item, member_with
 from ringraft.state.queue.tables import QueueTables
 
 ADDED_BY_SINCE = 8
-_NO_CHANGES = SequelChanges({}, (), ())
+_NO_CHANGES = CompletionChanges({}, (), ())
 
 
 @decides(ops.Complete)
@@ -51,14 +51,14 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
     if item.members and op.token != grant.token:
         return _complete_member(item, op, at)
     faults = payload_faults(op, tables.limits)
-    sequel = tables.sequel_of(item, op)
-    if sequel is not None and sequel.then is not None:
-        op = replace(op, then=sequel.then)
-    if sequel is not None and sequel.is_planned:
-        op = sequel.with_origins(op)
+    hook = tables.completion_hook(item, op)
+    if hook is not None and hook.then is not None:
+        op = replace(op, then=hook.then)
+    if hook is not None and hook.is_planned:
+        op = hook.with_origins(op)
     planned: NewItems | None = None
     if op.spawn or op.then is not None:
-        planned = NewItems(tables, at, item.spec.work_id, item, added_by=_authors(tables, grant, sequel))
+        planned = NewItems(tables, at, item.spec.work_id, item, added_by=_authors(tables, grant, hook))
         fault = plan_follow_ups(tables, op, planned, faults)
         if fault is not None:
             return fault
@@ -76,9 +76,9 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
     )  # fmt: skip
     events: list[PendingEvent] = [("WORK_COMPLETED", lease_event_data(item.spec, grant))]
     items: dict[str, Item | None] = {item.spec.id: done}
-    if planned is None and sequel is None and not (tables.faults or tables.worker_faults):
+    if planned is None and hook is None and not (tables.faults or tables.worker_faults):
         return Decision(_completed(end), items, events)
-    changes = _NO_CHANGES if sequel is None else sequel.decide(end, at)
+    changes = _NO_CHANGES if hook is None else hook.decide(end, at)
     if isinstance(changes, Rejected):
         return changes
     records: dict[RecordId, Any] = {**after_success(tables, item), **changes.records}
@@ -94,12 +94,12 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
     return Decision(_completed(end), items, events + planned.events, added=len(planned.items), records=records)
 
 
-def _authors(tables: QueueTables, grant: Grant, sequel: Sequel | None) -> tuple[str, str]:
+def _authors(tables: QueueTables, grant: Grant, hook: CompletionHook | None) -> tuple[str, str]:
     """The worker that chose a completion's ``spawn``, and its ``then``. Each is empty if the cluster chose."""
-    if tables.version < ADDED_BY_SINCE or (sequel is not None and sequel.is_planned):
+    if tables.version < ADDED_BY_SINCE or (hook is not None and hook.is_planned):
         return "", ""
     name = grant.node_id.lower()
-    return name, name if sequel is None or sequel.then is None else ""
+    return name, name if hook is None or hook.then is None else ""
 
 
 def _complete_member(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:

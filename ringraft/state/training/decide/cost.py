@@ -55,7 +55,7 @@ def metered(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEv
 
 def follow(tables: TrainingTables, changes: Sequence[Change], at: EntryContext) -> Decision:
     """Update the meters after such items changed."""
-    books = _Books(tables, at)
+    books = _CostAccounts(tables, at)
     for old, new in changes:
         before = () if old is None or old.grant is None or old.has_exited else old.holders()
         after = () if new.end is not None or new.has_exited else new.holders()
@@ -74,7 +74,7 @@ def charge_copies(
     tables: TrainingTables, ended: Sequence[CopyRecord], begun: Sequence[CopyRecord], at: EntryContext
 ) -> dict[RecordId, Any]:
     """Meter a copy like its item, whether its result counts or not."""
-    books = _Books(tables, at)
+    books = _CostAccounts(tables, at)
     for copy in ended:
         books.release(copy.holder, copy.seq)
     for copy in begun:
@@ -122,7 +122,7 @@ def plus(cost: Cost, more: Cost) -> Cost:
     )
 
 
-class _Books:
+class _CostAccounts:
     """Collects the changed records."""
 
     def __init__(self, tables: TrainingTables, at: EntryContext) -> None:
@@ -173,7 +173,7 @@ class _Books:
         newest: RunTotals = (model[:MODEL_PREFIX_BYTES], games, running_ms(cost, self._now_ms), cost.cost.billionths)
         marks = (*lineage.milestones, newest)
         if len(marks) > MILESTONES_MAX:
-            marks = _thinned(marks)
+            marks = _downsample(marks)
         self._records["lineage", key] = replace(lineage, milestones=marks)
 
     def _open(self, key: str) -> bool:
@@ -224,7 +224,7 @@ def _charges(holdings: Sequence[Holding], price: int | None, took_ms: int) -> li
     ]
 
 
-def _thinned(marks: tuple[RunTotals, ...]) -> tuple[RunTotals, ...]:
+def _downsample(marks: tuple[RunTotals, ...]) -> tuple[RunTotals, ...]:
     """Drop the milestone whose neighbours are closest in time, so that the rest cover the whole run evenly."""
     at = min(range(1, len(marks) - 1), key=lambda index: marks[index + 1][2] - marks[index - 1][2])
     return marks[:at] + marks[at + 1 :]

@@ -1,4 +1,4 @@
-"""A worker with faulty cards, through the real pynvml and CUDA calls over the C stand-in for the driver."""
+"""A worker with faulty GPUs, through the real pynvml and CUDA calls over the C mock of the driver."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ringraft.base.bundle import pack
 from ringraft.data.store import Store
 from ringraft.node.load import Load
 from ringraft.worker.executors import Executor, Executors, Setup
-from ringraft.worker.machine import cards, cuda, health, nvml, nvml_process
+from ringraft.worker.machine import cuda, gpu_checks, health, nvml, nvml_process
 from ringraft.worker.machine.gpu_detection import detect
 from tests.waiting import eventually, until
 from tests.worker.kit import HERE, Config
@@ -44,8 +44,8 @@ def driver(libraries, tmp_path, monkeypatch):
     monkeypatch.setattr(nvml, "LIBRARY", str(libraries / NVML))  # This process has read LD_LIBRARY_PATH already.
     monkeypatch.setattr(nvml, "DRIVER_FILE", tmp_path / "version")
     monkeypatch.setattr(health, "HEALTHY_CACHE_S", 0)
-    monkeypatch.setattr(cards, "SETTLE_S", 0.1)
-    monkeypatch.setattr(cards, "SHARED_SETTLES", 1000)
+    monkeypatch.setattr(gpu_checks, "SETTLE_S", 0.1)
+    monkeypatch.setattr(gpu_checks, "SHARED_SETTLES", 1000)
     with closing(nvml_process.NvmlProcess()) as helper:
         monkeypatch.setattr(nvml_process, "SHARED", helper)
         yield made
@@ -105,7 +105,7 @@ async def test_a_hung_driver_leaves_no_old_sample_and_gets_no_second_helper(driv
         (GpuFault.LOST, "GPU is lost"),
     ],
 )
-async def test_a_faulty_card_is_not_offered_until_it_works(make, cluster, driver, monkeypatch, fault, reason):
+async def test_a_faulty_gpu_is_not_offered_until_it_works(make, cluster, driver, monkeypatch, fault, reason):
     driver.set(fault)
     worker = make(CONFIG)
     await worker.start()
@@ -114,24 +114,24 @@ async def test_a_faulty_card_is_not_offered_until_it_works(make, cluster, driver
     [said] = worker.gpu_faults
     assert reason in said and offered(cluster) == [1]
     driver.set(None)
-    monkeypatch.setattr(cards, "TRY_AGAIN_S", 0)
+    monkeypatch.setattr(gpu_checks, "TRY_AGAIN_S", 0)
     await until(lambda: offered(cluster) == [1, 2])
     assert worker.gpu_faults == []
 
 
-async def test_a_card_that_only_looks_full_is_offered_and_its_memory_is_tested_once(make, cluster, driver):
+async def test_a_gpu_that_only_looks_full_is_offered_and_its_memory_is_tested_once(make, cluster, driver):
     driver.set(GpuFault.MISCOUNTED)
     worker = make(CONFIG)
     with mock.patch.object(cuda.Cuda, "fault", autospec=True, side_effect=cuda.Cuda.fault) as tests:
         await worker.start()
         await until(lambda: offered(cluster))
         for _ in range(3):
-            await worker._node.cards.review()
+            await worker._node.gpu_checks.review()
     assert [call.kwargs["wanted_bytes"] for call in tests.mock_calls if "wanted_bytes" in call.kwargs] == [12 << 30]
     assert offered(cluster) == [2] and worker.gpu_faults == []
 
 
-async def test_a_setup_that_uses_a_card_is_no_foreign_process(make, cluster, driver, tmp_path):
+async def test_a_setup_that_uses_a_gpu_is_no_foreign_process(make, cluster, driver, tmp_path):
     (tmp_path / "game").mkdir()
     (tmp_path / "game" / "main.py").touch()
     pack(tmp_path / "game", tmp_path / "bundle.tar")
@@ -143,7 +143,7 @@ async def test_a_setup_that_uses_a_card_is_no_foreign_process(make, cluster, dri
     await until(lambda: offered(cluster))
     cluster.add("a", "stage", requirements=ONE_GPU, game={"name": "nim", "version": 1, "bundle": bundle})
     await until(lambda: worker._node.health.detection.gpus[driver.uuids[0]].percent)
-    await worker._node.cards.review()
+    await worker._node.gpu_checks.review()
     assert worker.gpu_faults == [] and offered(cluster) == [2]
 
 
@@ -160,7 +160,7 @@ async def test_cuda_that_hangs_or_is_missing_is_a_fault(driver, monkeypatch, tmp
     ("fault", "work_type", "count"),
     [(GpuFault.CUDA, "cold", 1), (GpuFault.FILLED, "cold", 2), (GpuFault.FILLED, "warm", 1)],
 )
-async def test_items_that_fail_because_of_their_card_run_on_the_other_without_an_attempt(
+async def test_items_that_fail_because_of_their_gpu_run_on_the_other_without_an_attempt(
     make, cluster, driver, tmp_path, fault, work_type, count
 ):
     worker = make(CONFIG)
@@ -177,18 +177,18 @@ async def test_items_that_fail_because_of_their_card_run_on_the_other_without_an
 
 
 @pytest.mark.parametrize("work_type", ["cold", "warm"])
-async def test_a_programs_own_memory_and_failure_are_not_held_against_its_card(make, cluster, work_type):
+async def test_a_programs_own_memory_and_failure_are_not_held_against_its_gpu(make, cluster, work_type):
     worker = make(CONFIG)
     await worker.start()
     cluster.add("good", work_type, requirements=ONE_GPU)
     await until(lambda: used(cluster))
-    await worker._node.cards.review()
+    await worker._node.gpu_checks.review()
     cluster.add("bad", work_type, {"fails": True}, requirements=ONE_GPU)
     await until(lambda: cluster.state("bad") == "FAILED")
     assert offered(cluster) == [2] and not cluster.reports["release"]
 
 
-async def test_an_item_that_was_granted_for_a_withdrawn_card_does_not_run_with_fewer(make, cluster, driver):
+async def test_an_item_that_was_granted_for_a_withdrawn_gpu_does_not_run_with_fewer(make, cluster, driver):
     await make(CONFIG).start()
     await until(lambda: offered(cluster))
     driver.set(GpuFault.FILLED)
@@ -199,20 +199,20 @@ async def test_an_item_that_was_granted_for_a_withdrawn_card_does_not_run_with_f
 
 
 @pytest.mark.parametrize(("fault", "reason"), [(GpuFault.HANG, "it hangs"), (GpuFault.CUDA, "cuInit")])
-async def test_a_program_that_goes_on_without_its_card_is_stopped(make, cluster, driver, monkeypatch, fault, reason):
+async def test_a_program_that_goes_on_without_its_gpu_is_stopped(make, cluster, driver, monkeypatch, fault, reason):
     worker = make(CONFIG)
     await worker.start()
     cluster.add("a", "cold", {"before": "never"}, requirements=ONE_GPU)
     await running(worker)
     driver.set(fault)
-    monkeypatch.setattr(*((nvml_process, "ANSWER_S") if fault is GpuFault.HANG else (cards, "TRY_AGAIN_S")), 0.2)
-    monkeypatch.setattr(cards, "STOP_AFTER_S", 0)
+    monkeypatch.setattr(*((nvml_process, "ANSWER_S") if fault is GpuFault.HANG else (gpu_checks, "TRY_AGAIN_S")), 0.2)
+    monkeypatch.setattr(gpu_checks, "STOP_AFTER_S", 0)
     await until(lambda: cluster.reports["release"])
     assert reason in worker.gpu_faults[0] and not cluster.reports["fail"]
 
 
-async def test_a_program_that_still_uses_a_withdrawn_card_may_finish(make, cluster, driver, tmp_path, monkeypatch):
-    monkeypatch.setattr(cards, "STOP_AFTER_S", 0)
+async def test_a_program_that_still_uses_a_withdrawn_gpu_may_finish(make, cluster, driver, tmp_path, monkeypatch):
+    monkeypatch.setattr(gpu_checks, "STOP_AFTER_S", 0)
     worker, half = make(replace(CONFIG, gpu_foreign_percent_max=None)), {"gpu": {"count": 0.5}}
     await worker.start()
     cluster.add("old", "cold", {"after": str(tmp_path / "go")}, requirements=half)
