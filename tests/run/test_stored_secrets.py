@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from chaos.live.builds import NO_HISTORY, has_history, release_code
-from ringraft.api.server.trust import vouched_secrets
+from ringraft.api.server.trust import permitted_secrets
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.pools import document
@@ -134,7 +134,7 @@ def test_a_pools_machine_gets_only_what_its_pool_lists():
     pool = document.read(b"name: lab\nprovider: slurm\nmachines_max: 1\nworker: {allow_secrets: [A]}")
     pools = {"lab": SimpleNamespace(order=document.order_of(pool))}
     tables = SimpleNamespace(machines={"m1": SimpleNamespace(pool="lab")}, pools=pools)
-    assert vouched_secrets(tables, Principal("worker:m1", Role.WORKER, "m1"), "M1", ["A", "B", "*"]) == ["A"]
+    assert permitted_secrets(tables, Principal("worker:m1", Role.WORKER, "m1"), "M1", ["A", "B", "*"]) == ["A"]
 
 
 def test_a_submitters_config_names_no_secret(cluster):
@@ -142,6 +142,16 @@ def test_a_submitters_config_names_no_secret(cluster):
     [item] = cluster.claim(work_type, lease_s=600)
     asked = {"work_id": work_id, "token": item["lease"]["token"], "names": ["API_KEY"]}
     assert "does not name" in cluster.post("n1", "/work/secrets", asked).refused(403, "forbidden")["detail"]
+
+
+def test_a_name_that_controls_programs_is_refused_before_the_value_is_read(cluster):
+    for name in ("PATH", "LD_PRELOAD", "PYTHONPATH", "BASH_ENV", "CUDA_VISIBLE_DEVICES", "RANK", "RINGRAFT_ADDR"):
+        refusal = cluster.post("n1", "/secrets/set", {"name": name, "secret": KEY}).refused(400, "invalid_field")
+        assert refusal["errors"][0]["pointer"] == "/name"
+    assert "PATH is a variable" in cluster.cli("secret", "set", "PATH", "--from-file", "missing", code=2).stderr
+    for name in ("PIP_INDEX_URL", "HTTPS_PROXY", "LD_SDK_KEY", "PYTHON_INDEX_TOKEN", "KEY_PATH"):
+        cluster.post("n1", "/secrets/set", {"name": name, "secret": KEY}).ok()
+        cluster.post("n1", "/secrets/remove", {"name": name}).ok()
 
 
 def test_a_value_on_the_command_line_is_refused_and_not_repeated(cluster):
