@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
+from ringraft.api.server import service
 from ringraft.api.server.middleware import Middleware
 from ringraft.api.server.route import JSON_TYPE
 from ringraft.state.commands import Configure, NodeStatus
@@ -45,3 +48,10 @@ def responses_have_their_types(monkeypatch):
     monkeypatch.setattr(Middleware, "_response", checked)
     yield
     assert not faults
+
+
+@pytest.fixture(autouse=True)
+def seeded_keys(request, monkeypatch):
+    """A loop's id and seed come from its request's key. With random keys, a failed test could not be repeated."""
+    rng = random.Random(request.node.name)
+    monkeypatch.setattr(service, "secrets", SimpleNamespace(token_hex=lambda size: rng.randbytes(size).hex()))
