@@ -108,19 +108,25 @@ def _only_rival(items: Items, weighed: Mapping[int, Evidence], suspect: Evidence
     during = range(suspect.since_wall_ms, suspect.until_wall_ms + 1)
     is_own = (items.worker == suspect.worker) & (items.at_wall_ms >= during.start) & (items.at_wall_ms < during.stop)
     met = set(items.worker[np.isin(items.match, items.match[is_own])].tolist()) - {suspect.worker}
+    whole = _Cells(items)
+    dispersion = _statistics(whole)[0].dispersion
     for rival in sorted(met, key=lambda one: (-weighed[one].ratio, one))[:RIVALS]:
         cells = _Cells(items.rows(items.worker != rival))
-        ratios = _statistics(cells)[suspect.is_of_draws].ratios(suspect.shift)
+        # Of three workers two are left, whose items may show no dispersion.
+        assumed = dispersion[whole.worker_names[whole.worker] != rival]
+        ratios = _statistics(cells, assumed)[suspect.is_of_draws].ratios(suspect.shift)
         is_own = (cells.worker_names[cells.worker] == suspect.worker) & (cells.first_wall_ms >= during.start)
         if ratios[is_own & (cells.first_wall_ms < during.stop)].sum() < CONFIRMED:
             return int(rival)
     return None
 
 
-def _statistics(cells: _Cells) -> tuple[_Statistic, _Statistic]:
-    """Return the first agent's score, and the draws."""
+def _statistics(cells: _Cells, assumed: Floats | None = None) -> tuple[_Statistic, _Statistic]:
+    """Return the first agent's score, and the draws. By default, an item is ``assumed`` to repeat one game."""
+    if assumed is None:
+        assumed = cells.games / cells.count
     ones, zeros = np.ones(len(cells.items.match)), np.zeros(len(cells.items.match))
-    score = _Statistic(cells, np.column_stack((ones, 1 / cells.items.players, zeros)), cells.games / cells.count)
+    score = _Statistic(cells, np.column_stack((ones, 1 / cells.items.players, zeros)), assumed)
     return score, _Statistic(cells, np.column_stack((zeros, ones, zeros)), score.dispersion)
 
 

@@ -47,6 +47,12 @@ def test_of_two_workers_neither_is_the_outlier_until_a_third_has_played():
     assert [(one.node_id, one.rival) for one in found(gate("g", *items, *honest(rng, ["w3"], 4)))] == [("w2", None)]
 
 
+def test_of_three_workers_with_one_item_in_each_gate_the_one_that_always_loses_is_the_outlier():
+    rng = random.Random(1)
+    gates = [gate(f"g{n}", *honest(rng, ("w1", "w2"), 2), ("w3", 0, 0, 20), at=10 * n) for n in range(6)]
+    assert [(one.node_id, one.rival) for one in found(*gates)] == [("w3", None)]
+
+
 def test_matches_that_one_worker_plays_alone_are_no_evidence_but_are_set_aside_with_later_ones():
     rng = random.Random(2)
     before = [gate(f"a{n}", *honest(rng, ("w1", "w2", "w3"), 6), at=100 * n) for n in range(5)]
