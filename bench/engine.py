@@ -4,24 +4,24 @@
     python -m bench.engine small            a small one, whose games take 5 s
     python -m bench.engine interruptible    the large one, on machines that vanish after 12 hours on average
     python -m bench.engine slurm            the large one, in jobs that get SIGTERM after 4 hours
-    python -m bench.engine variants         four games that share the 12 cards
-    python -m bench.engine fifty            one run on 50 cards, for the lag
-    python -m bench.engine one_gpu          the large network with its trainings and matches on one card; 20 minutes
-    python -m bench.engine one_machine      the same on one machine of four cards; 7 minutes
+    python -m bench.engine variants         four games that share the 12 GPUs
+    python -m bench.engine fifty            one run on 50 GPUs, for the lag
+    python -m bench.engine one_gpu          the large network with its trainings and matches on one GPU; 20 minutes
+    python -m bench.engine one_machine      the same on one machine of four GPUs; 7 minutes
     python -m bench.engine week             KataGo's real run for a week of virtual time; see bench/week.py
 
-The engine is a stand-in that sleeps as a GPU computes (``stand_in.py``), many times as fast as it would. An endless
+The engine is a mock that sleeps as a GPU computes (``stand_in.py``), many times as fast as it would. An endless
 loop with default settings runs it as continuous self-play, or with --items as ordinary items. Each slot stands for one
 card. Trainings run on a further worker, as they do under an engine's own scripts. In the last two cases they use the
-same cards. The engine alone then loses only the trainings' time, and is never restarted.
+same GPUs. The engine alone then loses only the trainings' time, and is never restarted.
 It does not wait for its first model, so the loop has one setting that is no default: lead_games=0.
 
-Only the stand-in is sped up. Every delay of ringraft counts at its full length, and report_s is at least 1 s, which is
-10 minutes at a speed of 600. The one exception is the start of a machine's worker, which is sped up like the stand-in.
+Only the mock is sped up. Every delay of ringraft counts at its full length, and report_s is at least 1 s, which is
+10 minutes at a speed of 600. The one exception is the start of a machine's worker, which is sped up like the mock.
 With --slower, those delays count for less, and the run takes longer.
 
 The engine alone has the same lives of machines, writes its files as often, and plays no matches. It keeps every file
-that is complete when its machine vanishes, and all finished games after SIGTERM. The stand-in's times follow from its
+that is complete when its machine vanishes, and all finished games after SIGTERM. The mock's times follow from its
 seed, so that part is computed and not slept. At the end every machine gets SIGTERM.
 
 The share counts the games in the datasets, less those that left the window before any training had them. A run has
@@ -68,7 +68,7 @@ class Case:
     engine: str = "large"
     speed: float = 600
     report_s: float = 1
-    """On the benchmark's clock. The stand-in writes a file as often."""
+    """On the benchmark's clock. The mock writes a file as often."""
     workers: int = 4
     slots: int = 3
     games: int = 1
@@ -97,7 +97,7 @@ CASES = {
 
 
 class Life(NamedTuple):
-    """How long one card played, on the benchmark's clock."""
+    """How long one GPU played, on the benchmark's clock."""
 
     seconds: float
     has_vanished: bool
@@ -113,7 +113,7 @@ def games_alone(engine: stand_in.Engine, lives: Sequence[Life], file_s: float) -
 
 
 def account(lines: Sequence[dict[str, Any]], card_s: float, end_s: float) -> dict[str, Any]:
-    """Return what the journal says of the cards' time, starts and the lag. A program lasts until its last line."""
+    """Return what the journal says of the GPUs' time, starts and the lag. A program lasts until its last line."""
     last_s = {line["pid"]: min(end_s, line["at_s"]) for line in lines}
     match_s, selfplay_s = (
         sum(max(0.0, last_s[line["pid"]] - line["at_s"]) for line in lines if line["stage"] == stage)
@@ -247,16 +247,16 @@ async def measure(directory: Path, case: Case, options: argparse.Namespace) -> d
 
 def show(figures: dict[str, Any]) -> None:
     print(f"{machine_line()}, load {figures['load']:.1f}")
-    print(f"{figures['card_days']:.2f} days of a card, {figures['lives']} lives, {figures['trainings']} trainings")
+    print(f"{figures['card_days']:.2f} days of a GPU, {figures['lives']} lives, {figures['trainings']} trainings")
     print(f"{figures['share']:.1%} of the {figures['games_alone']:,} games that the engine keeps alone")
     print(
-        f"{figures['match_share']:.1%} of the cards' time went to matches, and {figures['idle_share']:.1%} to nothing"
+        f"{figures['match_share']:.1%} of the GPUs' time went to matches, and {figures['idle_share']:.1%} to nothing"
     )
     print(f"{1 - figures['games'] / max(1, figures['games_written']):.1%} of the written games reach no training")
     if len(figures["shares_of_runs"]) > 1:
         print("the runs' shares of the games: " + ", ".join(f"{share:.1%}" for share in figures["shares_of_runs"]))
     if figures["restarts_per_card_day"] is not None:
-        print(f"{figures['restarts_per_card_day']:.2f} restarts of the engine a card and day, besides new machines")
+        print(f"{figures['restarts_per_card_day']:.2f} restarts of the engine a GPU and day, besides new machines")
     if figures["lag_mean"] is not None:
         print(f"lag at a game's first training: {figures['lag_mean']:.2f} on average, at most {figures['lag_max']}")
 

@@ -45,7 +45,7 @@ class Engine(NamedTuple):
 
 ENGINES = {
     # Fitted to KataGo's benchmark of a large network on an RTX 4090 (KataGo's issue 1041), and to the 400 games an
-    # hour that each card played in KataGo's main run (arXiv 1902.10565). The times of start and training are assumed.
+    # hour that each GPU played in KataGo's main run (arXiv 1902.10565). The times of start and training are assumed.
     "large": Engine(batch_ms=8.6, position_ms=0.24, evaluations=32_900, start_s=30, training_s=1800),
     # Not fitted to a measurement. Its games are about as long as those of the example for Connect Four.
     "small": Engine(batch_ms=1, position_ms=0.01, evaluations=1500, start_s=3, training_s=25),

@@ -127,7 +127,7 @@ class Case:
 
 
 class Run:
-    """One seeded run of a case, on a stand-in for the cluster that finishes every item at once."""
+    """One seeded run of a case, on a mock for the cluster that finishes every item at once."""
 
     def __init__(self, case: Case, seed: int) -> None:
         self.case, self.seed = case, seed

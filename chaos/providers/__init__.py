@@ -1,1 +1,1 @@
-"""Stand-ins for Vast.ai and RunPod: servers on loopback whose machines are processes on this one."""
+"""Mocks for Vast.ai and RunPod: servers on loopback whose machines are processes on this one."""

@@ -142,7 +142,7 @@ class Market:
         self.environment: dict[str, str] = {}
         """More variables of every machine."""
         self.gpu_faults: deque[GpuFault | None] = deque()
-        """The fault of the first card of each of the next machines."""
+        """The fault of the first GPU of each of the next machines."""
         self._faults: defaultdict[str, deque[Fault | None]] = defaultdict(deque)
         self._ids = itertools.count(7001)
 

@@ -88,7 +88,7 @@ def soak(
 def take_over_process() -> None:
     # The harness's libraries would log many expected warnings about broken connections.
     logging.disable(logging.WARNING)
-    # The stand-in's machines have sessions of their own, so they must be ended on the way out.
+    # The mock's machines have sessions of their own, so they must be ended on the way out.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
 
 

@@ -1,4 +1,4 @@
-"""The soak's processes: three voters, an object store, a provider's stand-in with its machines, and a receiver."""
+"""The soak's processes: three voters, an object store, a provider's mock with its machines, and a receiver."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ CONSTANTS: Final[dict[str, dict[str, float]]] = {
     "ringraft.duties.notify.delivery": {"GATHER_S": 0.2},
     "ringraft.duties.notify.groups": {"QUIET_MS": 1000},
     "ringraft.pools.pacing": {"SEARCH_MS_MIN": 1000, "QUIET_MS": 60_000},
-    # The stand-in answers at once. This is still longer than a request may wait to be sent.
+    # The mock answers at once. This is still longer than a request may wait to be sent.
     "ringraft.pools.lifecycle": {"SETTLE_MS": 12_000},
 }
 REST_S_MAX: Final = 10.0

@@ -46,7 +46,7 @@ VOTERS_PLANNERS = ("gauntlet", "loop", "tournament")
 
 
 class Completion:
-    """The ``CompletionHook`` of one completion. The queue reads ``then``, calls ``with_origins``, and then calls ``decide``."""
+    """The hook of one completion. The queue reads ``then``, calls ``with_origins``, and then calls ``decide``."""
 
     def __init__(self, tables: TrainingTables, item: Item, op: Complete) -> None:
         self._tables = tables
