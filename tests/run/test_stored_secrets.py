@@ -146,7 +146,7 @@ def test_a_submitters_config_names_no_secret(cluster):
 
 def test_a_name_that_controls_programs_is_refused_before_the_value_is_read(cluster):
     for name in ("PATH", "LD_PRELOAD", "PYTHONPATH", "BASH_ENV", "CUDA_VISIBLE_DEVICES", "RANK", "RINGRAFT_ADDR"):
-        refusal = cluster.post("n1", "/secrets/set", {"name": name, "secret": KEY}).refused(400, "invalid_field")
+        refusal = cluster.post("n1", "/secrets/set", {"name": name, "secret": KEY}).refused(422, "invalid_field")
         assert refusal["errors"][0]["pointer"] == "/name"
     assert "PATH is a variable" in cluster.cli("secret", "set", "PATH", "--from-file", "missing", code=2).stderr
     for name in ("PIP_INDEX_URL", "HTTPS_PROXY", "LD_SDK_KEY", "PYTHON_INDEX_TOKEN", "KEY_PATH"):
