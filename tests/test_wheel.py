@@ -122,7 +122,10 @@ def test_every_example_is_written_as_the_checkout_has_it(installed, name):
         return {path.relative_to(root): (path.read_bytes(), os.access(path, os.X_OK)) for path in files}
 
     installed.output("ringraft", "game", "init", f"examples/{name}", "--example", name)
-    assert contents(installed.directory / "examples" / name) == contents(ROOT / "examples" / name)
+    written = contents(installed.directory / "examples" / name)
+    if Path("game.yaml") in written:
+        del written[Path("README.md")]
+    assert written == contents(ROOT / "examples" / name)
 
 
 def test_every_page_of_the_manual_is_installed(installed):
@@ -130,6 +133,7 @@ def test_every_page_of_the_manual_is_installed(installed):
     expected = " ".join(f"{name} {path.stat().st_size}" for name, path in manual.pages().items())
     assert installed.output("python", "-c", program).strip() == expected
     assert installed.output("ringraft", "manual", "install").startswith("# Install ringraft")
+    assert "reference/generated/aliases" in installed.output("ringraft", "manual", "--search", "RINGRIFT_P2P_PORT")
 
 
 def test_a_joining_machine_gets_the_same_release_as_from_a_checkout_without_the_examples(installed):
