@@ -10,8 +10,11 @@ PAGES = [
     "README.md",
     *sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md") if path.parent.name != "generated"),
 ]
-VARYING = re.compile(r"\b[0-9a-f]{8,}\b|[-+]?\d+(?:[.,:]\d+)*(?: ?(?:ms|s|min|m|h|d|B|[kKMGT]i?B)\b)?")
-"""Hashes, and numbers with their units."""
+HASH = re.compile(r"\b[0-9a-f]{8,}\b")
+NUMBER_WITH_UNIT = re.compile(r"[-+]?\d+(?:[.,:]\d+)*(?: ?(?:ms|s|min|m|h|d|B|[kKMGT]i?B)\b)?")
+BLOCK_BODY = r"((?:(?!```).*\n)*)```"
+RUNNABLE = "(?:bash|sh|python)"
+"""The languages of the blocks that can have output."""
 
 
 def code(page: str, language: str) -> list[str]:
@@ -37,24 +40,47 @@ def listed(page: str) -> list[str]:
     return [line for block in code(page, "bash") for line in commands(block)]
 
 
-def outputs(page: str) -> list[str]:
-    """Return the output that a page shows of its commands: each ``text`` block that directly follows a ``bash`` one."""
+def examples(page: str, language: str = RUNNABLE) -> list[tuple[str, str]]:
+    """Return each code block that a ``text`` block directly follows, with that output."""
     text = (ROOT / page).read_text("utf-8")
-    return re.findall(r"^```bash\n(?:(?!```).*\n)*```\n+```text\n((?:(?!```).*\n)*)```", text, re.MULTILINE)
+    return re.findall(rf"^```{language}\n{BLOCK_BODY}\n+```text\n{BLOCK_BODY}", text, re.MULTILINE)
+
+
+def outputs(page: str) -> list[str]:
+    """Return the output that a page shows of its ``bash`` blocks."""
+    return [output for _, output in examples(page, "bash")]
+
+
+def block_with(page: str, command: str) -> str:
+    """Return the first code block that contains ``command``."""
+    return next(block for block in code(page, RUNNABLE) if command in block)
 
 
 def missing_lines(shown: str, printed: str) -> list[str]:
     """Return the lines of ``shown`` that were not printed. Numbers and spacing may differ, and "…" is any text."""
     whole = _outline(printed)
-    patterns = {line: ".*".join(re.escape(_outline(part)) for part in line.split("…")) for line in shown.splitlines()}
-    return [line for line, pattern in patterns.items() if not re.search(pattern, whole)]
+    return [line for line in shown.splitlines() if not _has_line(whole, line)]
 
 
-def assert_output_is_true(page: str, printed: str) -> None:
-    """Check the output that a page shows against all that its commands have printed."""
-    missing = missing_lines("".join(outputs(page)), printed)
+def assert_output_is_true(page: str, printed: str, command: str | None = None) -> None:
+    """Check the output that a page shows: that of all ``bash`` blocks, or of any blocks that contain ``command``."""
+    if command is None:
+        shown = outputs(page)
+    else:
+        shown = [output for block, output in examples(page) if command in block]
+        assert shown, f"{page} shows no output of {command}\n{printed}"
+    missing = missing_lines("".join(shown), printed)
     assert not missing, f"{page} shows lines that were not printed: {missing}\n{printed}"
 
 
+def _has_line(outline: str, line: str) -> bool:
+    for part in filter(None, map(_outline, line.split("…"))):
+        _, match, outline = outline.partition(part)
+        if not match:
+            return False
+    return True
+
+
 def _outline(text: str) -> str:
-    return " ".join(VARYING.sub("0", text).split())
+    # Hashes go first, or the start of one after a hyphen would be taken for a negative number.
+    return " ".join(NUMBER_WITH_UNIT.sub("0", HASH.sub("0", text)).split())

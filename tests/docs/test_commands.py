@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import PAGES, code, commands, files, listed
+from tests.docs.pages import PAGES, assert_output_is_true, code, commands, examples, files, listed
 from tests.integration.cluster import ROOT, call, clean_environment
 from tests.node.processes import free_ports
 from tests.waiting import eventually
@@ -29,7 +29,14 @@ TESTED_ELSEWHERE = {
     "docs/how-to/rent-gpus.md": "tests/docs/test_renting.py",
     "docs/how-to/slurm.md": "tests/integration/test_pool_providers.py",
     "docs/how-to/kubernetes.md": "tests/pools/kubernetes/test_control_plane.py",
-    "docs/how-to/join-a-machine.md": "tests/node/enrolment/test_joining.py",
+    "docs/how-to/join-a-machine.md": "tests/docs/test_examples.py",
+    "docs/how-to/large-dataset.md": "tests/docs/test_examples.py",
+    "docs/how-to/private-index.md": "tests/docs/test_examples.py",
+    "docs/how-to/share-gpus.md": "tests/docs/test_examples.py",
+    "docs/how-to/bucket.md": "tests/integration/test_object_store.py",
+    "docs/how-to/one-voter.md": "tests/fleet/test_rolling.py",
+    "docs/how-to/stop-paying.md": "tests/fleet/test_rolling.py",
+    "docs/operations/recover.md": "tests/integration/test_recover.py",
     "docs/tutorials/game.md": "tests/docs/test_training_pages.py",
     "docs/how-to/train.md": "tests/docs/test_training_pages.py",
     "docs/how-to/ratings.md": "tests/docs/test_training_pages.py",
@@ -47,10 +54,6 @@ TESTED_ELSEWHERE = {
     "ringraft dashboard": "tests/dashboard/test_dashboard_command.py",
     "docs/operations/secure.md": "tests/tls/test_secure_docs.py",
     "docs/how-to/trusted-trainings.md": "tests/tls/test_secure_docs.py",
-    "ringraft node empty-log --data-dir data/n3": "tests/rescue/test_empty_log.py",
-    "ringraft node empty-log --data-dir data/n3 --confirm CLUSTER_ID": "tests/rescue/test_empty_log.py",
-    "ringraft recover --data-dir data/n3 --bind 127.0.0.1:8772": "tests/rescue/test_recover.py",
-    "ringraft recover --data-dir data/n3 --bind 127.0.0.1:8772 --confirm CLUSTER_ID": "tests/rescue/test_recover.py",
     "ringraft data check --repair backup-files": "tests/integration/test_keeping_files.py",
     "ringraft doctor": "tests/integration/test_operators.py",
     "ringraft game check nim": "tests/worker/games/test_check.py",
@@ -101,6 +104,8 @@ class Terminal:
         self.ports = ports
         self.names = names
         """The values that replace placeholders such as ``ID``."""
+        self.printed: dict[str, str] = {}
+        """All that each command of ``run_all`` has printed."""
         self._pids: dict[str, str] = {}
         self._prepare()
         environment = clean_environment() | {
@@ -198,8 +203,16 @@ def port_map() -> dict[str, str]:
 def run_all(terminal: Terminal, lines: list[str]) -> None:
     for line in lines:
         output = terminal.type(line)
+        terminal.printed[line] = terminal.printed.get(line, "") + output
         if found := re.search(r"--confirm (\S+)", output):
             terminal.names["CLUSTER_ID"] = found[1]
+
+
+def check_output(terminal: Terminal, page: str) -> None:
+    """Check the output of the blocks that this terminal has run. Other tests check those of ``TESTED_ELSEWHERE``."""
+    for block, _ in examples(page, "bash"):
+        if commands(block)[-1] in terminal.printed:
+            assert_output_is_true(page, "".join(terminal.printed.values()), block)
 
 
 def test_every_command_of_the_readme_works(tmp_path: Path) -> None:
@@ -207,6 +220,7 @@ def test_every_command_of_the_readme_works(tmp_path: Path) -> None:
     try:
         run_all(terminal, SINGLE_NODE_COMMANDS)
         run_all(terminal, [line for line in commands_to_run(README) if line not in SINGLE_NODE_COMMANDS])
+        check_output(terminal, README)
     finally:
         terminal.close()
 
@@ -217,6 +231,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
     terminal = Terminal(tmp_path_factory.mktemp("nodes"), port_map(), {})
     try:
         run_all(terminal, [each for line in listed(NODES) for each in for_each_peer(line)])
+        check_output(terminal, NODES)
         terminal.type("ringraft work add selfplay board_type=hex5 num_players=2 num_games=1 --id first --wait")
         item = call(f"http://127.0.0.1:{terminal.ports['8770']}", "GET", "/work/item/first").ok()
         terminal.names |= {"ID": "first", "SHA256": item["artifacts"][0]["sha256"]}
@@ -237,6 +252,7 @@ def test_every_command_of_a_page_works(page: str, cluster: Terminal, tmp_path: P
         (tmp_path / name).write_text(text.replace("/path/to", str(tmp_path)))
     try:
         run_all(terminal, commands_to_run(page))
+        check_output(terminal, page)
     finally:
         terminal.close()
 

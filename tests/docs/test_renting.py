@@ -1,4 +1,4 @@
-"""Rents a machine from the stand-in with the commands of ``docs/how-to/rent-gpus.md``. Only the port differs."""
+"""Rents a machine from the mock with the commands of ``docs/how-to/rent-gpus.md``. Only the port differs."""
 
 import os
 import re
@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.docs.pages import code, files
+from tests.docs.pages import assert_output_is_true, code, files
 from tests.integration.cluster import ROOT, clean_environment
 from tests.node.processes import free_ports
 from tests.waiting import eventually
@@ -19,7 +19,7 @@ END_S = 600
 
 @pytest.fixture
 def terminal(tmp_path):
-    """Runs a script in a stand-in for a clone until it has printed a text, or else to its end. Returns its output."""
+    """Runs a script in a mock clone until it has printed a text, or else to its end. Returns its output."""
     for name, words in (("bin/ringraft", "-m ringraft"), (".venv/bin/python", "")):
         script = tmp_path / name
         script.parent.mkdir(parents=True)
@@ -51,8 +51,8 @@ def terminal(tmp_path):
 @pytest.mark.long
 @pytest.mark.timeout(2 * END_S)
 def test_the_documented_pool_rents_a_machine_runs_a_command_and_gives_it_back(terminal):
-    stand_in, cluster, *commands = code(PAGE, "bash")
-    flags = re.search(r"--set .*", terminal(stand_in, until="output.log"))[0]
+    mock, cluster, *commands = code(PAGE, "bash")
+    flags = re.search(r"--set .*", terminal(mock, until="output.log"))[0]
     port = free_ports(3)[0]
     terminal(cluster.replace("$FLAGS", f"{flags} --port {port}"), until="in another terminal")
     output = terminal(re.sub(r":877(\d)", lambda found: f":{port + int(found[1])}", "".join(commands)))
@@ -61,3 +61,4 @@ def test_the_documented_pool_rents_a_machine_runs_a_command_and_gives_it_back(te
     assert re.search(r"^result +passed$", output, re.MULTILINE) and "games per dollar" in output, output
     assert "warning: no worker is registered yet" in output, output
     assert "pool cheap is removed" in output
+    assert_output_is_true(PAGE, output)

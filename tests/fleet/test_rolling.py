@@ -16,11 +16,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+import yaml
 
 import ringraft
-from tests.docs.pages import code, commands, listed
+from tests.docs.pages import assert_output_is_true, code, commands, files, listed
 from tests.fleet.machines import ROOT, Machines, make_wheel, missing
 from tests.fleet.releases import BROKEN, outcome, prepare, release_options, succeeds, writing
+from tests.waiting import HANG_S, eventually
 
 WHY_NOT = missing()
 pytestmark = pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))
@@ -289,10 +291,47 @@ def test_every_documented_fleet_command_works(checkout: Machines) -> None:
     ]
     assert "login.example" in on_voters and not [line for line in lines if " /etc" in line]
     assert set(expected) <= set(lines)
+    printed = ""
     for line in lines:
         completed = run_documented(checkout, line)
         assert completed.returncode == 0, (line, completed.stdout, completed.stderr)
         assert expected.get(line, "") in completed.stdout, (line, completed.stdout, completed.stderr)
+        printed += completed.stdout + completed.stderr
+    for page in ("docs/operations/deploy.md", "docs/operations/upgrade.md"):
+        assert_output_is_true(page, printed)
+
+
+@pytest.fixture
+def mock_provider(checkout: Machines) -> Iterator[dict[str, str]]:
+    """A mock of Vast.ai on the first machine's loopback. Yields its values of the ``scaling`` settings."""
+    log = checkout.directory / "provider.log"
+    words = ["ip", "netns", "exec", f"{checkout.tag}-n1", sys.executable, "-m", "chaos.providers", "vast"]
+    with log.open("w") as out:
+        server = subprocess.Popen(words, cwd=ROOT, stdout=out, stderr=out)
+    try:
+        eventually(lambda: "output.log" in log.read_text())
+        yield dict(re.findall(r"--set scaling\.(\w+)=vast=(\S+)", log.read_text()))
+    finally:
+        server.send_signal(signal.SIGINT)
+        server.wait(HANG_S)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1500)
+def test_one_voter_rents_a_gpu_and_then_everything_is_stopped(
+    checkout: Machines, mock_provider: dict[str, str]
+) -> None:
+    start, stop, directory = "docs/how-to/one-voter.md", "docs/how-to/stop-paying.md", checkout.directory
+    hosts = yaml.safe_load(files(start)["config/distributed_hosts.yaml"])
+    checkout.write_hosts(["n1"])
+    hosts["nodes"]["n1"] = yaml.safe_load((directory / "hosts.yaml").read_text())["nodes"]["n1"]
+    hosts["scaling"]["endpoints"] = {"vast": mock_provider["endpoints"]}
+    (directory / "config/distributed_hosts.yaml").write_text(yaml.safe_dump(hosts))
+    (directory / "pool.yaml").write_text(files(start)["pool.yaml"])
+    shutil.copy(mock_provider["credentials"], directory / "vast.key")
+    for page in (start, stop):
+        results = [succeeds(run_documented(checkout, line)) for line in listed(page)]
+        assert_output_is_true(page, "".join(result.stdout + result.stderr for result in results))
 
 
 @pytest.mark.long
@@ -321,7 +360,7 @@ def run_documented(machines: Machines, line: str) -> subprocess.CompletedProcess
     if line.startswith("ssh-keyscan"):
         lines = [line.replace("198.51.100.10", machines.address(name)) for name in machines.names]
         line = "; ".join(lines)
-    if line.startswith(("ringraft import", "ringraft status", "ringraft backup")):
+    if line.startswith(("ringraft import", "ringraft status", "ringraft backup", "ringraft pool", "ringraft run")):
         return machines.as_operator(sys.executable, "-m", *shlex.split(line))
     if line.startswith("ringraft fleet"):
         words = [name for word in shlex.split(line)[1:] for name in (sorted(map(str, directory.glob(word))) or [word])]

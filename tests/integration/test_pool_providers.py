@@ -3,12 +3,14 @@
 import shutil
 
 import pytest
+import yaml
 
 from chaos.providers.market import Fault
 from chaos.providers.server import stand_in
+from tests.docs.pages import assert_output_is_true, files, listed
 from tests.integration.cluster import files_containing
 from tests.integration.rented import RESUMABLE, WORKER, Rented, cluster_of, provider_of, wait_for
-from tests.pools.providers.slurm_site import slurm_site
+from tests.pools.providers.slurm_site import LOGIN, slurm_site
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1500)]
 
@@ -174,3 +176,14 @@ def test_a_wait_in_slurms_queue_is_no_boot_timeout_and_an_impossible_one_is_expl
         assert ([one["node_id"] for one in pool["machines"]], pool["ended"]) == ([queued["node_id"]], [])
         cluster.cli("pool", "remove", "cheap")
         wait_for(lambda: not site.jobs())
+
+
+def test_the_slurm_pool_of_the_manual_is_checked_and_added(tmp_path):
+    page, path = "docs/how-to/slurm.md", tmp_path / "lab.yaml"
+    pool = yaml.safe_load(files(page)["lab.yaml"])
+    pool["slurm"] |= {"ssh": LOGIN, "time": "30:00", "options": ["--cpus-per-task=8", "--gres=gpu:1"]}
+    path.write_text(yaml.safe_dump(pool))
+    with slurm_site() as site, cluster_of(tmp_path, voters=1, environment=site.environment) as cluster:
+        results = [cluster.cli(*line.replace("lab.yaml", str(path)).split()[1:]) for line in listed(page)]
+        assert_output_is_true(page, "".join(result.stdout + result.stderr for result in results))
+        assert site.jobs() == []

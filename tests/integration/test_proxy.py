@@ -17,7 +17,7 @@ from ringraft.cli.demo.ports import free_ports
 from ringraft.client import Client, SyncQueue
 from tests import forking
 from tests.client.servers import serving
-from tests.docs.pages import code
+from tests.docs.pages import assert_output_is_true, code
 from tests.integration.cluster import Cluster, call, voter_process, with_timers
 from tests.waiting import HANG_S, eventually
 
@@ -87,6 +87,9 @@ def test_work_goes_on_through_a_killed_leader(tmp_path, body_limit):
     with behind_nginx(tmp_path, body_limit) as cluster:
         leader = cluster.leader(VOTERS)
         addresses = addresses_from(cluster, leader)
+        members = forking.run("ringraft", "node", "members", "list", "--addr", addresses[0])
+        assert all(address in members.stdout for address in addresses)
+        assert_output_is_true("docs/operations/proxy.md", members.stdout, "members list")
         cluster.nodes[leader].kill()
         assert call(f"http://{addresses[0]}", "GET", "/status").status == 502
         survivors = [name for name in VOTERS if name != leader]

@@ -7,10 +7,13 @@ import shutil
 import sys
 from pathlib import Path
 
+from tests.docs.pages import assert_output_is_true
 from tests.integration.backup_kit import Load, address, ringraft
 from tests.integration.cluster import Cluster, Process, fresh
 from tests.node.processes import STEADY, free_ports
 from tests.waiting import eventually
+
+PAGE = "docs/operations/recover.md"
 
 
 def start_again(cluster: Cluster, name: str) -> Process:
@@ -44,6 +47,7 @@ def test_the_last_voter_recovers_all_its_data_and_grows_to_three(cluster: Cluste
     shown = ringraft(*command, code=1)
     assert f"--confirm {cluster_id}" in shown.stderr
     assert "gone permanently" in shown.stderr
+    assert_output_is_true(PAGE, shown.stdout + shown.stderr, "ringraft recover")
     refused = ringraft(*command, "--confirm", "c-another", code=2)
     assert cluster_id in refused.stderr
     assert {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()} == before
@@ -149,9 +153,10 @@ def test_a_voter_with_a_corrupt_log_catches_up_after_empty_log(cluster: Cluster)
     assert cluster.nodes[damaged].start().wait() == 2
     assert "ringraft node empty-log" in cluster.nodes[damaged].errors()
     command = ("node", "empty-log", "--data-dir", str(data_dir))
-    stderr = ringraft(*command, code=1).stderr
+    shown = ringraft(*command, code=1)
+    assert_output_is_true(PAGE, shown.stdout + shown.stderr, "empty-log")
     cluster_id = json.loads((data_dir / "cluster.json").read_text())["cluster_id"]
-    assert f"--confirm {cluster_id}" in stderr
+    assert f"--confirm {cluster_id}" in shown.stderr
     assert "c-another" in ringraft(*command, "--confirm", "c-another", code=2).stderr
     done = json.loads(ringraft(*command, "--confirm", cluster_id, "--json").stdout)
     assert Path(done["kept"]).parent == data_dir

@@ -1,14 +1,16 @@
-"""A job on a rented stand-in: it logs to a mock tracker with a stored key, is slow, and shows its stack."""
+"""A job on a mock of a rented machine: it logs to a mock tracker with a stored key, is slow, and shows its stack."""
 
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from tests.docs.pages import assert_output_is_true
 from tests.integration.cluster import files_containing
 from tests.integration.rented import WORKER, cluster_of, provider_of, wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+PAGE = "docs/how-to/look-inside.md"
 KEY = "key-40b7e2d19c6a"
 TRAIN = """\
 import os, sys, time, urllib.request
@@ -45,15 +47,15 @@ def test_a_job_on_a_rented_machine_gets_its_key_and_can_be_looked_into(tmp_path,
         worker = WORKER | {"allow_secrets": ["WANDB_API_KEY"], "capabilities": {"cpus": 8}}
         cluster.add_pool(**provider.fields, machines_max=1, worker=worker)
         options = ("--id", "train-1", "--cpus", "8", "--gpus", "1", "--secret", "WANDB_API_KEY", "--input", str(script))
+        options += ("--label", "pool=cheap")
         cluster.cli("run", *options, "python3", "train.py", f"http://127.0.0.1:{tracker.server_port}")
         wait_for(lambda: "secret set" in str(cluster.pool()))
         assert provider.ever() == []
         cluster.post("n1", "/secrets/set", {"name": "WANDB_API_KEY", "secret": KEY}).ok()
         assert wait_for(lambda: tracker.keys) == [KEY]
         wait_for(lambda: cluster.get("n1", "/work/item/train-1/resources").ok()["findings"])
-        print(shown := cluster.cli("work", "show", "train-1").stdout)
-        assert "of its 8 CPUs" in shown and "its GPU is busy" in shown
+        assert_output_is_true(PAGE, cluster.cli("work", "show", "train-1").stdout, "work show")
         cluster.cli("work", "exec", "train-1", "--", "sh", "-c", "kill -URG $RINGRAFT_PID")
-        wait_for(lambda: b"in next_batch" in cluster.get("n1", "/work/item/train-1/log").raw)
-        print(cluster.cli("work", "logs", "train-1").stdout)
+        wait_for(lambda: b"in <module>" in cluster.get("n1", "/work/item/train-1/log").raw)
+        assert_output_is_true(PAGE, cluster.cli("work", "logs", "train-1").stdout, "work logs")
         assert files_containing(tmp_path, KEY) == [] and KEY not in repr(provider.market.history)

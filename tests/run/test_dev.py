@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from ringraft.base import run_config
-from tests.docs.pages import code, files, listed
+from tests.docs.pages import assert_output_is_true, code, files, listed
 from tests.forking import clean_environment
 from tests.integration.cluster import call
 from tests.node.processes import ROOT, STEADY, free_ports
@@ -23,6 +23,7 @@ TUTORIAL = "docs/tutorials/sweep.md"
 class Dev:
     def __init__(self, directory):
         self.directory = directory
+        self.printed = ""
         self.environment = clean_environment() | {"PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
         command = [
             sys.executable,
@@ -49,7 +50,13 @@ class Dev:
             text=True, timeout=END_S, check=False,
         )  # fmt: skip
         assert done.returncode == code, (line, done.stdout, done.stderr)
+        self.printed += done.stdout + done.stderr
         return done
+
+    def check_output(self, name, command=None):
+        """Compare a how-to page with what was printed since the last check."""
+        assert_output_is_true(f"docs/how-to/{name}.md", self.printed, command)
+        self.printed = ""
 
 
 @pytest.fixture(scope="module")
@@ -112,6 +119,7 @@ def test_the_array_of_the_page_is_cancelled_retried_and_awaited(dev):
 def test_the_input_of_the_page_reaches_its_program(dev):
     [line] = how_to("run-a-program", "--input")
     assert dev.type(line).stdout == "4 sweep.csv\n"
+    dev.check_output("run-a-program", "--input")
 
 
 @pytest.mark.long
@@ -120,6 +128,7 @@ def test_the_items_of_the_page_on_gpus_say_why_they_wait(dev):
         dev.type(line)
     [why] = how_to("gpus", "work why")
     assert "w1 cannot run it" in dev.type(why, 1).stdout
+    dev.check_output("gpus")
 
 
 @pytest.mark.long
@@ -128,6 +137,7 @@ def test_the_single_run_of_the_page_is_followed_and_downloaded(dev):
     followed, shown, logs, _ = map(dev.type, how_to("run-a-program", "first-run"))
     assert "step 200: loss" in followed.stdout and logs.stdout == followed.stdout and "COMPLETED" in shown.stdout
     assert (dev.directory / "results" / "model.pt").is_file()
+    dev.check_output("run-a-program", "first-run")
 
 
 @pytest.mark.long
@@ -144,6 +154,7 @@ def test_the_sweep_of_the_tutorial_brings_back_a_model_for_each_row_and_is_compa
     by_last, by_lowest, *_ = (dev.type(line).stdout.splitlines() for line in how_to("sweeps"))
     assert [row.split()[0] for row in by_last] != [row.split()[0] for row in by_lowest]
     assert (dev.directory / "table.csv").read_text().startswith("work_id,state,hidden,lr,val_loss,")
+    dev.check_output("sweeps")
 
 
 @pytest.mark.long
@@ -153,6 +164,7 @@ def test_the_python_program_of_the_page_downloads_the_best_model(dev):
     (dev.directory / "page.py").write_text(program.replace("127.0.0.1:8770", dev.url))
     assert dev.type(f"{sys.executable} page.py").stdout.startswith("0.01 ")
     assert (dev.directory / "best" / "model.pt").is_file()
+    dev.check_output("python", "SyncQueue")
 
 
 @pytest.mark.long
@@ -164,6 +176,7 @@ def test_the_all_reduce_of_the_page_sums_over_both_workers(dev, launcher, size):
     for rank in range(size):
         assert json.dumps({"rank": rank, "world_size": size, "sum": size * (size + 1) // 2}) in output
     assert "[rank 1] " in output
+    dev.check_output("several-machines")
 
 
 @pytest.mark.long
@@ -178,12 +191,14 @@ def test_the_training_of_the_page_resumes_after_its_worker_is_killed(dev):
     dev.type(kill.replace("w1", item["lease"]["node_id"]))
     starts = re.findall(r"starting after step (\d+)", dev.type(logs).stdout)
     assert int(starts[-1]) > 0
+    dev.check_output("checkpoints")
 
 
 @pytest.mark.long
 def test_the_page_on_secrets(dev):
     *_, used = [dev.type(line).stdout for line in how_to("secrets")]
     assert used == "the key is ***\n"
+    dev.check_output("secrets")
 
 
 @pytest.mark.long

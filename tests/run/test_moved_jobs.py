@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from tests.breadth import by_tier
+from tests.docs.pages import assert_output_is_true
 from tests.run.secured import SecuredCluster
 from tests.waiting import eventually
 from tests.wording import Naming
@@ -114,6 +115,9 @@ def test_a_job_whose_worker_stops_keeps_the_output_of_both_attempts(cluster, job
     so_far = {"best.pt": "best", "epoch-1.pt": "1", "epoch-2.pt": "2", "config.json": "{}", "earlier/train.log": "1\n"}
     assert job.download(code=1) == so_far | {"train.log": "2\n"}
     assert job.complete({}) == so_far | {"train.log": "2\n3\n"}
+    saved = cluster.cli("work", "download", job.work_id, "--to", job.directory / "result")
+    printed = (saved.stdout + saved.stderr).replace(f"{job.directory}/", "")
+    assert_output_is_true("docs/how-to/checkpoints.md", printed, "work download")
     warning = cluster.cli("work", "download", job.work_id, "--to", job.directory / "download-2").stderr
     assert warning == Naming("replaced", "train.log") and "best.pt" not in warning
     [markers] = (cluster.directory / "n1").rglob("checkpoints")

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import code, commands, listed
+from tests.docs.pages import assert_output_is_true, code, commands, listed
 from tests.integration.cluster import clean_environment
 from tests.node.processes import ROOT, free_ports
 from tests.waiting import HANG_S, eventually
@@ -25,6 +25,7 @@ class Shell:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.printed = ""
         self.port = free_ports(1)[0]
         program = directory / "bin" / "ringraft"
         program.parent.mkdir()
@@ -56,6 +57,7 @@ class Shell:
     def run(self, line: str) -> str:
         done = self.type(line)
         assert done.returncode == 0, (line, done.stdout, done.stderr)
+        self.printed += done.stdout + done.stderr
         return done.stdout
 
     def leave_running(self, lines: list[str]) -> None:
@@ -107,3 +109,5 @@ def test_the_documented_manual_setup_works(shell: Shell) -> None:
     assert shell.run(look[0].replace(" status ", " token list ")).count("trusted") == 2
     shown, _ = (shell.run(line) for line in renew)
     assert re.search(r"n2 +voter +365 +127\.0\.0\.3", shown)
+    for page in ("docs/operations/secure.md", "docs/how-to/trusted-trainings.md"):
+        assert_output_is_true(page, shell.printed)
