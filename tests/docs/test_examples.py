@@ -3,6 +3,7 @@
 import base64
 import functools
 import io
+import re
 import subprocess
 import sys
 import tarfile
@@ -14,11 +15,14 @@ from http.server import HTTPServer, SimpleHTTPRequestHandler
 import pytest
 
 from chaos.live.webhook import webhook
+from chaos.providers import control_plane
 from tests import forking
 from tests.api.files.content import write_sparse
-from tests.docs.pages import assert_output_is_true, block_with
+from tests.docs.pages import assert_output_is_true, block_with, examples, files, missing_lines
 from tests.integration.cluster import Cluster
+from tests.integration.rented import cluster_of
 from tests.node.enrolment.kit import JoinCluster
+from tests.pools.kubernetes.cluster import Site
 from tests.run.secured import SecuredCluster
 from tests.waiting import HANG_S, eventually
 
@@ -162,7 +166,7 @@ def test_two_submitters_see_their_shares(cluster, shell, example):
     gpus = {"gpus": [{"name": "A100"}] * 6, "cpus": 8}
     cluster.start_worker("gpu-1", allow_code=True, slots=6, capabilities=gpus)
     try:
-        eventually(lambda: cluster.cli("work", "shares").stdout.count("%") >= 2)
+        eventually(lambda: len(re.findall(r"developer:.*%", cluster.cli("work", "shares").stdout)) == 2)
         example("share-gpus", "work shares\n")
     finally:
         shell("ringraft work cancel --group shared --yes")
@@ -190,5 +194,20 @@ def test_status_names_a_voter_that_is_down(tmp_path):
 
 def test_data_status_shows_the_room_on_each_node(shell, tmp_path):
     write_sparse(tmp_path / "net.onnx", 3 << 20)
-    printed = shell("ringraft data put net.onnx; ringraft data status")
-    assert_output_is_true("docs/operations/sizing.md", printed, "data status")
+    shell("ringraft data put net.onnx")
+    [(command, shown)] = examples("docs/operations/sizing.md")
+    eventually(lambda: not missing_lines(shown, shell(command)))
+
+
+def test_a_pool_is_checked_against_the_api_server_of_kubernetes(tmp_path):
+    if reason := control_plane.missing():
+        pytest.skip(reason)
+    page, pool = "docs/how-to/kubernetes.md", tmp_path / "lab.yaml"
+    pool.write_text(files(page)["lab.yaml"])
+    (tmp_path / "plane").mkdir()
+    with control_plane.control_plane(tmp_path / "plane") as plane:
+        site = Site(plane, None, tmp_path)
+        environment = {"PATH": site.path, "KUBECONFIG": site.namespace("lab").kubeconfig("owner")}
+        with cluster_of(tmp_path, voters=1, environment=environment) as cluster:
+            results = [cluster.cli("pool", command, str(pool)) for command in ("offers", "add")]
+    assert_output_is_true(page, "".join(result.stdout + result.stderr for result in results))

@@ -312,7 +312,7 @@ def mock_provider(checkout: Machines) -> Iterator[dict[str, str]]:
         eventually(lambda: "output.log" in log.read_text())
         yield dict(re.findall(r"--set scaling\.(\w+)=vast=(\S+)", log.read_text()))
     finally:
-        server.send_signal(signal.SIGINT)
+        server.terminate()
         server.wait(HANG_S)
 
 

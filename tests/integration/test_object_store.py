@@ -53,7 +53,7 @@ from tests import forking
 from tests.api import fake_node
 from tests.api.finishing import archive, finish
 from tests.breadth import sampled
-from tests.docs.pages import assert_output_is_true
+from tests.docs.pages import assert_output_is_true, missing_lines, outputs
 from tests.integration.cluster import Cluster, Process, call, clean_environment, fresh, refused_start
 from tests.waiting import eventually, until
 from tests.wording import Naming
@@ -373,12 +373,12 @@ def test_doctor_and_data_status_print_what_the_manual_shows(tmp_path, endpoint):
         cluster.start()
         (tmp_path / "net.onnx").write_bytes(bytes(3 << 20))
         cluster.cli("data", "put", tmp_path / "net.onnx")
-        eventually(lambda: cluster.cli("backup", "list", cluster.url).count(f"{cluster.url}/"))
         # The exit code of doctor also depends on this machine's disk and limits.
         words = ("doctor", *cluster.store_flags, "--addr", cluster.nodes["n1"].url, "--token-file", str(cluster.secret))
         doctor = forking.run("ringraft", *words, environment=clean_environment() | cluster.aws)
         assert_output_is_true("docs/how-to/bucket.md", doctor.stdout, "doctor")
-        assert_output_is_true("docs/how-to/bucket.md", cluster.cli("data", "status"))
+        [status] = outputs("docs/how-to/bucket.md")
+        eventually(lambda: not missing_lines(status, cluster.cli("data", "status")))
 
 
 @pytest.mark.long

@@ -20,7 +20,7 @@ from ringraft.pools.providers.base import Blame, Cause, Made, NotMade, Phase, Pr
 from ringraft.pools.providers.kubernetes import kubectl, objects
 from ringraft.pools.providers.kubernetes.provider import Kubernetes
 from ringraft.pools.providers.spec import spec_of
-from tests.docs.pages import assert_output_is_true, code, files
+from tests.docs.pages import code, files
 from tests.integration.rented import RESUMABLE, wait_for
 from tests.pools.kubernetes.cluster import MANIFEST, PAGE, VOTERS, Voters, kubernetes_site
 from tests.pools.providers.kit import TOKEN
@@ -261,8 +261,7 @@ def add_pool(namespace, voters):
     labels = pool["kubernetes"]["pod"]["spec"]["nodeSelector"]
     namespace.call("PATCH", "/api/v1/nodes/node1", {"metadata": {"labels": labels}})
     (voters.directory / "lab.yaml").write_text(yaml.safe_dump(pool))
-    added = voters.run("bash", "-ec", code(PAGE, "bash")[2])
-    assert_output_is_true(PAGE, added.stdout + added.stderr)
+    voters.run("bash", "-ec", code(PAGE, "bash")[2])
     (voters.directory / "job").mkdir()
 
 
