@@ -36,6 +36,8 @@ TIMEOUT_S = Number(0, 366 * 86_400, above=True)
 GRACE_S = Number(0, 3600)
 ENGINE_GRACE_DEFAULT_S = 120.0
 """For continuous self-play. KataGo's manual allows its engine a minute or two to write what it has."""
+ENGINE_UPLOAD_S = 45.0
+"""After an engine's grace period, a stopping worker waits this long for the upload of its last games."""
 GRACE_DEFAULT_S = 2.0
 """The grace period, unless the item, its stage or its executor sets one."""
 ATTEMPTS = Integer(1, 1000)

@@ -54,6 +54,23 @@ def test_the_last_files_count_if_the_next_item_arrives_while_the_worker_stops(go
 
 
 @pytest.mark.long
+def test_a_stopping_worker_waits_for_the_slow_upload_of_an_engine_that_it_had_to_kill(go):  # noqa: F811
+    go.add_engine(grace_s=1, report_s=600)
+    worker = go.player("w1", "worker.drain_s=1")
+    go.loop("go", *NEVER_TRAINS)
+    go.order(SLOW_TO_STOP)
+    eventually(lambda: go.events("slow"))
+    go.nodes["n1"].signal(signal.SIGSTOP)
+    worker.signal(signal.SIGTERM)
+    eventually(lambda: go.events("signalled"))
+    leave_time(10, for_="the upload to outlast the grace period")
+    go.nodes["n1"].signal(signal.SIGCONT)
+
+    assert worker.wait() == 0
+    assert go.games() == 2 * len(go.events("file")) > 0
+
+
+@pytest.mark.long
 def test_an_engine_outlives_a_change_to_another_file_and_its_kill_is_reported(go):  # noqa: F811
     game = go.add_engine(files=["engine_program.py"], grace_s=1)
     go.player("w1")

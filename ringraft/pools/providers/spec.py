@@ -20,8 +20,11 @@ RELIABILITY_MIN: Final = 0.95
 TRAFFIC_PRICE_MAX_PER_GB: Final = 0.02
 DOWNLOAD_MBIT_PER_S_MIN: Final = 100
 """On a slower link, an image of several GB takes much of ``boot_timeout_s``."""
-WARNING_S: Final = 120
-"""Time to store the checkpoints before the time limit. A short limit gives a quarter of itself."""
+WARNING_S: Final = 180
+"""The time that the worker of a Slurm job or a Pod gets to stop. A short time limit gives a quarter of itself.
+
+It covers an engine's default grace period, the upload of its last games, and their report.
+"""
 CPUS_PER_GPU, MEMORY_GB_PER_GPU = 4, 16
 """What a Pod asks for by default. A Pod without a GPU asks for as much as one with one."""
 OPTIONS_MAX: Final = 64

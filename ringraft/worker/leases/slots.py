@@ -7,7 +7,7 @@ import contextlib
 import logging
 from typing import Any, Final
 
-from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S, GRACE_DEFAULT_S
+from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S, ENGINE_UPLOAD_S, GRACE_DEFAULT_S
 from ringraft.worker.attempt.driver import Attempt, Services
 from ringraft.worker.attempt.states import Drain, Phase, Stop
 from ringraft.worker.executors import Executor, Executors
@@ -117,7 +117,7 @@ class Slots:
         if attempt.is_continuous and not at_once:
             # It never ends by itself. An engine's last files need an item that has come as far as to run it.
             grace_s = ENGINE_GRACE_DEFAULT_S if grace_s is None else grace_s
-            left_s = max(drain_s, grace_s + REPORT_S_MAX)
+            left_s = max(drain_s, grace_s + ENGINE_UPLOAD_S)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(drain_s / 4):
                     while attempt.state.phase < Phase.RUNNING:  # noqa: ASYNC110

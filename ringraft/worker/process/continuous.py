@@ -352,7 +352,7 @@ class ContinuousProgram(Program):
         if engine.was_killed and fault is None:
             about["killed"] = True
             warning["warning"] = (
-                f"selfplay was killed, because it had not exited {self._grace_s:g} s after SIGTERM, so finished games "
+                "selfplay was killed, because it had not exited at the end of its grace period, so finished games "
                 "may be lost; make it exit sooner, or raise selfplay.grace_s in game.yaml"
             )
             self._log.note(f"warning: {warning['warning']}")

@@ -5,12 +5,15 @@ from __future__ import annotations
 import pytest
 import yaml
 
+from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S, ENGINE_UPLOAD_S
 from ringraft.pools.document import InvalidPool, order_of, pool_of, read, warnings
 from ringraft.pools.images import index_warnings
 from ringraft.pools.providers.base import Start
 from ringraft.pools.providers.kubernetes import kubectl
 from ringraft.pools.providers.kubernetes.objects import pod_of
 from ringraft.worker.inherited import inherited
+from ringraft.worker.leases.slots import REPORT_S_MAX
+from ringraft.worker.runtime import FINAL_REPORT_S
 from tests.wording import Naming
 
 POOL = "name: lab\nprovider: kubernetes\nmachines_max: 2\nimage: torch\n"
@@ -32,8 +35,13 @@ def test_a_pod_asks_for_its_gpus_cpus_memory_and_disk_and_has_room_in_shared_mem
     }
     [shared] = (mount["name"] for mount in worker["volumeMounts"] if mount["mountPath"] == "/dev/shm")
     assert {"name": shared, "emptyDir": {"medium": "Memory"}} in spec["volumes"]
-    assert (spec["terminationGracePeriodSeconds"], spec["automountServiceAccountToken"]) == (120, False)
+    assert (spec["terminationGracePeriodSeconds"], spec["automountServiceAccountToken"]) == (180, False)
     assert pod_with()["metadata"]["annotations"] == {"karpenter.sh/do-not-disrupt": "true"}
+
+
+def test_a_pod_outlasts_an_engine_that_needs_its_whole_grace_period():
+    stop_s = ENGINE_GRACE_DEFAULT_S + ENGINE_UPLOAD_S + REPORT_S_MAX + FINAL_REPORT_S
+    assert pod_with()["spec"]["terminationGracePeriodSeconds"] > stop_s
 
 
 def worker_with(fields):
