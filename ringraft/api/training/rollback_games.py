@@ -18,11 +18,10 @@ from ringraft.duties.missing_files import Undecided
 from ringraft.state.records import Exclusion, GenerationRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations, volumes
-from ringraft.state.training.exclusions import ROLLED_BACK, Filter
+from ringraft.state.training.exclusions import ROLLED_BACK, TAKEN_BACK, Filter
 from ringraft.state.training.generations import Ranges, is_within
 from ringraft.state.training.pages import items_of, players_of
 from ringraft.state.training.totals import Totals
-from ringraft.training.controller.recovery import WHY_EXCLUDED
 
 
 class Stretch(NamedTuple):
@@ -57,7 +56,7 @@ async def counts(
     tables = call.node.replica.machine.tables
     if (dataset := tables.datasets.get(key)) is None:
         return 0, 0
-    own = [rule for rule in after if rule.why == ROLLED_BACK or (rule.why == WHY_EXCLUDED and rule not in before)]
+    own = [rule for rule in after if rule.why == ROLLED_BACK or (rule.why == TAKEN_BACK and rule not in before)]
     filters = [Filter(one.selection for one in own)]
     filters += (exclusions.filter_with(tables, rules) for rules in (before, [*before, *own]))
     (abandoned, earlier, both), uncounted = await exclusions.count(call, dataset, *filters, wait_s=older_games.SHOW_S)

@@ -23,7 +23,15 @@ from ringraft.state.model import NewItem, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.records import Item
 from ringraft.state.training import generations
-from ringraft.state.training.exclusions import ROLLED_BACK, Excluded, Filter, FreshFilter, filter_of, rules_of
+from ringraft.state.training.exclusions import (
+    ROLLED_BACK,
+    TAKEN_BACK,
+    Excluded,
+    Filter,
+    FreshFilter,
+    filter_of,
+    rules_of,
+)
 from ringraft.state.training.generations import fresh_models
 from ringraft.state.training.pages import COUNT_MAX as COUNT_MAX
 from ringraft.state.training.pages import Played as Played
@@ -396,13 +404,14 @@ def abandoned_before(tables: TrainingTables, key: str, end: Totals) -> Totals:
     first, abandoned = 0, NO_TOTALS
     if last is not None and last.span.born == dataset.born and last.span.end <= end:
         first, abandoned = last.span.end.items, last.abandoned
-    rules = Filter(rule.selection for rule in rules_of(tables, dataset.key) if rule.why == ROLLED_BACK)
+    rules = Filter(rule.selection for rule in rules_of(tables, dataset.key) if rule.why in (ROLLED_BACK, TAKEN_BACK))
     if not rules:
         return abandoned
     for volume in volumes_of(tables, dataset):
         if first < volume.after.items <= end.items and not opened_pages(dataset, volume.number):
-            # A volume's summary has generations, but no positions.
+            # A volume's summary has generations, but neither positions nor times.
             selections = [replace(rule, first=0, end=None) for rule in concerning(volume, rules.selections)]
+            selections = [rule for rule in selections if rule.since_wall_ms <= volume.oldest_wall_ms]
             abandoned = abandoned.joined(selected_in(volume, selections) or NO_TOTALS)
     for page in pages_of(tables, dataset, first, end.items):
         flags, totals = rules.of_page(page, totals_after(tables, page))

@@ -30,6 +30,8 @@ ORIGINS_SINCE = 8
 POSITIONS_SINCE = 9
 ROLLED_BACK = "abandoned by a rollback"
 """Marks the exclusions that rollbacks make. Only those are lifted by a later rollback."""
+TAKEN_BACK = "played with settings or code that were taken back"
+"""Marks the exclusion that a recovery makes beside those of its rollback."""
 SEARCHES_MAX = 8
 """Up to this many files and items are searched for in a page's bytes. With more, decoding the page is quicker."""
 PAGES_SPARE = 256

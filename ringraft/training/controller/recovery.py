@@ -24,6 +24,7 @@ from ringraft.state.training.datasets import source_of
 from ringraft.state.training.decide.change import differences
 from ringraft.state.training.decide.loop import WHY_CHARS_MAX
 from ringraft.state.training.decide.protection import recover_loop
+from ringraft.state.training.exclusions import TAKEN_BACK
 from ringraft.state.training.games import code_number, versions_of
 from ringraft.state.training.runs import is_deleted_since
 from ringraft.state.training.stage_code import is_stage_unchanged
@@ -32,7 +33,6 @@ from ringraft.training.controller.versions import check as check_version
 from ringraft.training.history.changes import before_changes
 from ringraft.training.planners.loop import Loop
 
-WHY_EXCLUDED: Final = "played with settings or code that were taken back"
 NEW_CHANGE_GENERATIONS: Final = 10
 """A bad change may give good models for this long, because their windows still hold mostly good games."""
 
@@ -198,4 +198,4 @@ def _exclusion(tables: Tables, loop: LoopRecord, target: GenerationRecord, by: s
 
     first = next(filter(changes_self_play, changes.changes_after(tables, target)), None)
     selection = Selection(generations=(0, target.number), since_wall_ms=(first or target).wall_ms)
-    return ExcludeGames(loop.key, selection, by, WHY_EXCLUDED)
+    return ExcludeGames(loop.key, selection, by, TAKEN_BACK)

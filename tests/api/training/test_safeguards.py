@@ -21,7 +21,9 @@ from ringraft.state.commands import Configure, RollBack
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
 from ringraft.state.training import generations, protection
+from ringraft.state.training.datasets import last_window
 from ringraft.state.training.decide.cost import cost_of_run
+from ringraft.state.view import window_view
 from ringraft.training.controller import recovery
 from ringraft.training.history.lines import Verdicts
 from ringraft.training.ratings.decline import LASTING
@@ -337,6 +339,7 @@ async def test_bad_code_is_taken_back_with_its_games_unless_another_run_has_it_t
     await toy.until(8)
     games = (await run.get("/datasets/toy/items"))["items"]
     assert [one["version"] for one in games] == [1] * 5 and (await run.get("/datasets/toy"))["excluded"]["games"] == 300
+    assert window_view(last_window(run.tables, KEY))["total_games"] == 500, "the trainer's totals lack them too"
     assert toy.elos[run.model(8)] == toy.elos[run.model(4)] + toy.gain
 
 
