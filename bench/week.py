@@ -1,11 +1,11 @@
-"""A week of the KataGo example's real run on 20 cards that vanish, on virtual time. It takes about 2 minutes.
+"""A week of the KataGo example's real run on 20 GPUs that vanish, on virtual time. It takes about 2 minutes.
 
     python -m bench.engine week
     python -m bench.engine week --plain     a trainer without a limit or checkpoints, which shuffles in one process
 
 The state machine, the controller and the scheduler are real, and read examples/katago/real.yaml. The programs are
 models: self-play and matches follow ``stand_in``, and a training follows train.sh. Their speeds are assumptions, which
-are the constants of this module. Any card may train. A lost machine is replaced by a new one, which has no files.
+are the constants of this module. Any GPU may train. A lost machine is replaced by a new one, which has no files.
 
 A game counts as trained on if the window of a completed training had it. The games that still wait for a training at
 the end of the week count against the share.
@@ -41,7 +41,7 @@ from ringraft.training.history.pace import engines_view, pace_view
 HOUR_S: Final = 3600
 STEP_S: Final = 120
 REPORT_S: Final = 600
-"""Ten times the real one, so that the week has fewer items. A training then waits longer for a card."""
+"""Ten times the real one, so that the week has fewer items. A training then waits longer for a GPU."""
 ENGINE: Final = stand_in.ENGINES["large"]
 ROWS_PER_GAME: Final = 60
 BYTES_PER_ROW: Final = 285
@@ -90,12 +90,12 @@ class Machine:
 
 
 class Week:
-    def __init__(self, cards: int, life_s: float, seed: int, *, is_plain: bool = False) -> None:
+    def __init__(self, gpus: int, life_s: float, seed: int, *, is_plain: bool = False) -> None:
         self._leader = Leader("katago", "real.yaml")
         self._life_s, self._is_plain = life_s, is_plain
         self._rng, self._numbers = random.Random(seed), itertools.count()
         self._now_s = 0
-        self._machines = [self._rent() for _ in range(cards)]
+        self._machines = [self._rent() for _ in range(gpus)]
         self._saved_epochs: dict[str, int] = {}
         self._trainings_s: list[float] = []
         """From the moment that each was added to its model, with all its attempts."""
@@ -251,13 +251,13 @@ def show(figures: dict[str, Any]) -> None:
         medians = ", ".join(f"{median(third):.1f} h" for third in thirds)
         print(f"{len(hours)} trainings; the median of each third: {medians}; the longest: {max(hours):.1f} h")
     if pace := figures["pace"]:
-        print(f"the bottleneck is {pace['bottleneck']}, and the trainer keeps up with {pace['trainer_slots']} cards")
+        print(f"the bottleneck is {pace['bottleneck']}, and the trainer keeps up with {pace['trainer_slots']} GPUs")
 
 
 def main(arguments: Sequence[str]) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--days", type=float, default=7)
-    parser.add_argument("--cards", type=int, default=20)
+    parser.add_argument("--gpus", type=int, default=20)
     parser.add_argument("--life-h", type=float, default=12, help="the mean life of a machine")
     parser.add_argument(
         "--plain", action="store_true", help="no samples_max, no checkpoints, and one shuffling process"
@@ -265,9 +265,9 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--seed", type=int, default=0, help="for the lives of machines")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
-    if min(options.days, options.cards, options.life_h) <= 0:
-        parser.error("--days, --cards and --life-h must be above 0")
-    figures = Week(options.cards, options.life_h * HOUR_S, options.seed, is_plain=options.plain).run(options.days)
+    if min(options.days, options.gpus, options.life_h) <= 0:
+        parser.error("--days, --gpus and --life-h must be above 0")
+    figures = Week(options.gpus, options.life_h * HOUR_S, options.seed, is_plain=options.plain).run(options.days)
     if options.json:
         print(json.dumps({**vars(options), **figures}))
     else:

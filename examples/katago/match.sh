@@ -3,7 +3,7 @@ candidate=$1 opponent=$2 games=$3 seed=$4 out=$5 size=$6 visits=$7 threads=$8
 . ./settings.sh
 net() { if [ "$1" = random ]; then echo /dev/null; else echo "$1/model.bin.gz"; fi; }
 settings+=",numBots=2,botName0=candidate,botName1=opponent,numGamesTotal=$games,allowResignation=false"
-# About three opening moves are drawn from the policies, so that games differ.
+# Opening moves are drawn from the policies, so that games differ: about 3 on 7x7, and 22 on 19x19.
 settings+=",initGamesWithPolicy=true,policyInitAreaProp=0.06,compensateAfterPolicyInitProb=0"
 settings+=",nnModelFile0=$(net "$candidate"),nnModelFile1=$(net "$opponent")"
 

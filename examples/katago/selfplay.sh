@@ -15,7 +15,7 @@ else
     settings+=",rootDesiredPerChildVisitsCoeff=0,rootFpuReductionMax=0.1,chosenMovePrune=0,useLcbForSelection=false"
 fi
 settings+=",cheapSearchVisits=$few,reducedVisitsMin=$few"
-# A card plays about this many rows a minute with a large network. The rows of an unfinished file are lost with a machine.
+# A GPU plays about this many rows a minute with a large network. The rows of an unfinished file are lost with a machine.
 settings+=",maxRowsPerTrainFile=400"
 
 # KataGo looks for a newer network in -models-dir every 20 seconds, and plays without one while there is none.

@@ -1,4 +1,4 @@
-# A stage that was given a GPU must use it. A GPU build fails by itself if its card is unusable.
+# A stage that was given a GPU must use it. A GPU build fails by itself if that GPU is unusable.
 engine=./katago
 if [ -n "${CUDA_VISIBLE_DEVICES:-}" ]; then
     [ ! -e katago-cuda ] || engine=./katago-cuda
