@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import echo_err, wants_document
+from ringraft.cli.support.output import echo_err, fit_line, wants_document
 from ringraft.client.errors import ApiError
 from ringraft.client.nodes import Nodes
 
@@ -35,9 +35,9 @@ class Loss:
 
     def covers(self, later: Loss) -> bool:
         """Return whether a user who has agreed to this loss has agreed to ``later`` too."""
-        return later.cluster == self.cluster and later._agreed() <= self._agreed()
+        return later.cluster == self.cluster and later._confirmed_parts() <= self._confirmed_parts()
 
-    def _agreed(self) -> set[str]:
+    def _confirmed_parts(self) -> set[str]:
         return set(self.lines if self.parts is None else self.parts)
 
     def show(self) -> None:
@@ -82,5 +82,5 @@ def ask_confirmation(question: str) -> None:
     """Ask a yes-or-no question. Raises CommandFailed on no, and UsageError if stdin is not a terminal."""
     if not sys.stdin.isatty():
         raise click.UsageError(f"{question} Pass --yes to confirm without a terminal")
-    if not click.confirm(question, err=True):
+    if not click.confirm("\n".join(fit_line(question, stderr=True, margin=len(" [y/N]: "))), err=True):
         raise CommandFailed(ExitCode.INTERRUPTED, "stopped, because the answer was no")

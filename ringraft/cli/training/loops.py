@@ -35,6 +35,7 @@ from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import (
     ago,
     echo,
+    field_lines,
     format_duration,
     is_terminal,
     plural,
@@ -212,7 +213,7 @@ def _on_one_screen(report: Report) -> Report:
     league = "the league, " if report.get("league") else ""
     shown["more"] = f"-o wide has all generations, {league}settings and run time"
     indent, columns = max(map(len, shown)) + 2, stdout_console().width
-    lines = [line for text in shown.values() for line in str(text).splitlines()]
+    lines = [line for name, text in shown.items() for line in field_lines(name, str(text), indent)]
     spare = SCREEN_LINES - TABLE_FRAME_LINES - sum(math.ceil((indent + len(line)) / columns) for line in lines)
     return shown | {"history": history[-max(GENERATIONS_SHOWN_MIN, spare) :]}
 
@@ -314,13 +315,15 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
     """A loop without a gate has ratings in place of the gate's columns."""
     history = shown.get("history", ())
     has_gate = any(entry["score"] is not None for entry in history)
+    # Earlier models have played these games for its training. Programs know the column by its released heading.
+    new_games = "GAMES#" if wants_csv() else "NEW GAMES#"
     columns: dict[str, Cell] = {
         "GENERATION#": _number,
-        "GAMES#": "games",
+        new_games: "games",
         "MODEL": lambda row: row["model"][:HASH_CHARS],
     }
     if not any(entry["games"] for entry in history):
-        del columns["GAMES#"]
+        del columns[new_games]
     if has_gate:
         columns["GATE SCORE#"] = _gate_score
         columns |= interval_columns("GATE ELO#", "elo")
