@@ -17,6 +17,7 @@ import hashlib
 import json
 import os
 import secrets
+import sys
 import tempfile
 import time
 from pathlib import Path
@@ -117,6 +118,11 @@ def main() -> None:
         parser.error(f"each number must be above 0, and --bytes from 8 to {SMALL_FILE_BYTES_MAX}")
     with tempfile.TemporaryDirectory(prefix="ringraft-bench-") as directory:
         figures = asyncio.run(measure(Path(directory), options))
+        show(figures, options)  # Deleting the files can take minutes.
+        sys.stdout.flush()
+
+
+def show(figures: dict[str, Any], options: argparse.Namespace) -> None:
     if options.json:
         print(json.dumps({"machine": machine_line(), **vars(options), **figures}))
         return

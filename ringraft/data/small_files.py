@@ -24,6 +24,8 @@ BATCH_FILES_MAX: Final = 256
 ANSWER_BYTES_MAX: Final = PIECE_BYTES_MAX + 1024 * BATCH_FILES_MAX
 """With each file's hash and name."""
 REQUESTS_MAX: Final = 128
+STORED_TOGETHER: Final = 64
+"""This many files from an object store are written to the disk as one batch, so that they share its syncs."""
 QUICK_S: Final = PIECE_S / 2
 
 

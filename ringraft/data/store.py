@@ -8,6 +8,7 @@ original name, if it has one. All calls block on the disk.
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import hashlib
 import os
@@ -15,7 +16,7 @@ import re
 import secrets
 import stat
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, Protocol
@@ -46,10 +47,13 @@ CHECKPOINTS: Final = "checkpoints"
 """A directory with an empty marker for each stored file that starts with ``CHECKPOINT_MAGIC``; see ``checkpoints``."""
 SYNC_BYTES: Final = 16 << 20
 """A large file is fsynced in steps of this size. One fsync of gigabytes would stall the Raft log on the same disk."""
+FSYNCS_MAX: Final = 8
+"""More small files than this share one ``syncfs``. That flushes the disk once, but also waits for others' writes."""
 DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 FILE_MODE: Final = 0o440
 LENT_MODE: Final = 0o444
 """A program of any user can read a lent file. The store's directories stay closed to it."""
+_syncfs = getattr(ctypes.CDLL(None), "syncfs", None)
 
 
 class StoreError(Exception):
@@ -321,16 +325,14 @@ class Store:
         return [Stored(file.sha256, len(file.data)) for file in intact]
 
     def _write_all(self, contents: dict[str, bytes]) -> None:
-        """Write files by their paths. All are written before any is synced, so that they share commits of a journal."""
+        """Write files by their paths. All are written before any is synced, so that they can be synced together."""
         prefix = f"{self.root}/{PARTIAL}/own-{os.getpid()}-{secrets.token_hex(8)}"
         temporaries = {path: f"{prefix}{number:x}" for number, path in enumerate(contents)}
         try:
-            for path, temporary in temporaries.items():
-                with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE), "wb", 0) as file:
-                    self.write(file, contents[path])
-            for temporary in temporaries.values():
-                with open(temporary, "rb", 0) as file:
-                    os.fsync(file.fileno())
+            with _sync_afterwards(self.root / PARTIAL, temporaries.values()):
+                for path, temporary in temporaries.items():
+                    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE), "wb", 0) as file:
+                        self.write(file, contents[path])
             for path in contents:
                 if not os.path.isdir(folder := os.path.dirname(path)):
                     os.makedirs(folder, mode=0o700, exist_ok=True)
@@ -543,6 +545,22 @@ def _is_running(pid: int) -> bool:
     except PermissionError:
         return True
     return True
+
+
+@contextlib.contextmanager
+def _sync_afterwards(directory: Path, paths: Collection[str]) -> Iterator[None]:
+    """Sync the files that the block writes in ``directory``. If ``syncfs`` is missing or fails, each gets an fsync."""
+    # syncfs reports the write errors since its descriptor was opened.
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield
+        if len(paths) > FSYNCS_MAX and _syncfs is not None and _syncfs(descriptor) == 0:
+            return
+    finally:
+        os.close(descriptor)
+    for path in paths:
+        with open(path, "rb", 0) as file:
+            os.fsync(file.fileno())
 
 
 def _sync_directory(path: Path) -> None:

@@ -1046,7 +1046,8 @@ async def test_a_file_that_went_through_a_voter_is_not_sent_to_the_store_again(l
     assert (await transfers.deliver(sha256), len(puts)) == (1, 1)
 
 
-async def test_small_files_come_from_the_store_with_their_names(leader):
+async def test_small_files_come_from_the_store_with_their_names(leader, monkeypatch):
+    monkeypatch.setattr("ringraft.data.objects.transfers.STORED_TOGETHER", 4)
     one = await leader()
     names, files = [await one.put(noise(100)) for _ in range(6)], one.node.files
     transfers = StoreTransfers(

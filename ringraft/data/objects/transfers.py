@@ -13,7 +13,7 @@ from ringraft.base.filenames import FileName
 from ringraft.client import ApiError, Client, ClientError, presigned
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import Gap
-from ringraft.data.small_files import SMALL_FILE_BYTES_MAX, fetch_many
+from ringraft.data.small_files import SMALL_FILE_BYTES_MAX, STORED_TOGETHER, fetch_many
 from ringraft.data.store import CHECKPOINT_MAGIC, HashMismatch, NoRoom, SmallFile, StoreError
 from ringraft.data.transfer import (
     PATIENCE_S,
@@ -37,6 +37,7 @@ class StoreTransfers(Transfers):
     def __init__(self, *arguments: Any, cluster: Client, node_id: str, ask_every_s: float, **options: Any) -> None:
         """A cluster without a store is asked again after ``ask_every_s``."""
         super().__init__(*arguments, **options)
+        self._keeping = asyncio.Lock()
         self._cluster = cluster
         self._node_id = node_id
         self._ask_every_s = ask_every_s
@@ -82,23 +83,37 @@ class StoreTransfers(Transfers):
         raise fault
 
     async def fetch_small(self, sizes: Mapping[str, int]) -> None:
-        if await self._uses_store():
-            await fetch_many(sizes, self._download_small)
-        else:
+        if not await self._uses_store():
             await super().fetch_small(sizes)
+            return
+        arrived: list[SmallFile] = []
+        await fetch_many(sizes, lambda sha256: self._download_small(sha256, arrived))
+        with contextlib.suppress(StoreError):
+            await self._keep_arrived(arrived)
 
-    async def _download_small(self, sha256: str) -> bool:
-        """Return False if the store or the disk fails."""
+    async def _download_small(self, sha256: str, arrived: list[SmallFile]) -> bool:
+        """Add a file to ``arrived``, and store those if they are a batch. False if the store or the disk fails."""
         try:
             source = await presigned.locate(self._cluster, sha256)
             if source is not None and source.size_bytes <= SMALL_FILE_BYTES_MAX:
                 data = b"".join([piece async for piece in source.pieces(0, SMALL_FILE_BYTES_MAX)])
                 self.traffic.count(in_bytes=len(data))
                 name = "" if source.name is None else source.name.text
-                await self._keep_small([SmallFile(sha256, name, data)], Peer(STORE_LABEL))
+                arrived.append(SmallFile(sha256, name, data))
+                await self._keep_arrived(arrived, files_min=STORED_TOGETHER)
         except (presigned.NoStore, ClientError, StoreError):
             return False
         return True
+
+    async def _keep_arrived(self, arrived: list[SmallFile], files_min: int = 1) -> None:
+        """Move the files from ``arrived`` to the disk, if there are enough. Raises StoreError."""
+        if len(arrived) < files_min:
+            return
+        async with self._keeping:  # Downloads wait here for a slow disk, which bounds their memory.
+            if len(arrived) >= files_min:
+                batch = arrived.copy()
+                arrived.clear()
+                await self._keep_small(batch, Peer(STORE_LABEL))
 
     async def _download(self, sha256: str) -> int | None:
         """Return the file's size once it is on this node, or None if the store lacks it."""

@@ -35,7 +35,7 @@ LINUX_NAMES = {
     "resource": r"prlimit|RUSAGE_THREAD",
 }  # fmt: skip
 """The names of the standard library that macOS lacks with Python 3.11."""
-LINUX_FUNCTIONS = re.compile(r"prctl|fallocate|inotify_.*|malloc_trim|setfs.id|unshare|mount")
+LINUX_FUNCTIONS = re.compile(r"prctl|fallocate|syncfs|inotify_.*|malloc_trim|setfs.id|unshare|mount")
 LINUX_METHODS = ("cpu_affinity", "cpu_num", "io_counters", "ionice", "memory_maps", "rlimit")
 """Those of ``psutil.Process``."""
 HIDDEN = ("/proc", "/sys", "/dev/shm")
