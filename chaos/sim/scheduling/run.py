@@ -106,7 +106,8 @@ class Run:
     def play(self, watch: Callable[[], None] = lambda: None) -> History:
         """``watch`` is called whenever all claims are answered."""
         world = self.world
-        self.leader.do(ops.Configure(Limits(lease_default_ms=LEASE_MS, lease_max_ms=LEASE_MS, retention_ms=MINUTE_MS)))
+        limits = Limits(lease_default_ms=LEASE_MS, lease_max_ms=LEASE_MS, retention_ms=MINUTE_MS, nodes_max=8192)
+        self.leader.do(ops.Configure(limits))
         for machine in world.machines:
             self._add_machine(machine)
         for jobs in world.jobs:
