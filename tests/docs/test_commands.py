@@ -44,6 +44,13 @@ TESTED_ELSEWHERE = {
     "docs/how-to/fork.md": "tests/docs/test_training_pages.py",
     "docs/how-to/datasets.md": "tests/docs/test_training_pages.py",
     "docs/how-to/roll-back.md": "tests/docs/test_training_pages.py",
+    "docs/how-to/boards.md": "tests/docs/test_training_pages.py",
+    "docs/how-to/kinds-of-games.md": "tests/docs/test_training_pages.py",
+    "docs/how-to/league.md": "tests/docs/test_training_pages.py",
+    "docs/how-to/delete.md": "tests/docs/test_training_pages.py",
+    "docs/how-to/own-trainer.md": "tests/docs/test_training_pages.py",
+    "docs/how-to/training-problems.md": "tests/docs/test_training_pages.py",
+    "docs/how-to/repeat-a-crash.md": "tests/docs/test_training_pages.py",
     "docs/tutorials/sweep.md": "tests/run/test_dev.py",
     "docs/how-to/run-a-program.md": "tests/run/test_dev.py",
     "docs/how-to/secrets.md": "tests/run/test_dev.py",
@@ -159,6 +166,7 @@ class Terminal:
         name = port[1] if port else f"command{len(self._pids)}"
         if name in self._pids:  # Stop the earlier command that uses this port.
             self._evaluate(f"kill {self._pids[name]}; wait {self._pids[name]}; echo $?")
+        (self.directory / name).write_text("")  # The shell empties it only after it has answered.
         self._pids[name] = self._evaluate(f"{line} >{name} 2>&1 </dev/null & echo $!")
         eventually(lambda: ready_text in self._read_output(name))
         return self._read_output(name)
