@@ -249,9 +249,7 @@ def show(figures: dict[str, Any]) -> None:
     print(f"{machine_line()}, load {figures['load']:.1f}")
     print(f"{figures['card_days']:.2f} days of a GPU, {figures['lives']} lives, {figures['trainings']} trainings")
     print(f"{figures['share']:.1%} of the {figures['games_alone']:,} games that the engine keeps alone")
-    print(
-        f"{figures['match_share']:.1%} of the GPUs' time went to matches, and {figures['idle_share']:.1%} to nothing"
-    )
+    print(f"{figures['match_share']:.1%} of the GPUs' time went to matches, and {figures['idle_share']:.1%} to nothing")
     print(f"{1 - figures['games'] / max(1, figures['games_written']):.1%} of the written games reach no training")
     if len(figures["shares_of_runs"]) > 1:
         print("the runs' shares of the games: " + ", ".join(f"{share:.1%}" for share in figures["shares_of_runs"]))
