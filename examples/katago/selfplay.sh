@@ -14,6 +14,7 @@ else
     # KataGo spreads its visits and then prunes the rare ones. With fewer visits than moves, that leaves little to learn.
     settings+=",rootDesiredPerChildVisitsCoeff=0,rootFpuReductionMax=0.1,chosenMovePrune=0,useLcbForSelection=false"
 fi
+((few >= 2)) || few=2 # One visit searches no move, and KataGo then fails an assertion.
 settings+=",cheapSearchVisits=$few,reducedVisitsMin=$few"
 # A GPU plays about this many rows a minute with a large network. The rows of an unfinished file are lost with a machine.
 settings+=",maxRowsPerTrainFile=400"
