@@ -37,6 +37,7 @@ from ringraft.state.training import generations
 from ringraft.state.training.datasets import Window, fixed_window, games_of, last_window
 from ringraft.state.training.results import PLAYED_BY
 from ringraft.training.history.pace import engines_view, pace_view
+from ringraft.worker.process.continuous import WARM_UP_FACTOR
 
 HOUR_S: Final = 3600
 STEP_S: Final = 120
@@ -63,7 +64,9 @@ class Playing:
     ends_s: Iterator[float]
     next_end_s: float
     warm_up_ms: int
+    started_s: float
     games: int = 0
+    reported_games: int = 0
     items: int = 1
 
 
@@ -98,7 +101,7 @@ class Week:
         self._machines = [self._rent() for _ in range(gpus)]
         self._saved_epochs: dict[str, int] = {}
         self._trainings_s: list[float] = []
-        """From the moment that each was added to its model, with all its attempts."""
+        """From the creation of each item to its model, with all its attempts."""
         self._lost_machines = self._lost_trainers = self._random_games = 0
 
     def run(self, days: float) -> dict[str, Any]:
@@ -165,7 +168,7 @@ class Week:
         elif playing is None:
             ends_s = (now_s + end_s for end_s in stand_in.schedule(ENGINE, math.inf, token))
             first_s = next(ends_s)
-            attempt.playing = Playing(ends_s, first_s, round(1000 * (first_s - now_s)))
+            attempt.playing = Playing(ends_s, first_s, round(1000 * (first_s - now_s)), now_s)
         return attempt
 
     def _plan_epochs(self, machine: Machine, work_id: str, window: Window) -> list[float]:
@@ -196,6 +199,12 @@ class Week:
             attempt.due_s += REPORT_S
             return attempt
         engine: dict[str, Any] = {"item": playing.items, "warm_up_ms": playing.warm_up_ms}
+        playing.reported_games += games
+        run_ms = 1000 * (self._now_s - playing.started_s)
+        if playing.reported_games < attempt.config["num_games"] or run_ms < WARM_UP_FACTOR * playing.warm_up_ms:
+            engine["warms_up"] = True
+        else:
+            engine["game_us"] = round(1000 * run_ms / playing.reported_games)
         if successor is None:
             engine["stopped"] = "the leader said so"
         counts = {"games": games, "rows": games * ROWS_PER_GAME}
