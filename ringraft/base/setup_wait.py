@@ -22,7 +22,7 @@ class SetupWait(NamedTuple):
 
     @property
     def text(self) -> str:
-        return f"waiting for its setup, which has run for {self.ran_s} s: {self.last_line}"
+        return f"waiting for its setup, which has run for {self.ran_s} s: {self.last_line or 'no output yet'}"
 
 
 def setup_wait_in(waiting: str) -> SetupWait | None:

@@ -11,7 +11,7 @@ import pytest
 
 from ringraft.base.bundle import pack
 from ringraft.base.endings import SETUP_FAILED
-from ringraft.base.setup_wait import setup_wait_in
+from ringraft.base.setup_wait import SetupWait, setup_wait_in
 from ringraft.client import ApiError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
@@ -120,6 +120,10 @@ async def test_a_setup_reports_its_last_line_until_it_ends(start, bundle, cluste
     await until(lambda: cluster.state("a") == "RUNNING" and reasons[-1] == "")
     (tmp_path / "end").touch()
     assert await printed(cluster, "a") == []
+
+
+def test_a_silent_setup_says_so_in_the_form_that_voters_read():
+    assert setup_wait_in(SetupWait(1, "").text) == (1, "no output yet")
 
 
 async def test_a_virtual_environment_made_by_the_setup_works(start, bundle, cluster):
