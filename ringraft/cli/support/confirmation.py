@@ -41,7 +41,8 @@ class Loss:
         return set(self.lines if self.parts is None else self.parts)
 
     def show(self) -> None:
-        echo_err(f"on {self.cluster}:", *(f"  {line}" for line in self.lines))
+        heading = f"on {self.cluster}:" if self.lines else f"using {self.cluster}"
+        echo_err(heading, *(f"  {line}" for line in self.lines))
 
 
 Describe = Callable[[], Awaitable[Loss]]

@@ -76,7 +76,7 @@ async def test_each_command_names_the_cluster_and_the_owner(admin, ada, run):
         f"token revoke {token['token_id']}",
     ):
         code, stdout, stderr = await run(*line.split())
-        assert code == 0, stderr
+        assert code == 0 and not stderr.endswith(":\n"), stderr
         if stderr + stdout != Naming(f"cluster {cluster_id}", "developer:ada"):
             silent[line] = stderr + stdout
     assert not silent
