@@ -1,6 +1,8 @@
 """The samples of an attempt's resources: their bound, and what they are said to show."""
 
 import json
+import subprocess
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +11,7 @@ from ringraft.data import resource_use
 from ringraft.data.output import Position, Update
 from ringraft.data.output_store import OutputStore
 from ringraft.data.resource_use import KEY, SAMPLES_MAX, Counters
+from ringraft.worker.process.meter import Meter
 from ringraft.worker.reporting.metrics import MetricsReader
 from ringraft.worker.reporting.redaction import Redactor
 
@@ -67,3 +70,18 @@ def test_a_long_attempt_keeps_few_samples_with_exact_means_apart_from_32_series_
 def test_malformed_samples_are_skipped():
     values = ("1 2", 7, "9 nan 1 1 1 1 1 1", "10 5 1 1 1 0 0 0", "15 5 1 1 1 0 0 0")
     assert [sample.at_s for sample in resource_use.parse(json.dumps({KEY: value}) for value in values)] == [10]
+
+
+def test_a_program_that_has_just_exited_is_not_sampled():
+    code = """
+import os, sys
+pid = os.fork() or os._exit(0)
+os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+print(pid, flush=True)
+sys.stdin.read()
+os.wait()
+"""
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        pid = int(parent.stdout.readline())
+        meter = Meter(lambda: pid, list)
+        assert [meter.measure(), meter.measure()] == [None, None]

@@ -78,6 +78,8 @@ def _read(pid: int) -> _Reading | None:
     for process in processes:
         with contextlib.suppress(psutil.Error):
             size_bytes += _memory_bytes(process, may_share=len(processes) > 1)
+    if not size_bytes:  # The program has just exited. A last sample of 0 would hide its leak.
+        return None
     return _Reading(at_s, parent.pid, cpu_s, size_bytes / GIB)
 
 
