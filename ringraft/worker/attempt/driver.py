@@ -279,7 +279,7 @@ class Attempt:
             message = "stopped a run action=run_stopped work_id=%s token=%d why=%s"
             logger.warning(message, self.work_id, self.token, self.state.stop.reason)
             if self.state.stop.reason in MAY_HANG and self.state.phase is Phase.RUNNING and self._process is not None:
-                self._stopper.print_stacks(self._process.pid, self._log.note)
+                self._stopper.print_stacks(self._process.pid, self._log.announce)
         for instruction in instructions:
             match instruction:
                 case Signal(grace_s):

@@ -301,7 +301,7 @@ class ContinuousProgram(Program):
             self._log.announce(f"ringraft: stopping selfplay, because {why}")
         self._stopper.attach(engine, lambda: None)
         if self._hang is not None:
-            self._stopper.print_stacks(engine.pid, self._log.note)
+            self._stopper.print_stacks(engine.pid, self._log.announce)
         self._stopper.stop(self._grace_s)
 
     @property

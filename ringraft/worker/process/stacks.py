@@ -16,20 +16,29 @@ from typing import Final
 import psutil
 
 from ringraft.worker.process.tree import descendants
-from ringraft.worker.reporting.logs import STACK_HEADING
 
 PROCESSES_MAX: Final = 8
 PRINT_S: Final = 0.1
 """The time for one process, so that two stacks do not mix, and no SIGTERM cuts one off."""
 DELIVERY_S: Final = 1.0
 """The further time for all processes together to be scheduled on a busy machine."""
+NO_HANDLER: Final = (
+    "ringraft: this Python cannot print its stack, as when a job replaces PYTHONPATH; start its code with: "
+    "import faulthandler, signal; faulthandler.register(signal.SIGURG)"
+)
 
 
-def printing_processes(pid: int) -> list[psutil.Process]:
-    """Return the first processes of a program that handle the signal, parents first. Needs ``/proc``."""
+def printing_processes(pid: int, note: Callable[[str], None]) -> list[psutil.Process]:
+    """Return the first processes of a program that handle the signal, parents first. Needs ``/proc``.
+
+    If a Python program has none, ``note`` gets the advice for its next run.
+    """
     try:
         program = psutil.Process(pid)
-        with_handler = [process for process in (program, *descendants(program)) if _has_signal(process, "SigCgt")]
+        processes = (program, *descendants(program))
+        with_handler = [process for process in processes if _has_signal(process, "SigCgt")]
+        if not with_handler and any(process.name().startswith("python") for process in processes):
+            note(NO_HANDLER)
         return with_handler[:PROCESSES_MAX]
     except psutil.Error:
         return []
@@ -39,7 +48,7 @@ async def print_stacks(processes: list[psutil.Process], note: Callable[[str], No
     spare_s = DELIVERY_S
     for process in processes:
         with contextlib.suppress(psutil.Error):
-            note(f"{STACK_HEADING}{process.pid} ({process.name()}) before it is stopped:")
+            note(f"ringraft: the stack of process {process.pid} ({process.name()}) before it is stopped:")
             process.send_signal(signal.SIGURG)
             while spare_s > 0 and _has_signal(process, "ShdPnd"):
                 spare_s -= PRINT_S

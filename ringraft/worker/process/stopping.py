@@ -49,7 +49,7 @@ class Stopper:
         """Let the program print its stacks first. A stop waits for that, and then still has its whole grace period."""
         if pid is None or self.has_signalled or self._printing is not None:
             return
-        if processes := printing_processes(pid):
+        if processes := printing_processes(pid, note):
             self._printing = asyncio.create_task(print_stacks(processes, note))
             self._printing.add_done_callback(lambda _: self._start_grace_period())
 

@@ -24,12 +24,11 @@ HALF_BYTES: Final = len(CUT) + LOG_BYTES_MAX // 2
 LOG_NAME: Final = re.compile(r"(?P<work_id>.+)\.(?P<token>\d+)\.log\Z")
 TERMINAL_CODE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 """A colour or a cursor movement, as loggers and progress bars write them."""
-STACK_HEADING: Final = "ringraft: the stack of process "
 STACK_START: Final = b" (most recent call first):\n"
 STACK_LINE: Final = re.compile(
     rb"^(Fatal Python error: (Segmentation fault|Aborted|Bus error|Illegal instruction|Floating.point exception)"
     rb'|.* \(most recent call first\):|  File ".*", line \S+ in .*|  (<.*>|\.\.\.|Garbage-collecting|Binary file .*)'
-    rb"|Extension modules: .*|" + STACK_HEADING.encode() + rb".*|)\n",
+    rb"|Extension modules: .*|)\n",
     re.MULTILINE,
 )
 """A line of Python's ``faulthandler``. These must not displace a program's last words, which name the cause."""
@@ -102,7 +101,7 @@ class ItemLog:
         self._append(f"{self.redactor.text(text)}\n".encode(errors="replace"))
 
     def announce(self, text: str) -> None:
-        """Append lines about the program's start. ``tail`` leaves them out, because it is searched for causes."""
+        """Append lines about the program's start or stop. ``tail`` leaves them out, as it is searched for causes."""
         start = "\n" if self._is_in_line else ""
         data = f"{start}{self.redactor.text(text)}\n".encode(errors="replace")
         self._store(data, self.copy_announcement or self.copy)

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from ringraft.worker.process.environment import RINGRAFT_ONLY
+from ringraft.worker.process.stacks import NO_HANDLER
 from ringraft.worker.process.stopping import Stopper
 from ringraft.worker.reporting.logs import ItemLog
 from tests.waiting import HANG_S
@@ -35,6 +36,22 @@ async def test_a_hung_program_prints_its_stack_and_then_gets_sigterm(tmp_path):
     _, errors = await process.communicate()
     stopper.detach()
     assert (first_line, process.returncode) == (b"hidden ready\n", 7) and b"in wait_for_batch" in errors
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [((sys.executable, "-c", HANGS), [NO_HANDLER]), (("/bin/sh", "-c", "echo ready; read line"), [])],
+    ids=["python", "shell"],
+)
+def test_only_a_python_without_the_handler_gets_advice(command, expected):
+    notes = []
+    with subprocess.Popen(command, env={"PYTHONPATH": "src"}, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        try:
+            process.stdout.readline()
+            Stopper().print_stacks(process.pid, notes.append)
+        finally:
+            process.kill()
+    assert notes == expected
 
 
 def test_a_stack_does_not_displace_the_last_words(tmp_path):
