@@ -500,3 +500,12 @@ def test_a_wrong_default_is_refused_with_the_game(section, named):
     with pytest.raises(manifest.ManifestError) as refusal:
         manifest.parse(f"{GAME % 'state'}loop: {section}".encode())
     assert str(refusal.value) == Naming(*named)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_check_is_on_the_same_account_as_the_rest_of_its_loop(toy, kind):
+    await toy.start(kind, on_collapse="pause")
+    await toy.collapse()
+    specs = [item.spec for item in toy.run.tables.items.values()]
+    assert any(".check." in spec.work_id for spec in specs)
+    assert len({spec.submitter for spec in specs}) == 1

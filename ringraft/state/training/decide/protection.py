@@ -10,7 +10,7 @@ from ringraft.state.cluster.decide.voter import try_again
 from ringraft.state.model import AuditNote, Done, Rejected
 from ringraft.state.queue.decide.add import NewItems
 from ringraft.state.queue.decision import Decision, EntryContext, decides
-from ringraft.state.queue.records import PAUSED
+from ringraft.state.queue.records import PAUSED, SCHEDULER_SINCE
 from ringraft.state.training import commands as ops
 from ringraft.state.training import generations, loops
 from ringraft.state.training.decide import exclusion, game, rollback
@@ -50,7 +50,11 @@ def note_check(tables: TrainingTables, op: ops.NoteCheck, at: EntryContext) -> D
     loop = tables.loops.get(op.check.loop_id)
     if loop is None or loop.has_ended:
         return OUTDATED
-    added = NewItems(tables, at, None, submitter=loop.by)
+    if loop.order is not None and tables.version >= SCHEDULER_SINCE:
+        # All work of an endless loop is on the operator's account, whoever started it.
+        added = NewItems(tables, at, None, author=loop.by)
+    else:
+        added = NewItems(tables, at, None, submitter=loop.by)
     if (fault := added.plan((op.step,), ("",))) is not None:
         return fault
     return Decision(Done({}), added.items, added.events, records=records, added=len(added.items))
