@@ -91,6 +91,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     message = f"{_names(snapshot, reservation.workers)} {'are' if queue.members > 1 else 'is'} reserved for {whom}"
     if victims := snapshot.victims_of(reservation):
         names = listed(sorted({victim.spec.work_id for victim in victims}))
+        if all(_is_told_to_stop(snapshot, victim) for victim in victims):
+            return f"{message}: it waits for {names} to exit, which can take the stage's grace_s"
         return f"{message}: it takes the place of {names} at the next report or renewal"
     if not reservation.awaits:
         return f"{message}, and it starts at the next claim"
@@ -100,6 +102,12 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if snapshot.quota_left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _is_told_to_stop(snapshot: Snapshot, engine: Item) -> bool:
+    assert engine.grant is not None
+    report = snapshot.memory.contacts.engines.get(engine.grant.token)
+    return report is not None and bool(report.stops_for)
 
 
 def awaited_ids(snapshot: Snapshot, hold: Hold) -> list[str]:
@@ -165,8 +173,18 @@ def why_loop_waits(snapshot: Snapshot, loop_id: str) -> str | None:
         waits += [one.awaits for one in map(RoomSearch(snapshot, queue).on, workers) if one is not None]
         own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
         if workers and min(waits, default=Length.JOB) > own_length:
-            return f"its {work_type} waits for a worker: {why_waits(snapshot, queue)}"
+            return f"its {work_type} waits for {_wanted_worker(snapshot, queue)}: {why_waits(snapshot, queue)}"
     return None
+
+
+def _wanted_worker(snapshot: Snapshot, queue: Queue) -> str:
+    retries = snapshot.tables.items[queue.first_id].spec.retries if queue.first_id else None
+    if retries is None or not retries.avoided:
+        return "a worker"
+    other = f"a worker other than {_names(snapshot, retries.avoided)}"
+    if retries.failures or queue.key.shape.work_type != "evaluation":
+        return f"{other}, after a failure"
+    return f"{other} for up to an hour, so that one machine cannot decide the match"
 
 
 def _holds_of(queue: Queue, holds: Iterable[Hold]) -> list[Hold]:
@@ -186,7 +204,9 @@ def _name(account: Account) -> str:
 
 def _compare(snapshot: Snapshot, own: Account, rival: Account) -> str:
     held = snapshot.shares.held
-    message = f"{_name(own)} holds {round(held[own], 2):g} of the {own[0].upper()}s"
+    reserving = {hold.queue.kind.account[: len(own)] for hold in snapshot.holds}
+    verb = "holds or has reserved" if reserving & {own, rival} else "holds"
+    message = f"{_name(own)} {verb} {round(held[own], 2):g} of the {own[0].upper()}s"
     message += f" and {_name(rival)} {round(held[rival], 2):g}"
     if snapshot.shares.lead_over(own, rival) > 0:
         message += f", and {_name(own)} has had more for its weight"

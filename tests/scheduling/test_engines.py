@@ -5,7 +5,7 @@ from collections import Counter
 import msgpack
 import pytest
 
-from ringraft.scheduling import engines
+from ringraft.scheduling import engines, reasons
 from ringraft.state import commands as ops
 from ringraft.state.model import Origin, Purpose
 from ringraft.state.training import declaration
@@ -305,3 +305,34 @@ def test_an_item_has_one_successor_and_an_older_worker_gets_no_item():
     assert fleet.claim_on("old") is None
     lease = fleet.claim_on("w0")
     assert [code(fleet.do(ops.GrantSuccessor(*lease))) for _ in range(2)] == ["done", "wrong_state"]
+
+
+def test_the_reason_tells_an_engine_that_is_exiting_from_one_that_has_yet_to_report():
+    fleet = Fleet(1)
+    fleet.add_run("a")
+    fleet.run(1)
+    fleet.done(ops.Add(new_item("job", work_type="job")))
+    fleet.schedule()
+    assert "next report" in str(fleet.why("job"))
+    assert fleet.ask(fleet.leases["w0"]) == "stop"
+    assert "grace_s" in str(fleet.why("job")) and "next report" not in str(fleet.why("job"))
+
+
+def test_the_reason_does_not_call_a_reservation_held():
+    fleet = Fleet(2)
+    fleet.add_run("a")
+    fleet.run(1)
+    fleet.done(ops.Add(new_item("first", work_type="job"), "bob"))
+    fleet.schedule()
+    fleet.done(ops.Add(new_item("second", work_type="other"), "bob"))
+    assert "bob holds or has reserved 1" in str(fleet.why("second"))
+
+
+def test_a_loop_says_why_its_match_does_not_use_the_worker_of_its_engines():
+    fleet = Fleet(2)
+    fleet.done(ops.Add(new_item(work_type="job")))
+    fleet.run(1)
+    fleet.add_run("a")
+    fleet.run(1)
+    fleet.done(ops.Add(match(avoided_nodes=("w1",))))
+    assert "other than w1 for up to an hour" in reasons.why_loop_waits(fleet.view(), "loop-a")
