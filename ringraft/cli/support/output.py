@@ -209,7 +209,7 @@ def echo_err(*messages: str, wrap: bool = True) -> None:
             text = text.replace("\n", "\n  ")
         if wrap:
             text = "\n".join(part for line in text.split("\n") for part in fit_line(line, stderr=True))
-        print(text, file=sys.stderr, flush=True)
+        print(f"{text}\n", end="", file=sys.stderr, flush=True)  # A bar is redrawn after each write.
 
 
 def render(answer: T, *views: str | Callable[[T], object]) -> None:
