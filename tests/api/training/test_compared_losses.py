@@ -1,11 +1,12 @@
 """Runs are also compared by their losses."""
 
-from ringraft.training.history import losses
+from ringraft.training.history import compared_run, losses
 from tests.api.training.seeded_runs import open_lab
 
 
 async def test_a_loss_has_a_bounded_curve_for_each_run_that_reports_it(tmp_path, monkeypatch):
-    monkeypatch.setattr(losses, "POINTS_MAX", 2)
+    for module in (compared_run, losses):
+        monkeypatch.setattr(module, "CURVE_POINTS_MAX", 2)
     async with open_lab(tmp_path) as lab:
         await lab.train("silent")
         lab.losses = {"value_loss": 0.25}
