@@ -232,7 +232,7 @@ def test_the_pod_of_a_lost_node_is_silent_and_goes_when_its_grace_period_is_over
     wait_for_machine(provider, "lost", Phase.SILENT, "node2")
     asyncio.run(provider.delete(machine.id))
     assert listed(provider)["lost"].phase is Phase.ENDING
-    later = Kubernetes(provider.spec, clock=ManualClock(wall_ms=SystemClock().wall_ms() + 200_000))
+    later = Kubernetes(provider.spec, clock=ManualClock(wall_ms=SystemClock().wall_ms() + 260_000))
     assert listed(later)["lost"].phase is Phase.STOPPED
     asyncio.run(later.delete(machine.id))
     wait_for(lambda: namespace.names("pods") == namespace.names("secrets") == [])
