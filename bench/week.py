@@ -102,7 +102,7 @@ class Week:
         self._saved_epochs: dict[str, int] = {}
         self._trainings_s: list[float] = []
         """From the creation of each item to its model, with all its attempts."""
-        self._lost_machines = self._lost_trainers = self._random_games = 0
+        self._lost_machines = self._lost_trainers = self._random_games = self._copied_trainings = 0
 
     def run(self, days: float) -> dict[str, Any]:
         leader = self._leader
@@ -162,6 +162,7 @@ class Week:
         new, now_s = self._leader.tables.items[work_id.lower()].spec.new, self._now_s
         attempt = Attempt(work_id, token, new.work_type, unpacked_map(new.config), now_s + REPORT_S, playing)
         if (window := fixed_window(new)) is not None:
+            self._copied_trainings += self._leader.tables.copy_with(work_id.lower(), token) is not None
             *attempt.saves_s, attempt.due_s = self._plan_epochs(machine, work_id, window)
         elif new.work_type == "evaluation":
             attempt.due_s = now_s + max(stand_in.schedule(ENGINE, attempt.config["num_games"], token))
@@ -245,6 +246,7 @@ class Week:
             "trainings_h": [round(took_s / HOUR_S, 2) for took_s in self._trainings_s],
             "lost_machines": self._lost_machines,
             "lost_trainers": self._lost_trainers,
+            "copied_trainings": self._copied_trainings,
             "pace": pace_view(tables, loop),
             "engines": engines_view(tables.loop_usage[loop.loop_id]),
         }

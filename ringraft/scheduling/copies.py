@@ -26,7 +26,7 @@ from ringraft.state.queue.scheduling.policy import is_drained, room_for
 from ringraft.state.records import ACTIVE, CopyRecord, Item
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import is_awaited
-from ringraft.state.training.continuous import is_continuous
+from ringraft.state.training.continuous import is_continuous, plays_continuously
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.loops import loop_of
 from ringraft.state.training.timings import SELFPLAY, Size, size_of
@@ -162,6 +162,9 @@ def _slowness(tables: Tables, item: Item, holder: str, worker: str) -> float:
     variant = item.spec.new.class_key
     kind = size_of(tables, item).kind
     by_games = speeds.slowness(tables, variant, holder, worker)
+    if plays_continuously(tables, SELFPLAY, variant) and not speeds.self_play_of(tables, holder, variant):
+        # An engine is timed only after hours, and a trainer's may never run that long. A slow one's item gets overdue.
+        by_games = 1 if speeds.predecessors(tables, item) else by_games
     if item.spec.new.work_type == TRAINING and speeds.has_trained(tables, holder):
         trainings, own_trainings = speeds.timings_of(tables, holder, kind), speeds.timings_of(tables, worker, kind)
         if trainings and own_trainings:
