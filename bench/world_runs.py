@@ -82,7 +82,7 @@ class WorldRun:
             config = item["config"]
             self._play(item["work_id"], config["candidate"], config["opponent"], config["num_games"])
         if self._last_milestone is not None and self._last_milestone[0] == generation:
-            self._is_first_outclassed = self.look().is_first_outclassed
+            self._is_first_outclassed = self.look().baseline is not None
 
     def _make_matches(self, generation: int, games: int) -> list[dict[str, Any]]:
         best = self._bests[-1]

@@ -270,6 +270,8 @@ class Strength:
     """The files of all generations from this one on are kept for trend matches. It never falls."""
     check_elo: Annotated[int, Since(13)] = 0
     """With ``is_suspect``: the fall that a check looks for, which is smaller where games are drawn."""
+    baseline: Annotated[int, Since(13)] = 0
+    """With ``is_first_outclassed``: the generation against which the gain is measured instead."""
 
     @property
     def lead_points(self) -> float:

@@ -101,14 +101,17 @@ def _read_schedule(tables: Tables, best: ConfigRecord) -> Schedule | None:
     earlier = (model.hex() for _, model in best.earlier)
     first = next((model for model in earlier if model in numbers), best.model.hex())
     first = min(first, best.model.hex(), key=numbers.__getitem__)  # A user may have promoted an older model.
+    strength = protection.strength_of(tables, key)
     last = None
     if (milestone := milestones.last_of(tables, key)) is not None:
         last = bisect(list(numbers.values()), milestone.generation), milestone.model.hex()
+    elif strength is not None and strength.baseline in numbers.values():
+        # A rollback has dropped the last milestone. A new one is due, and goes on from the one before.
+        last = 0, tables.generations[key, strength.baseline].model.hex()
     schedule = Schedule.of(list(numbers), bests, first, last)
     kept_from = len(numbers)
     if opponents_from := protection.opponents_from(tables, key):
         kept_from = bisect_left(list(numbers.values()), opponents_from)
-    strength = protection.strength_of(tables, key)
     return replace(
         schedule, kept_from=kept_from, is_first_outclassed=strength is not None and strength.is_first_outclassed
     )

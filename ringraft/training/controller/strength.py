@@ -55,14 +55,20 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
     if tables.version >= protection.TRENDS_SINCE:
         strength = _with_trends(strength, found, line)
     if tables.version >= protection.OUTCLASSED_SINCE:
-        strength = replace(strength, is_first_outclassed=line.findings.is_first_outclassed)
+        strength = replace(strength, is_first_outclassed=line.findings.baseline is not None)
         lead = round(1_000_000 * points.largest_lead(line.ratings, agents))
         strength = replace(strength, lead_millionths=min(lead, LEAD_MILLIONTHS_MAX))
         if found.is_suspect and _has_lost_few_points(line, agents, found.peak_elo, strength.lead_points):
             strength = replace(strength, is_suspect=False)
     if is_current:
         check_elo = round(scale * decline.FALL_ELO) if strength.is_suspect else 0
-        strength = replace(strength, opponents_from=_opponents_from(tables, key, line), check_elo=check_elo)
+        baseline = bests.get(line.findings.baseline or "")
+        strength = replace(
+            strength,
+            opponents_from=_opponents_from(tables, key, line),
+            check_elo=check_elo,
+            baseline=0 if baseline is None else baseline.number,
+        )
     if not strength.is_suspect:
         return strength
     suspects = [one.number for one in reversed(rated[-decline.LASTING :])]

@@ -96,10 +96,10 @@ class Gains:
                 self._of_milestones[model] = gain
 
     @property
-    def is_first_outclassed(self) -> bool:
-        """Whether the model of the last milestone is the baseline."""
+    def baseline(self) -> str | None:
+        """The model of the last milestone, if it has outclassed the first."""
         last = next(reversed(self._of_milestones.values()), None)
-        return last is not None and last.has_outclassed_first
+        return last.model if last is not None and last.has_outclassed_first else None
 
     def newest(self) -> Gain | None:
         """Return the gain of the newest best model that has enough games, or half as many as any other."""
@@ -153,9 +153,13 @@ def _has_enough_games(gain: Gain) -> bool:
     return gain.games >= (ENOUGH_ONE_SIDED_GAMES if is_one_sided else ENOUGH_GAMES)
 
 
-def _preference(gain: Gain) -> tuple[bool, bool, float]:
-    """Games against the first model decide while it scores. Otherwise a sum does, if it proves more."""
+def _preference(gain: Gain) -> tuple[bool, bool, bool, float]:
+    """Games against the first model decide while it scores. Otherwise a sum does, if it proves more.
+
+    A short rout of the first model replaces no sum, because every later gain would inherit its wide interval.
+    """
     is_direct = len(gain.matches) == 1
     has_enough = _has_enough_games(gain)
     first_scores = gain.lead.elo.high < OUTCLASSED_ELO or (has_enough and not gain.has_outclassed_first)
-    return is_direct and first_scores, has_enough, gain.lead.elo.low
+    is_short_rout = is_direct and has_enough and gain.games < ENOUGH_GAMES
+    return is_direct and first_scores, has_enough, not is_short_rout, gain.lead.elo.low

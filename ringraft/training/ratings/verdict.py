@@ -41,7 +41,8 @@ class Findings:
     """How many of those have clearly lost to it. Only counted while the first is the best."""
     gain: Gain | None = None
     trend: Trend | None = None
-    is_first_outclassed: bool = False
+    baseline: str | None = None
+    """As in ``Gains``."""
     uneven_score: float | None = None
     """As in ``Ratings``."""
 
@@ -88,7 +89,7 @@ def examine(ratings: Ratings, run: Run) -> Findings:
         clearly_worse=_count_clearly_worse(ratings, best, newer) if best == first else 0,
         gain=gains.newest(),
         trend=measure(matches),
-        is_first_outclassed=gains.is_first_outclassed,
+        baseline=gains.baseline,
     )
 
 

@@ -61,8 +61,9 @@ async def test_a_milestone_is_listed_only_when_all_its_games_have_ended(run):
     assert len((await progress(run))["milestones"]) == 3
 
 
-@pytest.mark.parametrize("kind", ["endless", "campaign"])
-async def test_a_first_model_that_no_longer_scores_plays_no_more(run, kind, monkeypatch):
+@pytest.fixture
+def routs(run, monkeypatch):
+    """Milestones so large that the first one outclasses the first model."""
     monkeypatch.setattr("ringraft.training.planners.milestones.count_games", lambda *_: 400)
     monkeypatch.setitem(test_rollback.SIZES, "games_per_item", 200)
     report = run.report
@@ -74,12 +75,28 @@ async def test_a_first_model_that_no_longer_scores_plays_no_more(run, kind, monk
         return body
 
     run.report = draws_against_itself
+
+
+async def record_strength(node):
+    await archive(node)
+    context = DutyContext(node.replica, node.consensus, node.clock, lambda: True)
+    await StrengthWatch(context, node.archive, node.results).run()
+
+
+async def test_after_a_rollback_the_gain_goes_on_from_the_last_milestone_that_is_left(run, routs):
+    await run.start("endless")
+    await run.until_after(15, "evaluation")
+    await run.post(f"/models/{KEY}/rollback", to=12)
+    await record_strength(run.api.node)
+    await run.until_after(17, "evaluation")
+    assert {opponent for model, opponent in pairs_played(run) if model == 16} == {9, "random"}
+
+
+@pytest.mark.parametrize("kind", ["endless", "campaign"])
+async def test_a_first_model_that_no_longer_scores_plays_no_more(run, kind, routs):
     await run.start(kind)
     held = await run.until_after(7, "selfplay")
-    await archive(node := run.api.node)
-    await StrengthWatch(
-        DutyContext(node.replica, node.consensus, node.clock, lambda: True), node.archive, node.results
-    ).run()
+    await record_strength(run.api.node)
     await run.post("/work/complete", **await run.report(held))
     await run.until_after(8, "selfplay")
     before = len(run.seen)

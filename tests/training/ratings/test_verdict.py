@@ -79,9 +79,14 @@ def test_steps_and_gate_games_say_nothing_of_the_best_model():
 def test_the_gain_goes_on_from_a_model_that_has_outclassed_the_first():
     results = [milestone("g5", "g0", 190, 10), match("g7", "g5", 30, 10)]
     assert verdict_text(shown(results, run_of(8))) == Naming("+702 Elo", "at generation 8", "gained +512 Elo")
-    assert examine(rate(results), run_of(8)).is_first_outclassed
+    assert examine(rate(results), run_of(8)).baseline == "g5"
     assert shown([*results, match("g7", "g0", 38, 162)], run_of(8))["answer"] == "No", "direct games go first"
     assert shown([milestone("g5", "g0", 150, 50), results[1]], run_of(8))["generation"] == 6
+
+
+def test_a_short_rout_of_the_first_model_does_not_replace_a_sum_of_larger_matches():
+    results = [milestone("g5", "g0", 83, 5), milestone("g8", "g5", 70, 70), milestone("g8", "random", 20, 0)]
+    assert shown([*results, match("g8", "g0", 39, 1)], run_of(9))["lead"] == shown(results, run_of(9))["lead"]
 
 
 def test_a_sum_with_a_perfect_score_is_a_lower_bound_that_keeps_growing():
