@@ -47,6 +47,7 @@ train:
             "{params.samples_max}", "{params.epoch_samples}", "{params.soft_policy}"]
   files: [report.py]
   requirements: {cpus: 4, gpu: {count: 1}}   # the shuffle runs a process on each CPU
+  timeout_s: 86400   # without a limit, the first training would seem hung after an hour
 
 match:
   command: [bash, match.sh, "{candidate}", "{opponent}", "{num_games}", "{seed}", "{out}",
