@@ -109,7 +109,8 @@ class ControlPlane:
         )  # fmt: skip
         self.wait_for("/readyz")
         shared = (f"--kubeconfig={self.kubeconfig('admin', self.token)}", "--leader-elect=false", "--secure-port=0")
-        self._start("kube-scheduler", *shared)
+        # A Pod that misses the binding of its volume is otherwise retried after 5 minutes, which outlasts our waits.
+        self._start("kube-scheduler", *shared, "--pod-max-in-unschedulable-pods-duration=30s")
         self._start(
             "kube-controller-manager", *shared, f"--controllers={','.join(CONTROLLERS)}",
             f"--root-ca-file={self.authority}", f"--node-monitor-grace-period={NODE_GRACE_S}s",

@@ -249,7 +249,7 @@ def lab(site, tmp_path):
         yield namespace, voters
     finally:
         voters.close()
-        print(site.kubelet.logs())
+        print(site.kubelet.logs(), voters.run("kubectl", "get", "events").stdout)
 
 
 def add_pool(namespace, voters):
