@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
-from statistics import median
+from statistics import fmean, median
 from typing import Final, NamedTuple
 
 from ringraft.base.problem_kinds import Kind
@@ -63,10 +64,13 @@ def start_warnings(tables: Tables, key: str, variant: str, item_games: int) -> I
 def _losses(tables: Tables, loop: LoopRecord) -> Iterator[Fault]:
     usage = tables.loop_usage.get(loop.loop_id)
     for work_type, attempts_ms in zip(STAGES, usage.attempts_ms if usage else (), strict=False):
-        lost_ms = [-ms for ms in attempts_ms if ms < 0]
+        completed_ms = [ms for ms in attempts_ms if ms > 0]
+        # An attempt is timed until its lease expires, but loses no more work than a whole item.
+        item_ms = fmean(completed_ms) if completed_ms else math.inf
+        lost_ms = [min(-ms, item_ms) for ms in attempts_ms if ms < 0]
         if len(lost_ms) < LOSSES_MIN or plays_continuously(tables, work_type, loop.class_key):
             continue
-        if (share := sum(lost_ms) / sum(map(abs, attempts_ms))) >= LOST_SHARE_MIN:
+        if (share := sum(lost_ms) / (sum(lost_ms) + sum(completed_ms))) >= LOST_SHARE_MIN:
             attempts = f"{len(lost_ms)} of the last {len(attempts_ms)} attempts at {STAGE_NAMES[work_type]}"
             yield Fault(work_type, f"{attempts} were lost with their machines, which is {share:.0%} of their time")
 

@@ -26,6 +26,7 @@ from ringraft.pools.providers.base import Cause, Phase, ProviderError
 from ringraft.problems import digests, files, nodes, storage, training, work
 from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
+from ringraft.problems.short_lives import of_short_lives
 from ringraft.state import commands as ops
 from ringraft.state import records
 from ringraft.state.model import Command, Done
@@ -426,6 +427,13 @@ async def lost_items(run):
     for attempts_ms in (((-9, -9, 9), (), ()), ((), (-9, -9), ()), ((), (), (-9, -9))):
         put(run, "usage", loop, replace(run.tables.loop_usage[loop], attempts_ms=attempts_ms))
         yield listed(run, "items_lost")
+
+
+async def test_the_wait_for_an_expiry_is_no_lost_work(run):
+    loop = (await run.start("endless"))["id"]
+    attempts_ms = ((*[1000] * 30, -60_000, -60_000), (), ())
+    put(run, "usage", loop, replace(run.tables.loop_usage[loop], attempts_ms=attempts_ms))
+    assert list(of_short_lives(run.tables)) == []
 
 
 @example("opponent_fails")
