@@ -296,5 +296,5 @@ class Kind(StrEnum):
         "not_improving",
         Area.TRAINING,
         "The run has [a plateau](../safeguards.md#how-a-plateau-is-found), or its "
-        '[verdict](../ratings.md#the-verdict) is "No" after the first models.',
+        '[verdict](../ratings.md#the-verdict) is "No" by a clear margin, after the first models.',
     )

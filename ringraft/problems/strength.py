@@ -248,8 +248,7 @@ async def of_ratings(tables: Tables, verdicts: VerdictCache) -> list[Problem]:
             continue
         verdict = await verdicts.of(tables, training.key)
         known = None if loop is None else _decline(training, loop)
-        is_warmed_up = "trend" in verdict or (verdict["generation"] or 0) > WARM_UP_GENERATIONS
-        if verdict["state"] == State.LOSING.value and is_warmed_up:
+        if verdict["state"] == State.LOSING.value and ("trend" in verdict or _is_far_behind(verdict)):
             if not _is_being_handled(training) and (known is None or known.severity is not ERROR):
                 found.append(_losing(training, verdict))
         elif loop is None and verdict["state"] == State.PLATEAU.value:
@@ -257,6 +256,12 @@ async def of_ratings(tables: Tables, verdicts: VerdictCache) -> list[Problem]:
         elif loop is None:
             found.append(_rejections(training, verdict["newer_models"]))
     return list(filter(None, found))
+
+
+def _is_far_behind(verdict: Verdict) -> bool:
+    """The limit is that of the trend. A fork of a mature run gains slowly, so luck often puts it a little behind."""
+    gain, is_warmed_up = verdict["gain"], (verdict["generation"] or 0) > WARM_UP_GENERATIONS
+    return is_warmed_up and gain is not None and gain["high"] < -trend.FLAT_ELO
 
 
 def still_open(tables: Tables, problems: Sequence[Problem]) -> list[Problem]:

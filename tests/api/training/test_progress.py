@@ -192,7 +192,13 @@ async def test_no_pause_is_advised_for_a_loop_that_ends_soon_or_has_ended(api, g
 
 @pytest.mark.parametrize(
     ("count", "wins", "answer", "severity"),
-    [(12, 400, "Yes", None), (30, 200, "Not lately", "warning"), (4, 20, "No", "error"), (3, 20, "No", None)],
+    [
+        (12, 400, "Yes", None),
+        (30, 200, "Not lately", "warning"),
+        (4, 20, "No", "error"),
+        (3, 20, "No", None),
+        (4, 175, "No", None),
+    ],
 )
 async def test_a_running_training_that_does_not_improve_is_a_problem(api, count, wins, answer, severity):
     await train_and_rate(api, count, wins)
