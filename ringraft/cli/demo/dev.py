@@ -41,7 +41,10 @@ SECRET_SETTING = "auth.secret_file"
 RESTART_AFTER_S = 5.0
 RETRY_AFTER_S = 15.0
 POLL_S = 0.2
-STOP_S = 60.0
+WORKERS_STOP_S = 180.0
+"""The time for a worker to drain, wait out an engine's default ``grace_s``, and upload its last games."""
+SLOW_STOP_S = 15.0
+STOP_S = WORKERS_STOP_S + 60.0
 START_TIME_SLACK_S = 2.0
 """The tolerance when comparing process start times. A larger difference means that the pid has been reused."""
 
@@ -227,10 +230,26 @@ async def _run(
     finally:
         path.unlink(missing_ok=True)
         echo_err("stopping")
-        await cluster.stop()
+        await _stop(cluster)
         if scratch is not None:
             scratch.close()
     return ExitCode.OK
+
+
+async def _stop(cluster: LocalCluster) -> None:
+    """A second signal counts only once the stop is slow, because a wrapper such as ``timeout`` repeats the first."""
+
+    def kill_workers() -> None:
+        for node in cluster.worker_nodes():
+            node.kill()
+
+    stopping = asyncio.create_task(cluster.stop(WORKERS_STOP_S))
+    await asyncio.wait([stopping], timeout=SLOW_STOP_S)
+    if any(node.is_running for node in cluster.worker_nodes()):
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, kill_workers)
+        echo_err(f"the workers get up to {WORKERS_STOP_S:g} s to stop their programs; Ctrl-C kills them now")
+    await stopping
 
 
 def _assignment(word: str) -> tuple[str, str]:
@@ -413,6 +432,8 @@ def _is_child(pid: int, parent: int) -> bool:
 @WHICH
 def dev_stop(port: int | None) -> int:
     """Stop the dev cluster gracefully.
+
+    Its workers get up to three minutes to stop their programs.
 
     \b
     Examples:

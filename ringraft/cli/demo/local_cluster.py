@@ -125,15 +125,15 @@ class LocalNode:
             with suppress(ProcessLookupError):
                 self.process.send_signal(signal.SIGKILL)
 
-    async def stop(self) -> None:
-        """Send SIGTERM, and SIGKILL after ``STOP_S``."""
+    async def stop(self, limit_s: float = STOP_S) -> None:
+        """Send SIGTERM, and SIGKILL after ``limit_s``."""
         if self.process is None:
             return
         if self.is_running:
             with suppress(ProcessLookupError):
                 self.process.send_signal(signal.SIGTERM)
             try:
-                async with asyncio.timeout(STOP_S):
+                async with asyncio.timeout(limit_s):
                     await self.process.wait()
             except TimeoutError:
                 self.kill()
@@ -192,9 +192,9 @@ class LocalCluster:
             if isinstance(one, BaseException):
                 raise one
 
-    async def stop(self) -> None:
+    async def stop(self, workers_s: float = STOP_S) -> None:
         """Stop the workers first, so that they can release their items."""
-        await asyncio.gather(*(node.stop() for node in self.worker_nodes()))
+        await asyncio.gather(*(node.stop(workers_s) for node in self.worker_nodes()))
         await asyncio.gather(*(node.stop() for node in self.voter_nodes()))
 
     def voter_nodes(self) -> list[LocalNode]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import signal
 import socket
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,8 +13,8 @@ from types import SimpleNamespace
 import click
 import pytest
 
-from ringraft.cli.demo.dev import _Supervisor, dev, read_running
-from ringraft.cli.demo.local_cluster import LocalNode, PortTaken
+from ringraft.cli.demo.dev import _stop, _Supervisor, dev, read_running
+from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, PortTaken
 from ringraft.cli.demo.ports import free_ports, ports_if_free
 from ringraft.cli.demo.prober import longest_gap_s
 from ringraft.cli.demo.rundir import KEEP, RunDirectory, private_directory
@@ -23,6 +24,7 @@ from ringraft.cli.support.connect import DEFAULT_ADDRESS, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.client.dev_cluster import APPROVED, DIRECTORY_NAME, STATE_FILE, approval_directory
 from tests.node import processes
+from tests.waiting import until
 
 
 def test_gap_is_the_longest_that_overlaps_the_interval() -> None:
@@ -144,3 +146,18 @@ async def test_a_node_that_cannot_be_restarted_is_tried_again(tmp_path, monkeypa
     await _Supervisor(SimpleNamespace(nodes={"n1": node}), 0, lambda: None).run(stop)
     said = capsys.readouterr().err
     assert (said.count("could not be restarted"), said.count("n1 is back")) == (2, 1)
+
+
+async def test_a_slow_worker_is_waited_for_until_a_second_signal(tmp_path, monkeypatch, capsys):
+    handlers, signals, exited = {}, [], asyncio.Event()
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", handlers.__setitem__)
+    monkeypatch.setattr("ringraft.cli.demo.dev.SLOW_STOP_S", 0)
+    process = SimpleNamespace(returncode=None, wait=exited.wait, send_signal=signals.append)
+    cluster = LocalCluster(tmp_path, 0, 1, nodes={"w1": LocalNode("w1", (), tmp_path, process=process)})
+    stopping = asyncio.create_task(_stop(cluster))
+    await until(lambda: handlers and signals)
+    assert signals == [signal.SIGTERM] and "180 s" in capsys.readouterr().err
+    handlers[signal.SIGINT]()
+    assert signals == [signal.SIGTERM, signal.SIGKILL]
+    exited.set()
+    await stopping
