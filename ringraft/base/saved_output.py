@@ -8,6 +8,7 @@ written once a minute would stay for a month.
 
 from __future__ import annotations
 
+import itertools
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -87,10 +88,11 @@ def read_listing(path: Path) -> Listing:
         raise BadOutput(f"the list of the saved output is not valid: {error}") from None
 
 
-def result_names(versions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], str]:
+def result_names(versions: Iterable[tuple[str, str]], others: Iterable[str] = ()) -> dict[tuple[str, str], str]:
     """Return the name that each version of a file has in the result. A version is a name and a hash; oldest first.
 
-    The newest keeps its name. The others are ``earlier/NAME``, ``earlier/2/NAME`` and so on, from the oldest.
+    The newest keeps its name. The others are ``earlier/NAME``, ``earlier/2/NAME`` and so on, from the oldest. They skip
+    the names that the job has used itself, also for the ``others`` of its files.
     """
     hashes_by_name: dict[str, list[str]] = {}
     newest: dict[str, str] = {}
@@ -99,10 +101,13 @@ def result_names(versions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], s
         newest[name] = sha256
         newest.pop(name + UNFINISHED, None)  # It would look newer than this version.
     names = {(name, sha256): name for name, sha256 in newest.items()}
+    taken = {*newest, *others}
     for name, hashes in hashes_by_name.items():
         older = dict.fromkeys(sha256 for sha256 in hashes if sha256 != newest.get(name))
-        for number, sha256 in enumerate(older, 1):
-            names[name, sha256] = EARLIER + (name if number == 1 else f"{number}/{name}")
+        places = (EARLIER + (name if number == 1 else f"{number}/{name}") for number in itertools.count(1))
+        for sha256 in older:
+            names[name, sha256] = next(place for place in places if place not in taken)
+            taken.add(names[name, sha256])
     return names
 
 

@@ -136,7 +136,7 @@ def _rename_earlier(newest: Sequence[Artifact], earlier: Sequence[Artifact], uid
                 version = artifact.entry["name"], hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
             versions.append(version)
             by_version.pop(version, None)
-    names = result_names(versions)
+    names = result_names(versions, (artifact.entry["name"] for artifact in newest if artifact.path is not None))
     return [replace(artifact, entry={"name": names[version]}) for version, artifact in by_version.items()]
 
 

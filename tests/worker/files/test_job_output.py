@@ -76,6 +76,15 @@ async def test_a_stopped_job_keeps_its_output_during_an_upgrade(start, cluster, 
     assert await result(cluster, store) == expected
 
 
+@pytest.mark.parametrize("attempt", [0, 1])
+async def test_an_earlier_version_does_not_take_the_name_of_the_jobs_own_file(start, cluster, store, attempt):
+    scripts = ["echo 1 >log", "echo 2 >log"]
+    scripts[attempt] += "; mkdir earlier; echo own >earlier/log"
+    await interrupt(await start(scripts[0] + "; echo 1 >$d/step" + WAIT), cluster)
+    await start(scripts[1])
+    assert await result(cluster, store) == {"log": "2\n", "earlier/log": "own\n", "earlier/2/log": "1\n"}
+
+
 async def test_more_files_than_an_item_lists_are_all_in_the_result(start, cluster, store, monkeypatch):
     monkeypatch.setattr("ringraft.worker.files.artifacts.PAYLOAD_BYTES_MAX", 1000)
     await interrupt(await start("for n in $(seq 1 30); do echo a >$n; done; echo 1 >$d/step" + WAIT), cluster)
