@@ -14,6 +14,8 @@ VERSION_HEADER = "X-Ringraft-Command-Version"
 """The newest state that a client can read. It is a header because older voters refuse an unknown query parameter."""
 BACKUP_LOCK_PREFIX = "ringraft-backup-"
 """A backup holds such a lock while it copies files, so that those of a run which is deleted meanwhile stay."""
+BACKUP_LOCK_S = 300.0
+"""The lock outlasts an election, and a backup that was killed soon stops holding files."""
 
 
 class Admin(Subject):

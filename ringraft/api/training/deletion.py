@@ -22,6 +22,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.outcomes import first_few
 from ringraft.base.schema import ID, NAME, Array, Boolean, Checker, Field, Object
+from ringraft.client.admin import BACKUP_LOCK_S
 from ringraft.data import whole_files
 from ringraft.data.store import IDLE_S
 from ringraft.duties.deletions import LIST_NAME, LISTED_MAX, running_backups
@@ -440,7 +441,9 @@ def _freed_wall_ms(call: Call, op: DeleteRuns) -> int:
 def _backup_warnings(call: Call) -> list[str]:
     settings = call.node.settings
     holders = running_backups(call.node.replica.machine.tables, call.node.clock.wall_ms())
-    warnings = [f"the files stay until the backup of {holder} has ended" for holder in holders[:1]]
+    # A backup contains its own lock, so a restored cluster has that until it expires.
+    stale = f"up to {BACKUP_LOCK_S / 60:g} minutes if this cluster was restored from it"
+    warnings = [f"the files stay until the backup of {holder} has ended, or {stale}" for holder in holders[:1]]
     if settings.data.store is not None and settings.backup.every_s:
         warnings.append(f"the files stay in the store until its {settings.backup.keep} backups have been replaced")
     return warnings

@@ -17,7 +17,7 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural
 from ringraft.cli.support.sizes import size
 from ringraft.client import ApiError, Client, ClientError
-from ringraft.client.admin import BACKUP_LOCK_PREFIX
+from ringraft.client.admin import BACKUP_LOCK_PREFIX, BACKUP_LOCK_S
 from ringraft.client.errors import TransferError
 from ringraft.client.lock import Lock
 from ringraft.client.transfer import get_file
@@ -27,8 +27,6 @@ from ringraft.rescue.restore import machine_of
 from ringraft.state.tables import Tables
 
 REFERENCES_SHOWN: Final = 10
-LOCK_S: Final = 300.0
-"""The lock outlasts an election, and a backup that was killed soon stops holding files."""
 LOCK_WAIT_S: Final = 3.0
 KIND_NAMES: Final = {
     "checkpoint": "checkpoints", "state": "trainers' states", "bundle": "games' code", "best_model": "models",
@@ -82,7 +80,7 @@ def _row(one: Reference) -> dict[str, Any]:
 @asynccontextmanager
 async def keeping_files(client: Client) -> AsyncIterator[None]:
     """Keep the files of runs that are deleted meanwhile. A backup also works without this, as without a leader."""
-    lock = Lock(client, BACKUP_LOCK_PREFIX + secrets.token_hex(4), holder=socket.gethostname(), ttl_s=LOCK_S)
+    lock = Lock(client, BACKUP_LOCK_PREFIX + secrets.token_hex(4), holder=socket.gethostname(), ttl_s=BACKUP_LOCK_S)
     stack = AsyncExitStack()
     with suppress(ClientError, TimeoutError):
         await asyncio.wait_for(stack.enter_async_context(lock), LOCK_WAIT_S)

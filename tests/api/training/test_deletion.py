@@ -293,7 +293,7 @@ async def test_a_backup_that_began_before_the_deletion_keeps_the_files(cluster):
     async with ApiClient(cluster.nodes["n1"]) as api:
         lock = {"name": f"{BACKUP_LOCK_PREFIX}1", "holder": "laptop"}
         token = (await ok(api.post("/lease/request", lock | {"ttl_s": 300})))["token"]
-        assert (await delete(api, "hex8:a"))["warnings"] == [Naming("backup", "laptop")]
+        assert (await delete(api, "hex8:a"))["warnings"] == [Naming("backup", "laptop", "5 minutes")]
         assert not await expiring(cluster)
         await ok(api.post("/lease/release", lock | {"token": token}))
     assert await expiring(cluster) == ONLY_PARENTS
