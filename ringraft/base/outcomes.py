@@ -55,6 +55,8 @@ def failures_text(row: Mapping[str, Any], *, is_recent: bool) -> str:
     """Word a row of a loop's ``failures``, as in ``3 of the last 4 milestone items``."""
     failed, ended = (row["recent_failed"], row["recent_ended"]) if is_recent else (row["failed"], row["ended"])
     items = f"{PURPOSE_NAMES.get(row['purpose'], row['purpose'])} item{'' if ended == 1 else 's'}"
+    if is_recent and failed == ended == 1:
+        return f"the last {items}"
     return f"{failed:,} of {'the last ' if is_recent else ''}{ended:,} {items}"
 
 
@@ -132,7 +134,8 @@ def answer_text(verdict: Mapping[str, Any]) -> str:
     """Whether the best model is stronger than the first, with the gain and the generation that has it."""
     parts = [first_answer(verdict)["answer"], gain_text(verdict)]
     if score := verdict.get("mean_score"):
-        parts.append(f"a mean score of {score_text(score)}")
+        is_named = parts[-1] and score["generation"] == (verdict.get("lead") or verdict)["generation"]
+        parts.append(f"a mean score of {mean_text(score['points']) if is_named else score_text(score)}")
     return ", ".join(filter(None, parts))
 
 

@@ -85,6 +85,12 @@ async def test_the_matches_that_work_do_not_hide_those_of_a_milestone(run):
     assert not problems(run)
 
 
+async def test_a_single_item_is_not_counted(run):
+    await start(run, "endless")
+    await fail(run, "milestone", 1)
+    assert problems(run)[0].cause == Naming("the last milestone item")
+
+
 async def test_the_problem_goes_when_newer_items_work(run):
     await start(run, "endless", num_games=1000)
     await fail(run, "play", 3)
