@@ -194,9 +194,14 @@ class RoomSearch:
         queue, tables = self._queue, self._snapshot.tables
         if not tables.limits.preempt_margin or not queue.first_id or tables.version < SCHEDULER_SINCE:
             return -1
-        if self._snapshot.wall_ms - tables.items[queue.first_id].spec.created_wall_ms < PREEMPT_AFTER_MS:
+        # The queue's first items get the room that is already being made, so further room is for one behind them.
+        ahead = [one for held, one in self._snapshot.holds if held is queue and not one.awaits]
+        if self._reservation is not None and self._reservation.is_stopping:
+            ahead = [one for one in ahead if one.is_stopping]
+        item = queue.item_at(tables, len(ahead))
+        if item is None or self._snapshot.wall_ms - item.spec.created_wall_ms < PREEMPT_AFTER_MS:
             return -1
-        return queue.priority - tables.limits.preempt_margin
+        return item.priority - tables.limits.preempt_margin
 
 
 def _total(stops: Sequence[Occupant], costs: Mapping[Occupant, Cost]) -> Cost:

@@ -142,6 +142,14 @@ class Queue:
         if self.following is not None and (entry := next(islice(self.following, count - 1, None), None)):
             self.place, self.first_id = entry
 
+    def item_at(self, tables: Tables, position: int) -> Item | None:
+        """Return the item that has this many before it; None if there is none yet."""
+        if position == 0 or self.following is None:
+            return None if position else tables.items.get(self.first_id)
+        ready = tables.indexes.ready_of(self.key.shape, self.key.source)
+        waiting = (work_id for place, work_id in ready if place >= self.place)
+        return tables.items.get(next(islice(waiting, position, None), ""))
+
     def first_name(self, tables: Tables) -> str:
         if self.key.campaign:
             campaign = tables.campaigns[self.key.campaign]
