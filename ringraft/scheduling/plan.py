@@ -168,6 +168,10 @@ class _Planner:
             while (queue := snapshot.shares.first(queues, hopeful if claimer else ())) not in hopeful:
                 queues.remove(queue)
                 passed.append(queue)
+            if claimer is not None and snapshot.tables.limits.preempt_margin:
+                # A job does not resume in a place that a waiting item would take from it at once.
+                urgent = [one for one in queues if one in hopeful and RoomSearch(snapshot, one).would_preempt(queue)]
+                queue = snapshot.shares.first(urgent or [queue], hopeful)
             if claimer is not None and self._yields_to_gate(queue):
                 return
             if not (self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed)):

@@ -19,7 +19,8 @@ from ringraft.scheduling.usage import CPU, GPU, SOURCE, Account
 from ringraft.scheduling.workers import Worker
 from ringraft.state.matching import need_of
 from ringraft.state.model import OPTIONAL_MATCHES
-from ringraft.state.queue.decide.reservations import is_preemptible
+from ringraft.state.queue.decide.reservations import has_checkpoint, is_preemptible
+from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.records import SCHEDULER_SINCE, Reservation
 
 PREEMPT_AFTER_MS: Final = 10_000
@@ -56,6 +57,13 @@ class RoomSearch:
         engines = self._snapshot.shares.engines
         victims = [account for account, count in engines.items() if count > 0 and len(account) == SOURCE]
         return self._preempts_up_to >= 0 or any(self._harm(account) is not None for account in victims)
+
+    def would_preempt(self, other: Queue) -> bool:
+        """Return whether the other queue's first item could be stopped for this one as soon as it had started."""
+        item = self._snapshot.tables.items.get(other.first_id)
+        if item is None or item.priority > self._preempts_up_to:
+            return False
+        return item.is_ready and has_checkpoint(item) and may_restart(item)
 
     def is_promising(self, worker: Worker, young_ms: int = 0) -> bool:
         """Return False if surely neither stops nor the end of work younger than ``young_ms`` would make room."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from ringraft.scheduling.plan import QUEUES_MAX
-from ringraft.scheduling.preemption import RoomSearch
+from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, RoomSearch
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import account_beside, rivals_of
@@ -60,7 +60,10 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         trainer = _names(snapshot, [queue.only_worker])
         return f"it is kept for {trainer}, which has its games and its state; to move it now, drain that worker"
     if len(workers) < queue.members:
-        return f"only {len(workers)} of the workers that could run it are in service and claim work: start another"
+        return (
+            f"only {len(workers)} of the workers that could run it are in service and claim work: "
+            "start another, or see in ringraft node list which are down or drained"
+        )
     if is_suspect(queue.kind.demand.requirements) and all(worker.room.load.suspects for worker in workers):
         return "it died with its machine beside other items, which are retried apart: wait, or start another worker"
     search = RoomSearch(snapshot, queue)
@@ -72,18 +75,33 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         submitter = _name(queue.kind.account[:SUBMITTER])
         return f"no room is made for it beyond the quota of {submitter}; ringraft work shares sets the leases"
     for worker in workers:
-        if not worker.admits(queue) and (worker.room.fits(queue.kind.demand) or len(openings) < queue.members):
+        if not worker.admits(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
             hold = next(one for one in worker.holds if one.reservation.awaits)
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
     if why := next(_engine_reasons(snapshot, queue, workers), None):
         return why
     names = _names(snapshot, (worker.name for worker in workers))
     message = f"every suitable worker that is up ({names}) has too few free resources for it"
+    if _outranks_running_job(snapshot, work_id, workers):
+        message += f" (it preempts only jobs that have a checkpoint, after {PREEMPT_AFTER_MS // 1000} s)"
     for other in _earlier_queues(snapshot, queue):
         if other.kind.account != queue.kind.account:
             own, rival = rivals_of(queue.kind.account, other.kind.account)
-            return f"{message}, and {_name(rival)} goes first: {_compare(snapshot, own, rival)}"
+            until = " until the engines are owed a long turn" if queue.kind.length is Length.ENGINE else ""
+            return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
     return f"{message}: it gets or reserves the next room that running work frees, or start another worker"
+
+
+def _fits_without_engines(queue: Queue, worker: Worker) -> bool:
+    return worker.room.without(one for one in worker.running if one.length is Length.ENGINE).fits(queue.kind.demand)
+
+
+def _outranks_running_job(snapshot: Snapshot, work_id: str, workers: Iterable[Worker]) -> bool:
+    item, margin = snapshot.tables.item(work_id), snapshot.tables.limits.preempt_margin
+    if item is None or not margin:
+        return False
+    jobs = (one.item for worker in workers for one in worker.running if one.length is Length.JOB)
+    return any(job is not None and job.priority <= item.priority - margin for job in jobs)
 
 
 def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
@@ -128,7 +146,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
     shares = snapshot.shares
     for worker in workers:
         engines = [one for one in worker.running if one.length is Length.ENGINE]
-        for engine in engines if worker.room.without(engines).fits(queue.kind.demand) else ():
+        for engine in engines if _fits_without_engines(queue, worker) else ():
             taker = account_beside(queue.kind.account, engine.account)
             if queue.kind.account[0] == CPU and engine.account[0] == GPU:
                 yield "it needs no GPU, so it waits for room that no engine needs: raise worker.slots or add a worker"
@@ -155,9 +173,23 @@ def _earlier_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     workers = snapshot.workers_for(queue)
     others = (one for one in snapshot.queues.values() if one is not queue and one.count > 0)
     for other in islice((one for one in others if one.kind.account[0] == queue.kind.account[0]), QUEUES_MAX):
-        if snapshot.quota_left(other) > 0 and snapshot.shares.first([queue, other]) is other:
-            if any(worker.suits(other) for worker in workers):
+        if snapshot.quota_left(other) > 0 and _goes_before(snapshot, other, queue):
+            has_members = other.members == 1 or len(snapshot.workers_for(other)) >= other.members
+            if has_members and any(worker.suits(other) for worker in workers):
                 yield other
+
+
+def _goes_before(snapshot: Snapshot, other: Queue, queue: Queue) -> bool:
+    """If only one of the two has running items, the choice is made when one of those has ended."""
+    shares = snapshot.shares
+    running = [one for one in (queue, other) if shares.is_running(one)]
+    ending = [one for one in running if len(running) == 1 and one.kind.length is not Length.ENGINE]
+    for one in ending:
+        shares.add(one.kind, -one.members)
+    first = shares.first([queue, other])
+    for one in ending:
+        shares.add(one.kind, one.members)
+    return first is other
 
 
 def why_loop_waits(snapshot: Snapshot, loop_id: str) -> str | None:

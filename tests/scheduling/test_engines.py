@@ -336,3 +336,39 @@ def test_a_loop_says_why_its_match_does_not_use_the_worker_of_its_engines():
     fleet.run(1)
     fleet.done(ops.Add(match(avoided_nodes=("w1",))))
     assert "other than w1 for up to an hour" in reasons.why_loop_waits(fleet.view(), "loop-a")
+
+
+def test_the_reasons_agree_with_the_claim_while_an_engine_waits_for_its_turn():
+    fleet = Fleet(1)
+    fleet.add_run("a")
+    fleet.run(1)
+    for name in ("first", "second"):
+        fleet.done(ops.Add(new_item(name, work_type="job"), "bob"))
+    fleet.run(2)
+    why = reasons.why_loop_waits(fleet.view(), "loop-a")
+    assert "bob goes first" in why and "long turn" in why
+    assert "admin" not in str(fleet.why("second"))
+    fleet.done(ops.Complete(*fleet.leases["w0"]))
+    assert fleet.claim_on("w0")[0] == "second"
+
+
+def test_a_gang_with_too_few_workers_is_not_said_to_go_first():
+    fleet = Fleet(1)
+    for name in ("first", "second"):
+        fleet.done(ops.Add(new_item(name, work_type="job")))
+    fleet.run(1)
+    fleet.done(ops.Add(new_item("gang", work_type="job", gang_size=2, gang_timeout_ms=REPORT_MS), "bob"))
+    assert "bob" not in str(fleet.why("second"))
+
+
+def test_the_reason_names_the_reservation_under_which_engines_play():
+    fleet = Fleet(0)
+    for node, count in (("w0", 2), ("w1", 1)):
+        fleet.join(node, capabilities=msgpack.packb({"gpus": [{"name": "a"}] * count}), slots=4)
+        fleet.done(ops.Add(new_item(work_type="job", requirements=gpus(1)), "alice"))
+        fleet.claim_on(node)
+    fleet.done(ops.Add(new_item("large", work_type="job", requirements=gpus(2)), "bob"))
+    fleet.done(ops.Add(new_item("small", work_type="job", requirements=gpus(1)), "alice"))
+    fleet.add_run("a", requirements=gpus(1))
+    assert fleet.claim_on("w0")[0].startswith("loop-a")
+    assert "w0 is reserved for large" in str(fleet.why("small"))

@@ -1,4 +1,4 @@
-"""An urgent item in a queue of ordinary ones preempts only for itself."""
+"""An urgent item preempts only for itself, and only once."""
 
 import pytest
 
@@ -23,3 +23,24 @@ def test_the_items_behind_an_urgent_one_preempt_nothing(urgent):
     stopped = [name for node in 3 * NODES for name in cluster.renew(node, PREEMPT_AFTER_MS // 2)]
     assert len(stopped) == len(urgent)
     assert [name for node in NODES for name in cluster.claim_and_start(node)] == urgent
+
+
+def test_a_preempted_job_does_not_resume_only_to_be_preempted_again():
+    cluster = running_sweep()
+    for name in "abc":
+        cluster.done(ops.Add(new_item(name, priority=90, requirements=GPU), "bob"))
+    for node in 3 * NODES:
+        cluster.renew(node, PREEMPT_AFTER_MS // 2)
+    assert [name for node in NODES for name in cluster.claim_and_start(node)] == ["a", "b"]
+    for node in 10 * NODES:
+        cluster.renew(node, PREEMPT_AFTER_MS)
+    for following in ("c", "sweep0"):
+        cluster.done(ops.Complete(*cluster.runs["n1"].popitem()))
+        assert cluster.claim_and_start("n1") == [following]
+
+
+def test_the_reason_says_what_a_preemption_waits_for():
+    cluster = running_sweep()
+    cluster.done(ops.Add(new_item("urgent", priority=90, requirements=GPU)))
+    assert "checkpoint" in str(cluster.why("urgent"))
+    assert "checkpoint" not in str(cluster.why("sweep2"))
