@@ -202,12 +202,12 @@ class RoomSearch:
         queue, tables = self._queue, self._snapshot.tables
         if not tables.limits.preempt_margin or not queue.first_id or tables.version < SCHEDULER_SINCE:
             return -1
-        # The queue's first items get the room that is already being made, so further room is for one behind them.
-        ahead = [one for held, one in self._snapshot.holds if held is queue and not one.awaits]
+        position = queue.served
         if self._reservation is not None and self._reservation.is_stopping:
-            ahead = [one for one in ahead if one.is_stopping]
-        item = queue.item_at(tables, len(ahead))
-        if item is None or self._snapshot.wall_ms - item.spec.created_wall_ms < PREEMPT_AFTER_MS:
+            # Stops that have begun are for the very first items.
+            position = sum(hold.queue is queue and hold.reservation.is_stopping for hold in self._snapshot.holds)
+        item = tables.items[queue.peek(position)[1]]
+        if self._snapshot.wall_ms - item.spec.created_wall_ms < PREEMPT_AFTER_MS:
             return -1
         return item.priority - tables.limits.preempt_margin
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import lru_cache
-from itertools import islice
+from itertools import islice, tee
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.capacity import Capacity, demand_of
@@ -111,6 +111,8 @@ class Queue:
     """Whether it has waited long, and cannot use just any room that its submitter's other work gets."""
     only_worker: str | None = None
     """The worker that it waits for (``affinity``)."""
+    served: int = 0
+    """How many of its first items get room that is already being made. Further room is for the one behind them."""
 
     @property
     def members(self) -> int:
@@ -134,7 +136,7 @@ class Queue:
         """A sort key among the queues of one source."""
         if self.key.copy_of:
             return -1, STAGE_RANKS.get(self.key.shape.work_type, 1)
-        return STAGE_RANKS.get(self.key.shape.work_type, 1), self.place
+        return STAGE_RANKS.get(self.key.shape.work_type, 1), self.peek(self.served)[0]
 
     def skip(self, count: int = 1) -> None:
         """Go on to a later item."""
@@ -142,13 +144,13 @@ class Queue:
         if self.following is not None and (entry := next(islice(self.following, count - 1, None), None)):
             self.place, self.first_id = entry
 
-    def item_at(self, tables: Tables, position: int) -> Item | None:
-        """Return the item that has this many before it; None if there is none yet."""
+    def peek(self, position: int) -> tuple[int, str]:
+        """Return the place and the id of the item that has this many before it, or else of the first."""
+        first = self.place, self.first_id
         if position == 0 or self.following is None:
-            return None if position else tables.items.get(self.first_id)
-        ready = tables.indexes.ready_of(self.key.shape, self.key.source)
-        waiting = (work_id for place, work_id in ready if place >= self.place)
-        return tables.items.get(next(islice(waiting, position, None), ""))
+            return first
+        self.following, following = tee(self.following)
+        return next(islice(following, position - 1, None), first)
 
     def first_name(self, tables: Tables) -> str:
         if self.key.campaign:

@@ -152,6 +152,7 @@ class Snapshot:
     def _count_hold(self, hold: Hold, change: int) -> None:
         queue, reservation = hold
         queue.count -= change
+        queue.served += 0 if reservation.awaits else change
         self.shares.add(queue.kind, change * queue.members, is_awaited=reservation.awaits > 0)
         self._leases_reserved[queue.key.shape.submitter] += change * queue.members
         for victim in self.victims_of(reservation):

@@ -372,3 +372,13 @@ def test_the_reason_names_the_reservation_under_which_engines_play():
     fleet.add_run("a", requirements=gpus(1))
     assert fleet.claim_on("w0")[0].startswith("loop-a")
     assert "w0 is reserved for large" in str(fleet.why("small"))
+
+
+def test_engines_make_room_in_the_order_of_priority_across_one_submitter_s_queues():
+    fleet = Fleet(4)
+    fleet.add_run("a")
+    fleet.run(1)
+    for name, priority, excluded in [("high", 90, ()), ("low", 50, ()), ("middle", 70, ("other",))]:
+        fleet.done(ops.Add(new_item(name, work_type="job", priority=priority, excluded_nodes=excluded), "bob"))
+    fleet.run(3)
+    assert [fleet.item(name)["state"] for name in ("high", "middle", "low")] == ["RUNNING", "RUNNING", "PENDING"]
