@@ -104,15 +104,25 @@ class _Planner:
                     settled.add(queue)
 
     def _is_outranked(self, hold: Hold) -> bool:
-        """Return whether the owner has since added a more urgent item that can start instead."""
+        """Return whether a more urgent item starts instead: one of the same owner, or one that would preempt it."""
         own = hold.queue
         if hold.reservation.is_stopping or own.key.source:
             return False
-        rivals = (one for one in self._snapshot.queues.values() if one.kind.account == own.kind.account)
-        for queue in sorted(rivals, key=lambda one: one.place):
-            while queue.priority > own.priority and queue.count > 0 and self._fits_claim(queue) and self._start(queue):
+
+        def outranks(queue: Queue) -> bool:
+            if queue.kind.account == own.kind.account:
+                return queue.priority > own.priority
+            return self._would_preempt(queue, own)
+
+        for queue in sorted(filter(outranks, self._snapshot.queues.values()), key=lambda one: one.place):
+            while queue.count > 0 and outranks(queue) and self._fits_claim(queue) and self._start(queue):
                 pass
         return not self._fits_claim(own, hold.reservation)
+
+    def _would_preempt(self, urgent: Queue, queue: Queue) -> bool:
+        """A job does not resume in a place that a waiting item would take from it at once."""
+        snapshot = self._snapshot
+        return snapshot.tables.limits.preempt_margin > 0 and RoomSearch(snapshot, urgent).would_preempt(queue)
 
     def _renewed(self, queue: Queue, before: Reservation, *, may_search: bool) -> Reservation | None:
         """Return the reservation on the best workers that it may have now; None if there are too few."""
@@ -168,12 +178,11 @@ class _Planner:
             while (queue := snapshot.shares.first(queues, hopeful if claimer else ())) not in hopeful:
                 queues.remove(queue)
                 passed.append(queue)
-            if claimer is not None and snapshot.tables.limits.preempt_margin:
-                # A job does not resume in a place that a waiting item would take from it at once.
-                urgent = [one for one in queues if one in hopeful and RoomSearch(snapshot, one).would_preempt(queue)]
+            if claimer is not None:
+                urgent = [one for one in queues if one in hopeful and self._would_preempt(one, queue)]
                 queue = snapshot.shares.first(urgent or [queue], hopeful)
-            if claimer is not None and self._yields_to_gate(queue):
-                return
+                if self._yields_to_gate(queue):
+                    return
             if not (self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed)):
                 queues.remove(queue)
                 passed.append(queue)

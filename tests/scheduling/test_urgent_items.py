@@ -3,7 +3,9 @@
 import pytest
 
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
+from ringraft.scheduling.room import Length
 from ringraft.state import commands as ops
+from ringraft.state.records import QueueKey, Reservation
 from tests.state.queue.scheduling.test_preemption import GPU, NODES, GpuCluster
 from tests.state.support import new_item
 
@@ -25,7 +27,8 @@ def test_the_items_behind_an_urgent_one_preempt_nothing(urgent):
     assert [name for node in NODES for name in cluster.claim_and_start(node)] == urgent
 
 
-def test_a_preempted_job_does_not_resume_only_to_be_preempted_again():
+@pytest.mark.parametrize("is_reserved", [False, True])
+def test_a_preempted_job_does_not_resume_only_to_be_preempted_again(is_reserved):
     cluster = running_sweep()
     for name in "abc":
         cluster.done(ops.Add(new_item(name, priority=90, requirements=GPU), "bob"))
@@ -34,6 +37,10 @@ def test_a_preempted_job_does_not_resume_only_to_be_preempted_again():
     assert [name for node in NODES for name in cluster.claim_and_start(node)] == ["a", "b"]
     for node in 10 * NODES:
         cluster.renew(node, PREEMPT_AFTER_MS)
+    if is_reserved:
+        key = QueueKey(cluster.tables.item("sweep0").spec.shape, "")
+        reservation = Reservation(key, "sweep0", ("n1",), cluster.log_ms, cluster.log_ms, awaits=int(Length.JOB))
+        cluster.scheduler.memory.reservations = (reservation,)
     for following in ("c", "sweep0"):
         cluster.done(ops.Complete(*cluster.runs["n1"].popitem()))
         assert cluster.claim_and_start("n1") == [following]
