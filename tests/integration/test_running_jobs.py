@@ -12,6 +12,7 @@ import yaml
 
 from ringraft.client import SyncQueue
 from ringraft.data.output import HEAD_BYTES, SERIES_POINTS_MAX, TAIL_BYTES
+from ringraft.worker.process.stacks import NO_HANDLER
 from tests import forking
 from tests.integration.cluster import Cluster, files_containing, fresh
 from tests.waiting import eventually
@@ -164,7 +165,7 @@ def test_a_cancelled_program_saves_and_a_retry_resumes(jobs, queue):
 def test_after_a_time_out_the_next_attempt_waits_for_the_save(jobs):
     work_id = jobs.cli("work", "add", "train", "save_s=2", "--timeout-s", "4", "--grace-s", "30").stdout.strip()
     followed = jobs.cli("work", "logs", work_id, "--follow")
-    assert followed.stdout.endswith("waiting\ngot SIGTERM\nsaved\nstarting at 5\n")
+    assert followed.stdout.endswith(f"waiting\n{NO_HANDLER}\ngot SIGTERM\nsaved\nstarting at 5\n")
     item = jobs.final(work_id)
     assert ([one["outcome"] for one in item["history"]], item["result"]) == (
         ["timeout", "completed"],
