@@ -122,3 +122,8 @@ def test_two_submitters_get_half_of_a_day_each(first, gpus, machines):
 @pytest.mark.parametrize("seed", range(40))
 def test_the_promises_hold_on_drawn_fleets(seed):
     assert Checker(draw(seed, machines_max=2), seed).check() == {}
+
+
+@pytest.mark.long
+def test_an_engine_that_jobs_keep_stopping_catches_up_with_its_owners_other_loop():
+    assert Checker(draw(7004, machines_max=50), 7004).check() == {}
