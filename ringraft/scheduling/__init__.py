@@ -2,7 +2,7 @@
 
 Start at ``plan.py``, whose one function decides all starts, reservations and stops. It reads:
 
-- ``queues.py``: what waits, and on whose account. ``affinity.py`` says which worker a training waits for.
+- ``queues.py``: what waits, and on whose account. ``affinity.py`` ties a loop to the workers that it has used.
 - ``shares.py``: which queue goes first, and whose engines it may stop. ``usage.py`` keeps the past for that.
 - ``workers.py``: what runs where. ``room.py`` counts one worker's resources, and ``capacity.py`` the fleet's.
 - ``preemption.py``: the cheapest way to make room on one worker.

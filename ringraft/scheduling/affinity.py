@@ -1,20 +1,27 @@
-"""How long a training waits for the worker that has its games and its state (``state.training.placement``)."""
+"""What ties a loop to the workers that it has used.
+
+A training waits for the worker that has its games and its state (``state.training.placement``). And a loop keeps its
+last GPU between two stages, because it has nothing in the queue then, and a job that took the GPU might run for days.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
 from ringraft.scheduling import setups
+from ringraft.scheduling.capacity import demand_of
 from ringraft.scheduling.preemption import RoomSearch
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
-from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.snapshot import LoopPlace, Snapshot
+from ringraft.scheduling.usage import GAP_MS
 from ringraft.state.queue.scheduling.kept import is_well
-from ringraft.state.records import QueueKey, ShapeKey
+from ringraft.state.records import ACTIVE, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.placement import trainer_for, trainer_of_item
+from ringraft.state.training.timings import STAGES
 
 UNREADY_MS_MAX: Final = 30_000
 """The wait for a trainer that has room and does not claim, or that runs something long."""
@@ -60,3 +67,28 @@ def _is_behind_in_setup(tables: Tables, shape: ShapeKey, trainer: str) -> bool:
     if not setups.is_setting_up(tables, trainer, shape.variant):
         return False
     return any(setups.is_set_up(tables, name, shape.variant) and is_well(tables, shape, name) for name in tables.nodes)
+
+
+def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
+    """Set ``Fleet.kept`` for the loops that are between two stages. Return ``loop_places``."""
+    tables, log_ms = snapshot.tables, snapshot.log_ms
+    places = _places_in_use(tables)
+    for loop_id, place in snapshot.memory.loop_places.items():
+        loop, left_log_ms = tables.loops.get(loop_id), place.left_log_ms or log_ms
+        if loop_id in places or loop is None or loop.state != ACTIVE or log_ms - left_log_ms >= GAP_MS:
+            continue
+        places[loop_id] = place._replace(left_log_ms=left_log_ms)
+        work = (*tables.indexes.running, *((key.shape, key.source) for key in snapshot.queues))
+        if not any(source == loop_id and shape.work_type in STAGES for shape, source in work):
+            snapshot.fleet.kept[place.worker] = place.demand
+    return places
+
+
+def _places_in_use(tables: Tables) -> dict[str, LoopPlace]:
+    places = {}
+    for (shape, _, _), work_ids in tables.indexes.loop_leases.items():
+        leased = (tables.items[work_id] for work_id in reversed(work_ids))
+        item, demand = next((one for one in leased if not one.has_exited), None), demand_of(tables, shape)
+        if item is not None and item.grant is not None and demand.has_gpu:
+            places[source_of(item.spec)] = LoopPlace(item.grant.node_id.lower(), demand)
+    return places

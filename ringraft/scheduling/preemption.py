@@ -75,6 +75,8 @@ class RoomSearch:
         if not worker.suits(self._queue):
             return None
         if self._reservation is None or worker.name not in self._reservation.workers:
+            if worker.is_kept_from(self._queue):
+                return None
             return self._opening(worker, None) if worker.admits(self._queue) else self._by_preemption(worker)
         # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
         return self._opening(worker, self._reservation.first_log_ms) or self._opening(worker, 0)

@@ -44,7 +44,7 @@ def _rejection(queue: Queue, worker: Worker) -> str | None:
     if worker.can_start(queue) or (worker.room.fits(queue.kind.demand) and _holds_of(queue, worker.holds)):
         return None
     if worker.room.fits(queue.kind.demand):
-        return GANG if worker.holds[0].queue.members > 1 else RESERVED
+        return GANG if worker.holds and worker.holds[0].queue.members > 1 else RESERVED
     # A slot that other work frees by itself is only a matter of turns.
     return BUSY if queue.only_worker or any(one.length is Length.ENGINE for one in worker.running) else None
 
@@ -75,6 +75,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         submitter = _name(queue.kind.account[:SUBMITTER])
         return f"no room is made for it beyond the quota of {submitter}; ringraft work shares sets the leases"
     for worker in workers:
+        if worker.is_kept_from(queue):
+            return f"{_names(snapshot, [worker.name])} keeps its room for a loop's next stage, for up to a minute"
         if not worker.admits(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
             hold = next(one for one in worker.holds if one.reservation.awaits)
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")

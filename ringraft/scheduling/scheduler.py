@@ -47,7 +47,7 @@ class Scheduler:
         indexes = tables.indexes
         if indexes.kept_classes or indexes.loop_items or indexes.deciding_items or indexes.gangs:
             return True
-        if self.memory.reservations or tables.reservation_lists:
+        if self.memory.reservations or self.memory.loop_places or tables.reservation_lists:
             return True
         return len(indexes.shapes) > 1 and sum(len(of_class.shapes) for of_class in indexes.classes.values()) > 1
 
@@ -253,6 +253,7 @@ class Scheduler:
         snapshot = Snapshot(tables, memory, log_ms, [item for item in uncopied if item is not None and item.is_leased])
         memory.waiting_since_ms = {key: queue.since_log_ms for key, queue in snapshot.queues.items()}
         memory.trainer_unready_since_ms = affinity.bind_trainings(snapshot)
+        memory.loop_places = affinity.keep_loop_places(snapshot)
         return snapshot
 
     def _adopt(self, snapshot: Snapshot, chosen: Plan) -> None:

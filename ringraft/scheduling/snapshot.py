@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
+from ringraft.scheduling.room import Demand
 from ringraft.scheduling.shares import PATIENCE_MS, Shares
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
@@ -26,6 +27,14 @@ class Proposal(NamedTuple):
     log_ms: int
 
 
+class LoopPlace(NamedTuple):
+    """Where a loop has last used a GPU."""
+
+    worker: str
+    demand: Demand
+    left_log_ms: int | None = None
+
+
 @dataclass(slots=True)
 class Memory:
     """What the leader keeps between passes. The first two also go into the log."""
@@ -38,6 +47,7 @@ class Memory:
     proposals: list[Proposal] = field(default_factory=list)
     waiting_since_ms: dict[QueueKey, int] = field(default_factory=dict)
     trainer_unready_since_ms: dict[QueueKey, int] = field(default_factory=dict)
+    loop_places: dict[str, LoopPlace] = field(default_factory=dict)
     capacity: Capacity = field(default_factory=Capacity)
 
     @classmethod

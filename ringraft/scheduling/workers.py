@@ -72,6 +72,8 @@ class Fleet:
         self.holds: defaultdict[str, list[Hold]] = defaultdict(list)
         self.starting: defaultdict[str, list[Kind]] = defaultdict(list)
         """What the claims that are on their way through the log will start."""
+        self.kept: dict[str, Demand] = {}
+        """The room that each worker keeps for a loop's next stage (``affinity``)."""
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
         self._workers: dict[str, Worker] = {}
 
@@ -237,7 +239,14 @@ class Worker:
             room, _ = self.future(hold)
             if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand):
                 return False
-        return is_reserved or self.admits(queue)
+        return is_reserved or (self.admits(queue) and not self.is_kept_from(queue))
+
+    def is_kept_from(self, queue: Queue) -> bool:
+        """Return whether the queue's first item is a job that would take the room of a loop's next stage."""
+        kept, demand = self._fleet.kept.get(self.name), queue.kind.demand
+        if kept is None or queue.kind.length is not Length.JOB:
+            return False
+        return self.room.fits(kept) and self.room.fits(demand) and self.room.would_delay(demand, kept)
 
     def admits(self, queue: Queue) -> bool:
         """Return whether the reservations that still wait here let the queue's first item pass.

@@ -165,3 +165,25 @@ def test_a_rolling_upgrade_under_engines_and_a_waiting_gang_loses_nothing(tmp_pa
         assert [len(cluster.item(name)["history"]) for name in ("long", "gang")] == [1, 1]
     finally:
         cluster.close()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("words", [("generations=3",), ("endless=true", "max_lag=0")], ids=["with an end", "no lag"])
+def test_a_loop_keeps_a_gpu_between_its_stages_beside_jobs_that_never_end(go, words):  # noqa: F811
+    machine(go, "w1", 2)
+    job(go, "first", "--gpus", "1")
+    runs(go, "first")
+    game = go.add_engine(is_batch=True, requirements=ONE_GPU) / "game.yaml"
+    stages = yaml.safe_load(game.read_text())
+    stages["train"]["requirements"] = stages["match"]["requirements"] = ONE_GPU
+    game.write_text(yaml.safe_dump(stages))
+    go.cli("game", "add", str(game.parent))
+    (go.directory / "hold").touch()
+    loop = go.loop("go", "num_games=20", "judge_games=2", *words)
+    eventually(lambda: go.events("held"))
+    job(go, "second", "--gpus", "1")
+    (go.directory / "hold").unlink()
+    eventually(lambda: len(go.events("train")) >= 3)
+    if "endless=true" in words:
+        go.cli("loop", "cancel", loop)
+    runs(go, "second")
