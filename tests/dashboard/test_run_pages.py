@@ -102,7 +102,7 @@ async def test_a_loops_items_and_games_are_named_for_what_they_are(lab, page, tm
     await page.go(f"#/work?group={loop}")
     await page.shows("#items", "Training of generation 2 · toy:wide")
     details = "\n".join(await page.column("#items td.grow"))
-    assert "Gate: generation 2 against generation 1, " in details and "Self-play by generation 1, " in details
+    assert "Final match: generation 3 against generation 1, " in details and "Self-play by generation 1, " in details
     assert "Next step of the loop · toy:wide" in details and "=" not in details
     for name, path, text in [
         ("items", f"work?group={loop}", "Final match"),
