@@ -234,11 +234,15 @@ class Run:
         has_changed = True
         while has_changed:
             self._refill()
-            before = len(self.history.starts), self.leader.reserved_workers()
+            before = self._decisions()
             for worker in self._rng.sample(list(self.machines), len(self.machines)):
                 self._claim(worker)
             self.leader.keep_up()
-            has_changed = before != (len(self.history.starts), self.leader.reserved_workers())
+            has_changed = before != self._decisions()
+
+    def _decisions(self) -> object:
+        reserved = Counter((one.workers, not one.awaits) for one in self.leader.tables.logged_reservations)
+        return len(self.history.starts), reserved
 
     def _claim(self, worker: str) -> None:
         if (free := self.slots_of(worker) - len(self.running[worker])) <= 0:
@@ -271,6 +275,8 @@ class Run:
         if lease in self.running.get(lease.worker, ()):
             self._complete(lease)
             self._vacate_all(lease.work_id)
+            if (copy := self.leader.tables.copies.get(lease.work_id)) is not None:
+                self.leader.do(ops.EndCopy(copy.work_id, copy.grant.token, "the other run was first"))
             if isinstance(lease.work, Loop):
                 self._judge(lease.work)
 
