@@ -115,7 +115,7 @@ def test_a_training_does_not_wait_for_the_expired_games_that_a_rollback_reaches(
         add_game(toy, tmp_path / "game", "good")
         expired = [{"games": 1, "files": [{"sha256": digit * 64, "bytes": 1}]} for digit in "12"]
         toy.post("n1", "/datasets/toy/import", {"source": "0" * 64, "items": expired}).ok()
-        sizes = ("num_games=2", "games_per_item=1", "window=2", "rating_share=0")
+        sizes = ("num_games=2", "games_per_item=1", "window=2", "rating_share=0", "lead_games=0")
         loop = answer(toy, "loop", "start", "board_type=toy", "endless=true", *sizes)["id"]
 
         def newest():
