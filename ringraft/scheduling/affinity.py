@@ -1,7 +1,7 @@
 """What ties a loop to the workers that it has used.
 
 A training waits for the worker that has its games and its state (``state.training.placement``). And a loop keeps its
-last GPU between two stages, because it has nothing in the queue then, and a job that took the GPU might run for days.
+last place between two stages, because it has nothing in the queue then, and a job that took it might run for days.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ UNREADY_MS_MAX: Final = 30_000
 """The wait for a trainer that has room and does not claim, or that runs something long."""
 WAIT_MS_MAX: Final = 1_800_000
 """The longest wait for a busy trainer. That is three times as long as a campaign's item takes by default."""
+UPLOAD_MS_MAX: Final = 600_000
+"""A loop keeps its last place for this long while it uploads a stage's files, and otherwise for ``GAP_MS``."""
 
 
 def bind_trainings(snapshot: Snapshot) -> dict[QueueKey, int]:
@@ -71,24 +73,43 @@ def _is_behind_in_setup(tables: Tables, shape: ShapeKey, trainer: str) -> bool:
 
 def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
     """Set ``Fleet.kept`` for the loops that are between two stages. Return ``loop_places``."""
-    tables, log_ms = snapshot.tables, snapshot.log_ms
-    places = _places_in_use(tables)
-    for loop_id, place in snapshot.memory.loop_places.items():
-        loop, left_log_ms = tables.loops.get(loop_id), place.left_log_ms or log_ms
-        if loop_id in places or loop is None or loop.state != ACTIVE or log_ms - left_log_ms >= GAP_MS:
+    tables, log_ms, known = snapshot.tables, snapshot.log_ms, snapshot.memory.loop_places
+    places, uploading = _places_of_leases(tables)
+    for loop_id, place in (uploading | known).items():
+        loop = tables.loops.get(loop_id)
+        if loop_id in places or loop is None or loop.state != ACTIVE:
             continue
-        places[loop_id] = place._replace(left_log_ms=left_log_ms)
-        work = (*tables.indexes.running, *((key.shape, key.source) for key in snapshot.queues))
-        if not any(source == loop_id and shape.work_type in STAGES for shape, source in work):
-            snapshot.fleet.kept[place.worker] = place.demand
+        left_log_ms = place.left_log_ms or log_ms
+        until_log_ms = place.until_log_ms or log_ms + GAP_MS
+        if loop_id in uploading:
+            until_log_ms = min(log_ms + GAP_MS, left_log_ms + UPLOAD_MS_MAX)
+        elif log_ms >= until_log_ms:
+            continue
+        places[loop_id] = place._replace(left_log_ms=left_log_ms, until_log_ms=until_log_ms)
+        if log_ms < until_log_ms and _is_between_stages(snapshot, loop_id, place.worker):
+            snapshot.fleet.kept[place.worker] = loop_id, place.demand
     return places
 
 
-def _places_in_use(tables: Tables) -> dict[str, LoopPlace]:
-    places = {}
+def _is_between_stages(snapshot: Snapshot, loop_id: str, worker: str) -> bool:
+    """Return whether a loop's next items are yet to come, or wait for a trainer that they may have to give up."""
+    indexes = snapshot.tables.indexes
+    if any(source == loop_id and shape.work_type in STAGES for shape, source in indexes.running):
+        return False
+    if waiting := [key for key in snapshot.queues if key.source == loop_id and key.shape.work_type in STAGES]:
+        return all(snapshot.queues[key].only_worker not in (None, worker) for key in waiting)
+    return loop_id in indexes.loop_items
+
+
+def _places_of_leases(tables: Tables) -> tuple[dict[str, LoopPlace], dict[str, LoopPlace]]:
+    """Return a place of each loop that runs a program, and of each that uploads a program's files."""
+    running, uploading = {}, {}
     for (shape, _, _), work_ids in tables.indexes.loop_leases.items():
-        leased = (tables.items[work_id] for work_id in reversed(work_ids))
-        item, demand = next((one for one in leased if not one.has_exited), None), demand_of(tables, shape)
-        if item is not None and item.grant is not None and demand.has_gpu:
-            places[source_of(item.spec)] = LoopPlace(item.grant.node_id.lower(), demand)
-    return places
+        for item in (tables.items[work_id] for work_id in reversed(work_ids)):
+            assert item.grant is not None
+            place = LoopPlace(item.grant.node_id.lower(), demand_of(tables, shape))
+            if not item.has_exited:
+                running[source_of(item.spec)] = place
+                break
+            uploading[source_of(item.spec)] = place
+    return running, uploading

@@ -41,6 +41,12 @@ def is_loop(source: str) -> bool:
     return bool(source) and not source.startswith(CAMPAIGN_SOURCE)
 
 
+def plays_in_rounds(tables: Tables, source: str) -> bool:
+    """Return whether the source is a loop whose self-play pauses for its trainings."""
+    loop = tables.loops.get(source)
+    return loop is not None and (loop.order is None or loop.order.max_lag == 0 or loop.order.lead_games > 0)
+
+
 def leases_over_quota(tables: Tables, submitter: str) -> int:
     """Return how many more programs the submitter runs than its quota allows, which was lowered after their start."""
     quota = share_of(tables, submitter, "leases") if tables.shares else None

@@ -32,6 +32,9 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     suitable = snapshot.workers_for(queue)
     queue.only_worker = only_worker
     rejections = {worker.name: code for worker in suitable if (code := _rejection(queue, worker))}
+    if RESERVED in rejections.values():
+        # The room that is kept from it needs a reason, also if the other workers lack only a slot.
+        rejections = {worker.name: BUSY for worker in suitable if worker.room.slots <= 0} | rejections
     own = class_of_shape(queue.key.shape)
     earlier = (class_of_shape(other.key.shape) for other in _earlier_queues(snapshot, queue))
     ahead = tuple(key for key in dict.fromkeys(earlier) if key != own)
@@ -76,7 +79,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return f"no room is made for it beyond the quota of {submitter}; ringraft work shares sets the leases"
     for worker in workers:
         if worker.is_kept_from(queue):
-            return f"{_names(snapshot, [worker.name])} keeps its room for a loop's next stage, for up to a minute"
+            loop_id, _ = snapshot.fleet.kept[worker.name]
+            name = _names(snapshot, [worker.name])
+            return f"{name} keeps its room while {loop_id} is between two stages: wait, or pause that loop"
         if not worker.admits(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
             hold = next(one for one in worker.holds if one.reservation.awaits)
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")

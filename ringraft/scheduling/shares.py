@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping, Sequence
 from enum import IntEnum
 from typing import Final
 
-from ringraft.scheduling.queues import Kind, Queue, is_loop
+from ringraft.scheduling.queues import Kind, Queue, is_loop, plays_in_rounds
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.usage import CPU, GPU, HOUR_MS, KIND, SOURCE, SUBMITTER, Account, Ledger, levels_of
 from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, share_of, weight_of
@@ -107,14 +107,19 @@ class Shares:
 
         largest = max(head.size for head in heads.values())
         turn = TURN_WARM_UPS * largest / min(self.weights[account] for account in heads)
-        satisfied = self._satisfied(heads, fitting)
-
-        def order(account: Account) -> tuple[bool, bool, float, float, Account]:
-            head, (held, lead_ms) = heads[account], self.standing(account)
+        leads_ms = {account: self._usage[account].lead_ms for account in heads}
+        for account, head in heads.items():
             if head.kind.length is Length.ENGINE:
-                lead_ms += turn * self.warm_up_ms(head.kind.account)
+                leads_ms[account] += turn * self.warm_up_ms(head.kind.account)
+        satisfied = self._satisfied(heads, fitting)
+        behind = min(heads, key=leads_ms.__getitem__)
+        if plays_in_rounds(self._tables, heads[behind].key.source):
+            satisfied.discard(behind)  # It gives up its room after each round, so it catches up only above its share.
+
+        def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], Account]:
+            head = heads[account]
             is_owed = self._waits_behind_own_play(head) or (head.is_restricted and self._is_passed_over(head, account))
-            return not is_owed, account in satisfied, lead_ms, held, account
+            return not is_owed, account in satisfied, leads_ms[account], self.standing(account), account
 
         return heads[min(heads, key=order)]
 

@@ -28,11 +28,12 @@ class Proposal(NamedTuple):
 
 
 class LoopPlace(NamedTuple):
-    """Where a loop has last used a GPU."""
+    """Where a loop has last run a program."""
 
     worker: str
     demand: Demand
     left_log_ms: int | None = None
+    until_log_ms: int | None = None
 
 
 @dataclass(slots=True)

@@ -72,8 +72,8 @@ class Fleet:
         self.holds: defaultdict[str, list[Hold]] = defaultdict(list)
         self.starting: defaultdict[str, list[Kind]] = defaultdict(list)
         """What the claims that are on their way through the log will start."""
-        self.kept: dict[str, Demand] = {}
-        """The room that each worker keeps for a loop's next stage (``affinity``)."""
+        self.kept: dict[str, tuple[str, Demand]] = {}
+        """The loop for whose next stage each worker keeps room, and that room (``affinity``)."""
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
         self._workers: dict[str, Worker] = {}
 
@@ -243,9 +243,9 @@ class Worker:
 
     def is_kept_from(self, queue: Queue) -> bool:
         """Return whether the queue's first item is a job that would take the room of a loop's next stage."""
-        kept, demand = self._fleet.kept.get(self.name), queue.kind.demand
-        if kept is None or queue.kind.length is not Length.JOB:
+        if self.name not in self._fleet.kept or queue.kind.length is not Length.JOB:
             return False
+        (_, kept), demand = self._fleet.kept[self.name], queue.kind.demand
         return self.room.fits(kept) and self.room.fits(demand) and self.room.would_delay(demand, kept)
 
     def admits(self, queue: Queue) -> bool:

@@ -6,7 +6,7 @@ import pytest
 
 from bench.scheduler import ROWS, measure_shares
 from chaos.sim.scheduling.promises import Checker, Promise
-from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World, draw
+from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World, draw, with_rounds
 from ringraft.scheduling import plan, reasons
 from ringraft.scheduling.capacity import Capacity
 from ringraft.scheduling.usage import Ledger
@@ -127,3 +127,9 @@ def test_the_promises_hold_on_drawn_fleets(seed):
 @pytest.mark.long
 def test_an_engine_that_jobs_keep_stopping_catches_up_with_its_owners_other_loop():
     assert Checker(draw(7004, machines_max=50), 7004).check() == {}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [seed for seed in range(20) if draw(seed, machines_max=2).loops])
+def test_the_promises_hold_beside_a_loop_with_an_end(seed):
+    assert Checker(with_rounds(draw(seed, machines_max=2)), seed).check() == {}

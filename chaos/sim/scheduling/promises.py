@@ -9,7 +9,7 @@ from enum import StrEnum
 from itertools import permutations
 from typing import Final
 
-from chaos.sim.scheduling.run import TIME_SPREAD, Lease, Run, Stop
+from chaos.sim.scheduling.run import STEP_MS, TIME_SPREAD, Lease, Run, Stop
 from chaos.sim.scheduling.worlds import HOUR_MS, LOOPS_OWNER, MINUTE_MS, Jobs, Loop, World
 
 SHARE_TOLERANCE: Final = 0.1
@@ -36,6 +36,7 @@ class Checker:
         self._violations: dict[Promise, str] = {}
         self._idle_since_ms: dict[str, int] = {}
         self._announced_ms: dict[str, int] = {}
+        self._endless = [loop for loop in world.loops if not loop.has_end]
         lengths_ms = [
             *(jobs.run_ms for jobs in world.jobs),
             *(max(one.item_ms, one.training_ms) for one in world.loops),
@@ -77,7 +78,7 @@ class Checker:
     def _weights(self) -> dict[str, int]:
         """Return the weights of the owners who want GPUs all the time."""
         weights = {jobs.owner: jobs.weight for jobs in self._world.jobs if jobs.is_backlog and jobs.gpus}
-        return weights | ({LOOPS_OWNER: 10} if self._world.loops else {})
+        return weights | ({LOOPS_OWNER: 10} if self._endless else {})
 
     def _unequal_shares(self) -> Iterator[str]:
         """Beside larger items, small ones also get the GPUs that are left over, which is no unfairness."""
@@ -92,7 +93,7 @@ class Checker:
             owner = work.owner if isinstance(work, Jobs) else LOOPS_OWNER
             if owner in weights:
                 of_owners[owner] += used_ms * 10 / weights[owner]
-        for used in ({owner: of_owners[owner] for owner in weights}, {one.name: charged[one] for one in world.loops}):
+        for used in ({owner: of_owners[owner] for owner in weights}, {one.name: charged[one] for one in self._endless}):
             for more, less in permutations(used, 2):
                 if used[more] - used[less] > SHARE_TOLERANCE * (used[more] + used[less]) + undivided_ms:
                     yield f"for its weight, {less} got {used[less] / used[more]:.0%} of the GPU time of {more}"
@@ -118,6 +119,8 @@ class Checker:
         for loop in world.loops:
             if loop.generation_ms and history.gpu_ms[loop] > 4 * loop.generation_ms * (trainings[loop] + 1):
                 yield f"{loop.name} has had only {trainings[loop]} trainings"
+            if loop.has_end and not trainings[loop]:
+                yield f"{loop.name} has not finished its first round"
 
     def _taker_of(self, stop: Stop) -> Lease | None:
         """Return the work that the stop names, or an item like it, if that has started in the engine's place."""
@@ -160,6 +163,7 @@ class Checker:
         run, reserved = self.run, self.run.leader.reserved_workers()
         if run.history.empty_claims:
             yield "a worker was woken, and got nothing"
+        has_loop_work = any(not loop.has_end for loop in run.loops.values()) or run.has_ready_games()
         for worker, machine in run.machines.items():
             free = machine.gpus - sum(math.ceil(lease.gpus) for lease in run.running[worker])
             if worker in run.restricted or len(run.running[worker]) >= run.slots_of(worker):
@@ -173,9 +177,9 @@ class Checker:
                 since_ms = self._idle_since_ms.setdefault(worker, run.now_ms)
                 if run.now_ms - since_ms > 2 * MINUTE_MS + 4 * self._world.report_ms:
                     yield f"{worker} has been about to start its reserved item since minute {since_ms // MINUTE_MS}"
-            elif has_engines or (run.loops and worker not in reserved):
+            elif has_engines or (has_loop_work and worker not in reserved):
                 yield f"{worker} has {free} free GPUs beside a loop"
-            elif worker not in reserved:
+            elif worker not in reserved and run.now_ms >= run.stage_end_ms.get(worker, -STEP_MS) + STEP_MS:
                 for work_id, jobs in run.waiting.items():
                     fits = jobs.members == 1 and 0 < jobs.gpus <= free and jobs.model in ("", machine.model)
                     if fits and (jobs.is_backlog or not reserved):

@@ -36,6 +36,9 @@ ENGINE_ITEM_MS: Final = HOUR_MS
 REPORT_PHASES: Final = 3
 """Engines report at this many different moments, so the stops for a large item do not all begin at once."""
 MATCHES: Final = 2
+STEP_MS: Final = 2000
+"""A loop with an end has no work for this long between two stages."""
+NEXT_STAGES: Final = {"selfplay": "training", "training": "evaluation", "evaluation": "selfplay"}
 OFFER: Final = msgpack.packb({"code": True, "types": {"selfplay": [], "evaluation": [], "training": []}})
 
 
@@ -85,6 +88,11 @@ def requirements(gpus: float, model: str = "") -> bytes:
     return packed
 
 
+def _step_of(loop: Loop, work_id: str) -> NewItem:
+    origin = Origin(f"loop-{loop.name}", 1, Purpose.STEP)
+    return NewItem("plan", msgpack.packb({"planner": "loop"}), work_id, class_key=f"{loop.name}_2p", origin=origin)
+
+
 class Run:
     def __init__(self, world: World, seed: int = 0) -> None:
         self.world, self.leader, self.history = world, Leader(), History()
@@ -95,6 +103,8 @@ class Run:
         """The workers that are drained, or have a limit."""
         self.loops: dict[str, Loop] = {}
         """Those that have started, by variant."""
+        self.stage_end_ms: dict[str, int] = {}
+        """When each worker has last ended a stage of a loop with an end."""
         self._rng, self._numbers = random.Random(seed), count(1)
         self._events: list[tuple[int, int, Callable[[], object]]] = []
         self._backlogs: list[Jobs] = []
@@ -211,13 +221,36 @@ class Run:
         is_continuous, variant, loop_id = loop.warm_up_ms > 0, f"{loop.name}_2p", f"loop-{loop.name}"
         declared = declaration.encode(declaration.Declaration(is_continuous=is_continuous))
         self.leader.do(ops.AddGame(loop.name, bytes(32), ("random",), (), declared, is_continuous=is_continuous))
+        self.loops[variant] = loop
+        if loop.has_end:
+            self.leader.do(ops.Add(_step_of(loop, loop_id)))
+            self._add_stage(loop, "selfplay")
+            return
         config, item_games = msgpack.packb({"board_type": loop.name}), max(1, loop.item_ms // GAME_MS)
         order = partial(CampaignOrder, config=config, class_key=variant, loop=loop_id, item_units=item_games)
         games = loop.generation_ms // GAME_MS or 10**9
         train = order("training", games=games, window=1, priority=60, requirements=requirements(loop.training_gpus))
         endless = EndlessOrder(order("selfplay", requirements=requirements(1)), train, b"\x80", b"\x80")
         self.leader.do(ops.StartLoop(loop_id, b"\x80", endless))
-        self.loops[variant] = loop
+
+    def _add_stage(self, loop: Loop, work_type: str) -> None:
+        """Take the due step of a loop with an end, in place of the controller."""
+        tables, variant, loop_id = self.leader.tables, f"{loop.name}_2p", f"loop-{loop.name}"
+        purpose, items, gpus = {
+            "selfplay": (Purpose.PLAY, loop.generation_ms // loop.item_ms, 1),
+            "training": (Purpose.TRAIN, 1, loop.training_gpus),
+            "evaluation": (Purpose.GATE, MATCHES, 1),
+        }[work_type]
+        origin = Origin(loop_id, 1, purpose)
+        new = NewItem(work_type, b"\x80", class_key=variant, requirements=requirements(gpus), origin=origin)
+        for step in loops.due_steps(tables, variant, tables.wall_ms):
+            revision = loops.revision_of(tables, variant, tables.loops[loop_id])
+            then = _step_of(loop, f"{loop_id}.g{next(self._numbers)}")
+            self.leader.do(ops.TakeStep(step.spec.id, revision, b"\x80", (new,) * items, then))
+
+    def has_ready_games(self) -> bool:
+        shapes = self.leader.tables.indexes.shapes
+        return any(shape.ready.size for key, shape in shapes.items() if key.work_type in ("selfplay", "evaluation"))
 
     def _judge(self, loop: Loop) -> None:
         """End the gate's step in place of the controller, with a fixed number of matches."""
@@ -277,8 +310,13 @@ class Run:
             self._vacate_all(lease.work_id)
             if (copy := self.leader.tables.copies.get(lease.work_id)) is not None:
                 self.leader.do(ops.EndCopy(copy.work_id, copy.grant.token, "the other run was first"))
-            if isinstance(lease.work, Loop):
+            if not isinstance(lease.work, Loop):
+                return
+            if not lease.work.has_end:
                 self._judge(lease.work)
+            elif loops.due_steps(self.leader.tables, f"{lease.work.name}_2p", self.now_ms):
+                self.stage_end_ms[lease.worker] = self.now_ms
+                self._after(STEP_MS, partial(self._add_stage, lease.work, NEXT_STAGES[lease.work_type]))
 
     def _complete(self, lease: Lease) -> None:
         grant, sha256 = self.leader.tables.items[lease.work_id].grant, f"{next(self._numbers):064x}"

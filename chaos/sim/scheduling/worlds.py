@@ -53,6 +53,8 @@ class Loop:
     generation_ms: int = 0
     """The GPU time of the games for one training; 0 if it never trains."""
     from_ms: int = 0
+    has_end: bool = False
+    """Whether its self-play, its training and its gate take turns. It outlasts the world, and has no engines."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,3 +115,9 @@ def draw(seed: int, *, machines_max: int = 50) -> World:
     ]
     faults = [(rng.randrange(span_ms // 2), rng.choice(FAULTS)) for _ in range(rng.randrange(5))]
     return World(tuple(machines), tuple(jobs), tuple(loops), span_ms, unit_ms // 6, tuple(faults))
+
+
+def with_rounds(world: World) -> World:
+    """Return the world with a loop that has an end in place of its last loop. Worlds without loops are unchanged."""
+    last = (replace(loop, has_end=True, warm_up_ms=0) for loop in world.loops[-1:])
+    return replace(world, loops=(*world.loops[:-1], *last))

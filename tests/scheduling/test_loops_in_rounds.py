@@ -1,0 +1,101 @@
+"""A loop whose stages take turns, beside jobs that would take each place that it leaves."""
+
+import msgpack
+import pytest
+
+from ringraft.scheduling.affinity import UNREADY_MS_MAX, UPLOAD_MS_MAX
+from ringraft.scheduling.usage import GAP_MS, HOUR_MS
+from ringraft.state import commands as ops
+from ringraft.state.model import Origin, Purpose
+from ringraft.state.training import loops
+from tests.scheduling.leader import HEX, Leader, gpus
+from tests.state.support import new_item, played
+
+LOOP = "loop-1"
+
+
+class Rounds(Leader):
+    def __init__(self, requirements):
+        super().__init__()
+        self.requirements = requirements
+        self.done(ops.Add(self.step(LOOP)))
+
+    def step(self, work_id):
+        config, origin = msgpack.packb({"planner": "loop"}), Origin(LOOP, 1, Purpose.STEP)
+        return new_item(work_id, work_type="plan", config=config, class_key=HEX, origin=origin)
+
+    def add_stage(self, work_type, count=1, **fields):
+        origin = Origin(LOOP, 1, Purpose.TRAIN if work_type == "training" else Purpose.PLAY)
+        fields |= {"work_type": work_type, "class_key": HEX, "requirements": self.requirements, "origin": origin}
+        items = tuple(new_item(f"{LOOP}.g{self.index}.{number}", **fields) for number in range(count))
+        [step] = loops.due_steps(self.tables, HEX, self.tables.wall_ms)
+        revision = loops.revision_of(self.tables, HEX, self.tables.loops[LOOP])
+        self.done(ops.TakeStep(step.spec.id, revision, b"\x80", items, self.step(f"{LOOP}.g{self.index}")))
+
+    def add_jobs(self, count):
+        for number in range(count):
+            self.done(ops.Add(new_item(f"job-{number}", work_type="job", requirements=self.requirements), by="bob"))
+
+    def gets(self, node, count=1):
+        return [item["work_type"] for item in self.claim(node, count)]
+
+
+@pytest.fixture(params=[gpus(1), b""], ids=["a GPU", "a slot"])
+def leader(request):
+    """The loop plays its last item on w1, and a job runs on w2, which has had the loop's training."""
+    leader = Rounds(request.param)
+    for name in ("w1", "w2"):
+        leader.register(name, slots=1)
+    played(leader, 1, 2)
+    leader.add_stage("training", window=(0, 0, 5))
+    leader.finish(leader.start("w2", "training")[0], 1)
+    leader.add_stage("selfplay")
+    [leader.lease] = leader.start("w1")
+    leader.add_jobs(2)
+    assert leader.gets("w2") == ["job"]
+    return leader
+
+
+def test_the_last_place_is_kept_until_the_training_has_given_up_its_trainer(leader):
+    leader.finish(leader.lease, 1)
+    assert leader.gets("w1") == []
+    assert f"w1 keeps its room while {LOOP} is between two stages" in leader.why("job-1")["reasons"][0]["detail"]
+    leader.add_stage("training", window=(0, 0, 5))
+    assert leader.gets("w1") == []
+    leader.done(ops.Tick(), UNREADY_MS_MAX)
+    assert leader.gets("w1") == ["training"]
+
+
+@pytest.mark.parametrize(("op", "after_ms"), [(ops.Tick(), GAP_MS), (ops.ControlLoop(LOOP, "pause"), 0)])
+def test_a_loop_that_does_not_go_on_keeps_nothing(leader, op, after_ms):
+    leader.finish(leader.lease, 1)
+    leader.done(op, after_ms)
+    assert leader.gets("w1") == ["job"]
+
+
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_the_place_is_kept_during_an_upload_but_not_for_ever(leader, has_new_leader):
+    leader.done(ops.Renew("w1", (ops.LeaseRef(*leader.lease, has_exited=True),)))
+    if has_new_leader:
+        leader.change_leader()
+    leader.done(ops.Tick(), UPLOAD_MS_MAX - 1)
+    assert leader.gets("w1") == []
+    leader.done(ops.Tick(), 1)
+    assert leader.gets("w1") == ["job"]
+
+
+def test_a_loop_that_has_waited_catches_up_above_its_share_and_then_gives_way():
+    leader = Rounds(gpus(1))
+    leader.register("w1", slots=4)
+    leader.add_jobs(8)
+    jobs = leader.start("w1", "job", count=4)
+    leader.add_stage("selfplay", 8)
+    leader.done(ops.Tick(), HOUR_MS)
+    for lease in jobs:
+        leader.finish(lease)
+    leases = leader.start("w1", "job", "selfplay", count=4)
+    assert [work_id.startswith(LOOP) for work_id, _ in leases] == [True] * 4
+    leader.done(ops.Tick(), HOUR_MS)
+    for lease in leases:
+        leader.finish(lease)
+    assert sorted(leader.gets("w1", 4)) == ["job", "job", "selfplay", "selfplay"]
