@@ -23,7 +23,7 @@ from typing import Final
 from ringraft.state.gpu_names import fold_gpu_name
 from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
 from ringraft.state.model import Applied
-from ringraft.state.queue.scheduling.policy import is_drained, offered_classes
+from ringraft.state.queue.scheduling.policy import is_drained, leases_left, offered_classes, share_of
 from ringraft.state.records import Item, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import productive_campaigns
@@ -288,8 +288,16 @@ def _is_rated(item: Item, rates: Mapping[str, float]) -> bool:
 def _queued(tables: Tables, runs: RunTimes, wait_s: float, wall_ms: int) -> Iterator[Need]:
     """Yield the concurrency needed to get through the pending items within ``wait_s``."""
     for shape, count, since_ms in ready_shapes(tables):
-        at_once = min(count, count * runs.expected_s(shape.type_and_variant) / wait_s)
+        at_once = within_quota(tables, shape, min(count, count * runs.expected_s(shape.type_and_variant) / wait_s))
         yield Need(shape.work_type, shape.requirements, at_once, wall_ms - since_ms > wait_s * 1000)
+
+
+def within_quota(tables: Tables, shape: ShapeKey, slots: float) -> float:
+    """Return how many of so many further slots the shape's submitter may fill. No worker would help with the rest."""
+    if share_of(tables, shape.submitter, "leases") is None:
+        return slots
+    left = leases_left(tables, shape.submitter, shape)
+    return min(slots, left) if left >= shape.gang_size else 0
 
 
 def ready_shapes(tables: Tables) -> Iterator[tuple[ShapeKey, float, int]]:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ringraft.base.providers import QUEUE_TOGETHER
+from ringraft.pools.demand import within_quota
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES, capabilities_of, hardware_refusal, shares_of, software_refusal
 from ringraft.pools.providers.base import MachineOffer
@@ -30,6 +31,7 @@ from ringraft.state.pools.machines import (
 )
 from ringraft.state.records import PAUSED, MachineRecord, PoolRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training.campaigns import productive_campaigns, shape_of
 
 STARTING_MAX: Final = 10
 """The most machines of a pool that start at once. Until one has joined, and after a failure, it is one.
@@ -146,7 +148,19 @@ def decide(
     # Work that needs a GPU goes first, so that other work can share its machines.
     for work in sorted(waiting, key=lambda one: (math.isinf(one.count), not one.gang_size, not one.requirements)):
         _pack(tables, plans, work)
-    return {plan.record.name: _conclude(plan, bool(waiting), wall_ms) for plan in plans}
+    no_demand = _why_no_demand(tables, waiting)
+    return {plan.record.name: _conclude(plan, no_demand, wall_ms) for plan in plans}
+
+
+def _why_no_demand(tables: Tables, waiting: Sequence[Waiting]) -> str:
+    if waiting:
+        return "the workers that are there or on their way are enough for the waiting work"
+    if tables.shares:
+        shapes = [key for key, shape in tables.indexes.shapes.items() if shape.ready]
+        shapes += [shape_of(tables, campaign.order) for campaign in productive_campaigns(tables)]
+        if not all(within_quota(tables, shape, 1) for shape in shapes):
+            return "the waiting work is beyond its submitter's quota; see ringraft work shares"
+    return "no work waits for a worker"
 
 
 def _plan(tables: Tables, record: PoolRecord, market: Market, wall_ms: int) -> _Plan:
@@ -258,7 +272,7 @@ def _missing_slots(plan: _Plan, work: Waiting) -> float:
     is_late = work.waited_ms >= 1000 * plan.pool.start_within_s
     if missing and is_late and not (work.run_s or work.gang_size) and plan.pool.spec.provider in QUEUE_TOGETHER:
         if any(machine.state == QUEUED for machine in plan.machines):
-            return work.count
+            return min(work.count, work.slots_max)
     return missing
 
 
@@ -324,7 +338,7 @@ def _unfit(work: Waiting, why: str) -> GrowthObstacle:
     return GrowthObstacle("unfit", detail, f"if they should, {FIXES.get(why, 'change pool.yaml')}")
 
 
-def _conclude(plan: _Plan, is_work_waiting: bool, wall_ms: int) -> Growth:
+def _conclude(plan: _Plan, no_demand: str, wall_ms: int) -> Growth:
     growth, record = plan.growth, plan.record
     queued = sum(one.state == QUEUED for one in plan.machines)
     starting = sum(one.state in STARTING for one in plan.machines) - queued
@@ -349,6 +363,5 @@ def _conclude(plan: _Plan, is_work_waiting: bool, wall_ms: int) -> Growth:
     elif plan.unserved is not None:
         growth.verdict = plan.unserved
     else:
-        served = "the workers that are there or on their way are enough for the waiting work"
-        growth.verdict = GrowthObstacle("no_demand", served if is_work_waiting else "no work waits for a worker")
+        growth.verdict = GrowthObstacle("no_demand", no_demand)
     return growth

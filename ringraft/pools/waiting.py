@@ -10,7 +10,7 @@ from heapq import nsmallest
 from itertools import islice
 from typing import Final
 
-from ringraft.pools.demand import SHAPES_MAX, RunTimes, ready_shapes
+from ringraft.pools.demand import SHAPES_MAX, RunTimes, ready_shapes, within_quota
 from ringraft.state.model import PENDING, Applied
 from ringraft.state.queue.scheduling.policy import (
     is_allowed,
@@ -49,6 +49,8 @@ class Waiting:
     busy: int
     free: int
     """The busy and the idle workers that can run it, each counted up to the number that one item needs."""
+    slots_max: float = math.inf
+    """The further slots that its submitter's quota lets it fill."""
 
     @property
     def gang_size(self) -> int:
@@ -65,6 +67,9 @@ class Waiting:
 
     def missing(self, wait_s: float) -> float:
         """The further slots with which all of it would start within ``wait_s``. For a gang, further workers."""
+        return min(self._lacking(wait_s), self.slots_max)
+
+    def _lacking(self, wait_s: float) -> float:
         size, is_late = max(1, self.gang_size), self.waited_ms >= wait_s * 1000
         if self.free >= size:
             return 0
@@ -158,7 +163,10 @@ def survey(
         # An item that has run for some time is expected to run as long again.
         run_s = max(runs.measured_s(kind) or 0.0, 2 * longest_s.get(kind, 0.0))
         requirements = requirements_of(tables, shape)
-        waiting.append(Waiting(shape, requirements, count, wall_ms - since_ms, run_s, running[kind], busy, free))
+        # Each shape may have all free leases, because an older one may be work that no pool can rent for.
+        if slots_max := within_quota(tables, shape, math.inf):
+            waited_ms = wall_ms - since_ms
+            waiting.append(Waiting(shape, requirements, count, waited_ms, run_s, running[kind], busy, free, slots_max))
     return waiting
 
 

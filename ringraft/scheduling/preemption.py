@@ -21,7 +21,8 @@ from ringraft.state.matching import need_of
 from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.reservations import has_checkpoint, is_preemptible
 from ringraft.state.queue.decide.restarts import may_restart
-from ringraft.state.records import SCHEDULER_SINCE, Reservation
+from ringraft.state.queue.scheduling.policy import share_of
+from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation
 
 PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
@@ -204,6 +205,8 @@ class RoomSearch:
         queue, tables = self._queue, self._snapshot.tables
         if not tables.limits.preempt_margin or not queue.first_id or tables.version < SCHEDULER_SINCE:
             return -1
+        if self._match_wait_ms is not None and self._reservation is None:
+            return -1
         position = queue.served
         if self._reservation is not None and self._reservation.is_stopping:
             # Stops that have begun are for the very first items.
@@ -212,6 +215,30 @@ class RoomSearch:
         if self._snapshot.wall_ms - item.spec.created_wall_ms < PREEMPT_AFTER_MS:
             return -1
         return item.priority - tables.limits.preempt_margin
+
+
+def taker_of_lease(snapshot: Snapshot, engine: Item, warm_up_ms: int) -> Queue | None:
+    """Return the queue that has room, and has for a warm-up lacked only leases that its submitter's engines hold."""
+    tables, submitter = snapshot.tables, engine.spec.submitter
+    queue = snapshot.first_in_quota.get(submitter)
+    if queue is None or queue.served or not queue.lacks_leases or queue.kind.length is Length.ENGINE:
+        return None
+    if snapshot.log_ms - queue.since_log_ms < warm_up_ms or not snapshot.gets_lease_before(queue, engine.priority):
+        return None
+    reservation = next((hold.reservation for hold in snapshot.holds if hold.queue is queue), None)
+    search, workers = RoomSearch(snapshot, queue, reservation), snapshot.workers_for(queue)
+    ready = (one for one in workers if one.can_start(queue) or ((opening := search.on(one)) and not opening.awaits))
+    if len(list(islice(ready, queue.members))) < queue.members:
+        return None
+    are_stopping = [
+        worker.is_told_to_stop(one)
+        for worker in (snapshot.fleet[name] for name in tables.indexes.leases)
+        for one in worker.running
+        if one.length is Length.ENGINE and one.account[1] == submitter
+    ]
+    running = sum(count for (shape, _), count in tables.indexes.running.items() if shape.submitter == submitter)
+    lacking = running + queue.members - (share_of(tables, submitter, "leases") or 0)
+    return queue if sum(are_stopping) < lacking <= len(are_stopping) else None
 
 
 def _total(stops: Sequence[Occupant], costs: Mapping[Occupant, Cost]) -> Cost:

@@ -119,6 +119,10 @@ class Queue:
     """The worker that it waits for (``affinity``)."""
     served: int = 0
     """How many of its first items get room that is already being made. Further room is for the one behind them."""
+    awaiting: int = 0
+    """How many have reservations that wait for other items to end."""
+    lacks_leases: bool = False
+    """Whether its submitter's running items leave too little of the quota for its first item."""
 
     @property
     def members(self) -> int:

@@ -32,6 +32,8 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     suitable = snapshot.workers_for(queue)
     queue.only_worker = only_worker
     rejections = {worker.name: code for worker in suitable if (code := _rejection(queue, worker))}
+    if not queue.lacks_leases and _lease_holder(snapshot, queue) is not None:
+        rejections = {worker.name: RESERVED for worker in suitable} | rejections
     if RESERVED in rejections.values():
         # The room that is kept from it needs a reason, also if the other workers lack only a slot.
         rejections = {worker.name: BUSY for worker in suitable if worker.room.slots <= 0} | rejections
@@ -48,8 +50,21 @@ def _rejection(queue: Queue, worker: Worker) -> str | None:
         return None
     if worker.room.fits(queue.kind.demand):
         return GANG if worker.holds and worker.holds[0].queue.members > 1 else RESERVED
+    if _lacks_slot_for_gpu(queue, worker):
+        return BUSY
     # A slot that other work frees by itself is only a matter of turns.
     return BUSY if queue.only_worker or any(one.length is Length.ENGINE for one in worker.running) else None
+
+
+def _lacks_slot_for_gpu(queue: Queue, worker: Worker) -> bool:
+    return queue.kind.demand.has_gpu and worker.room.slots <= 0 and worker.room.has_resources(queue.kind.demand)
+
+
+def _lease_holder(snapshot: Snapshot, queue: Queue) -> Queue | None:
+    """Return another queue for which the leases are kept that this one would need."""
+    if snapshot.quota_left(queue) >= queue.members or _holds_of(queue, snapshot.holds):
+        return None
+    return next(iter(snapshot.earlier_in_quota(queue)), None)
 
 
 def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
@@ -71,12 +86,15 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return "it died with its machine beside other items, which are retried apart: wait, or start another worker"
     search = RoomSearch(snapshot, queue)
     openings = [opening for opening in map(search.on, workers) if opening is not None]
-    if len(ready := [one for one in openings if not one.awaits]) >= queue.members:
+    ready, lacks_quota = [one for one in openings if not one.awaits], snapshot.quota_left(queue) < queue.members
+    if len(ready) >= queue.members and not (lacks_quota and queue.members > 1):
         names = _names(snapshot, (one.worker.name for one in ready))
         return f"it gets room when one of these workers next claims or reports: {names}"
-    if snapshot.quota_left(queue) < queue.members:
-        submitter = _name(queue.kind.account[:SUBMITTER])
-        return f"no room is made for it beyond the quota of {submitter}; ringraft work shares sets the leases"
+    if lacks_quota:
+        message = f"no room is made for it beyond the quota of {_name(queue.kind.account[:SUBMITTER])}"
+        if (holder := _lease_holder(snapshot, queue)) is not None:
+            message += f", whose next lease is kept for {holder.first_name(snapshot.tables)}"
+        return f"{message}; ringraft work shares sets the leases"
     for worker in workers:
         if worker.is_kept_from(queue):
             loop_id, _ = snapshot.fleet.kept[worker.name]
@@ -87,6 +105,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
     if why := next(_engine_reasons(snapshot, queue, workers), None):
         return why
+    if full := [worker.name for worker in workers if _lacks_slot_for_gpu(queue, worker)]:
+        message = f"GPUs are free on {_names(snapshot, full)}, but all slots there are in use"
+        return f"{message}: wait for items to end, or raise worker.slots"
     names = _names(snapshot, (worker.name for worker in workers))
     message = f"every suitable worker that is up ({names}) has too few free resources for it"
     if _outranks_running_job(snapshot, work_id, workers):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import lru_cache
@@ -105,11 +105,23 @@ class Room:
         if self.fits(large):
             room.add(small)
             return not room.fits(large)
+        if small.work_type == large.work_type and self.limits.get(large.work_type) == 1:
+            return True
         if self.has_resources(large):
             return self.slots <= 0 or small.work_type == large.work_type
         room.load.add(large.requirements)
         # A shared GPU that is refilled never becomes free, so a fraction counts as a whole GPU.
         return not room.load.leaves_room(small.requirements, self.capabilities, COMMAND_VERSION, NO_SHARED_GPU)
+
+    def surely_ending(self, occupants: Sequence[Occupant], large: Demand) -> list[Occupant]:
+        """Return the occupants beside which an item would not fit even if all others had ended."""
+        empty, found = self.without(occupants), []
+        for occupant in occupants:
+            empty._count(occupant.demand, 1, occupant.shared_gpu)
+            if not empty.has_resources(large):
+                found.append(occupant)
+            empty.remove(occupant)
+        return found
 
     def _count(self, demand: Demand, change: int, shared_gpu: int | None) -> None:
         self.slots -= change

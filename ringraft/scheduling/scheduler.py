@@ -10,6 +10,7 @@ from typing import Final
 from ringraft.scheduling import affinity, claims, copies, upgrade
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.plan import Plan, plan
+from ringraft.scheduling.preemption import taker_of_lease
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import account_beside
@@ -171,12 +172,18 @@ class Scheduler:
             usage, is_warm = memory.ledger.accounts[level], before is not None and before.warm_up_ms == warm_up_ms
             usage.warm_up_ms = max(warm_up_ms, int(0.99 * usage.warm_up_ms) if is_warm else usage.warm_up_ms)
         self._adopt(snapshot, plan(snapshot, reporting=name))
-        if _waits_for_slower_stops(snapshot, item) or (reservation := self._begin_stop(token)) is None:
+        if _waits_for_slower_stops(snapshot, item):
             return None
-        memory.contacts.engines[token] = report._replace(stops_for=reservation.item)
-        taker = account_beside(snapshot.queues[reservation.queue].kind.account, victim.account)
-        memory.ledger.note_stop(taker, victim.account, victim.size * warm_up_ms)
-        return reservation.item
+        if (reservation := self._begin_stop(token)) is not None:
+            taker, taker_name = snapshot.queues[reservation.queue], reservation.item
+        elif snapshot.first_in_quota and (queue := taker_of_lease(self._snapshot(tables, log_ms), item, warm_up_ms)):
+            taker, taker_name = queue, queue.first_name(tables)
+        else:
+            return None
+        memory.contacts.engines[token] = report._replace(stops_for=taker_name)
+        account = account_beside(taker.kind.account, victim.account)
+        memory.ledger.note_stop(account, victim.account, victim.size * warm_up_ms)
+        return taker_name
 
     def _begin_stop(self, token: int) -> Reservation | None:
         reservations = self.memory.reservations

@@ -130,6 +130,8 @@ class Shares:
         Otherwise small items could never make up for the time in which a large one has had everything.
         """
         held, sizes = self._held_with_debts(heads), {account: head.size for account, head in heads.items()}
+        for account in (account for account, head in heads.items() if head in fitting):
+            held[account] -= self._awaited[account]  # That may take days, so it counts only against more reservations.
         free = max((head.size for head in heads.values() if head in fitting), default=min(sizes.values()))
         per_weight = (sum(held.values()) + free) / sum(self.weights[account] for account in heads)
         lacking = {account: per_weight * self.weights[account] - held[account] for account in heads}
@@ -196,7 +198,8 @@ class Shares:
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
 
     def lead_over(self, own: Account, other: Account) -> float:
-        return self._usage[own].lead_ms - self._usage[other].lead_ms
+        rival = self._usage[other]
+        return self._usage[own].lead_ms - rival.lead_ms - rival.earlier_leads_ms.get(own, 0)
 
     def lead_allowed_ms(self, queue: Queue, victim: Account) -> float:
         """Return the greatest lead over the victim with which the queue's account may stop one of its engines."""
@@ -204,6 +207,8 @@ class Shares:
         own_weight, other_weight = self.weights.get(own, 1), self.weights[other]
         held = self._held_with_debts((own, other))
         held[other] -= self._awaited[other]
+        if not queue.awaiting:
+            held[own] -= self._awaited[own]
         warm_up_ms = self.warm_up_ms(victim)
         if held[own] / own_weight >= held[other] / other_weight - ROUNDING:
             return float("-inf")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -13,7 +13,8 @@ from ringraft.scheduling.room import Demand
 from ringraft.scheduling.shares import PATIENCE_MS, Shares
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
-from ringraft.state.queue.scheduling.policy import leases_left
+from ringraft.state.matching import Need, need_of
+from ringraft.state.queue.scheduling.policy import leases_left, share_of
 from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
 
@@ -65,7 +66,7 @@ class Snapshot:
         self.wall_ms = tables.wall_ms + log_ms - tables.log_ms
         self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy)}
         self.holds: list[Hold] = []
-        self._leases_taken, self._leases_reserved = Counter[str](), Counter[str]()
+        self._leases_taken = Counter[str]()
 
         memory.capacity.begin_pass(tables, memory.contacts.slots)
         shapes = [*(shape for shape, _ in tables.indexes.running), *(key.shape for key in self.queues)]
@@ -81,7 +82,9 @@ class Snapshot:
         for key, queue in self.queues.items():
             is_served = self.shares.is_running(queue)
             queue.since_log_ms = log_ms if is_served else memory.waiting_since_ms.get(key, log_ms)
+            queue.lacks_leases = leases_left(tables, key.shape.submitter) < queue.members
         self._mark_restricted(shapes)
+        self.first_in_quota = self._find_first_in_quota() if tables.shares else {}
         self._ready = {queue: queue.count for queue in self.queues.values()}
         # A reservation ends with its item. If a queue has more reservations than items, the furthest along stay.
         for reservation in sorted(memory.reservations, key=lambda one: (not one.is_stopping, one.awaits > 0)):
@@ -90,11 +93,30 @@ class Snapshot:
 
     def _mark_restricted(self, shapes: list[ShapeKey]) -> None:
         late = [queue for queue in self.queues.values() if self.log_ms - queue.since_log_ms > PATIENCE_MS]
-        counts = {shape: len(self.memory.capacity.places(self.tables, shape).workers) for shape in shapes if late}
-        widest = {shape.submitter: counts[shape] for shape in sorted(counts, key=counts.__getitem__)}
+        workers: defaultdict[str, set[str]] = defaultdict(set)
+        least: dict[str, Need] = {}
+        for shape in shapes if late else ():
+            workers[shape.submitter].update(self.memory.capacity.places(self.tables, shape).workers)
+            need = need_of(self.tables.requirements_of(shape))
+            least[shape.submitter] = Need(*map(min, need, least.get(shape.submitter, need)))
         for queue in late:
             shape = queue.key.shape
-            queue.is_restricted = queue.members > 1 or counts[shape] < widest[shape.submitter]
+            own, other = need_of(queue.kind.demand.requirements), least[shape.submitter]
+            needs_more = own.cpus > other.cpus or own.memory > other.memory or own.gpus > other.gpus == 0
+            suitable = self.memory.capacity.places(self.tables, shape).workers
+            queue.is_restricted = queue.members > 1 or needs_more or len(suitable) < len(workers[shape.submitter])
+
+    def _find_first_in_quota(self) -> dict[str, Queue]:
+        """Return, for each submitter with a quota, its most urgent queue that could run and has nothing running."""
+        first: dict[str, Queue] = {}
+        for queue in sorted(self.queues.values(), key=lambda one: (-one.priority, one.since_log_ms, one.place)):
+            shape = queue.key.shape
+            if shape.submitter in first or queue.is_throttled or self._leases[queue.kind]:
+                continue
+            quota = share_of(self.tables, shape.submitter, "leases") or 0
+            if queue.members <= quota and queue.members <= len(self.memory.capacity.places(self.tables, shape).workers):
+                first[shape.submitter] = queue
+        return first
 
     def _count_leases(self) -> Counter[Kind]:
         """Count what runs, and what the proposed claims will start. Their items leave the queues."""
@@ -132,12 +154,32 @@ class Snapshot:
         return [self.fleet[name] for name in dict.fromkeys(names)]
 
     def quota_left(self, queue: Queue, *, is_reserved: bool = False) -> int:
-        """Return how many more leases the queue's submitter may get. Its reservations go first."""
+        """Return how many more leases the queue may get of its submitter's quota."""
         submitter = queue.key.shape.submitter
-        if not self.tables.shares:
+        if not self.tables.shares or share_of(self.tables, submitter, "leases") is None:
             return leases_left(self.tables, submitter)
         left = leases_left(self.tables, submitter) - self._leases_taken[submitter]
-        return left if is_reserved else left - self._leases_reserved[submitter]
+        return left if is_reserved else left - sum(one.members for one in self.earlier_in_quota(queue))
+
+    def earlier_in_quota(self, queue: Queue) -> list[Queue]:
+        """Return the queue of each item for which leases are kept from this one.
+
+        A freed lease would otherwise always go to the work that fits the place where it was freed.
+        """
+        submitter = queue.key.shape.submitter
+        earlier = [
+            other
+            for other, reservation in self.holds
+            if other.key.shape.submitter == submitter and not (reservation.awaits and other.priority < queue.priority)
+        ]
+        first = self.first_in_quota.get(submitter, queue)
+        if first is not queue and not self.shares.is_running(first) and self.gets_lease_before(first, queue.priority):
+            earlier.append(first)
+        return earlier
+
+    def gets_lease_before(self, first: Queue, priority: int) -> bool:
+        is_late = self.log_ms - first.since_log_ms > PATIENCE_MS
+        return first.priority > priority or (first.priority == priority and is_late)
 
     def start(self, queue: Queue, workers: Iterable[Worker]) -> None:
         for worker in workers:
@@ -164,8 +206,8 @@ class Snapshot:
         queue, reservation = hold
         queue.count -= change
         queue.served += 0 if reservation.awaits else change
+        queue.awaiting += change if reservation.awaits else 0
         self.shares.add(queue.kind, change * queue.members, is_awaited=reservation.awaits > 0)
-        self._leases_reserved[queue.key.shape.submitter] += change * queue.members
         for victim in self.victims_of(reservation):
             self.shares.add(self.kinds.of(victim.spec.shape, source_of(victim.spec)), -change)
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -56,6 +56,8 @@ class Usage:
     started_log_ms: int = 0
     active_log_ms: int = 0
     """When it last started an item, and when it last had any work."""
+    earlier_leads_ms: dict[Account, float] = field(default_factory=dict)
+    """What is left of its siblings' leads from before it had work. They owe that to others, and not to it."""
 
 
 class Holdings(NamedTuple):
@@ -101,9 +103,14 @@ class Ledger:
     def advance(self, log_ms: int) -> None:
         """Add the time since the last pass."""
         elapsed_ms = max(0, log_ms - self._log_ms)
-        self._log_ms += elapsed_ms
         for account in self.holdings.weights:
-            self.accounts[account].active_log_ms = self._log_ms
+            usage = self.accounts[account]
+            if self._log_ms - usage.active_log_ms >= GAP_MS:
+                usage.earlier_leads_ms = {one: math.inf for one in self.accounts if one[:-1] == account[:-1]}
+            if usage.earlier_leads_ms:
+                usage.earlier_leads_ms = self._leads_left(usage)
+            usage.active_log_ms = self._log_ms + elapsed_ms
+        self._log_ms += elapsed_ms
         recent_part, lead_part = 0.5 ** (elapsed_ms / RECENT_HALF_LIFE_MS), 0.5 ** (elapsed_ms / LEAD_HALF_LIFE_MS)
         families: defaultdict[Account, dict[Account, Usage]] = defaultdict(dict)
         for account, usage in self.accounts.items():
@@ -112,6 +119,13 @@ class Ledger:
             families[account[:-1]][account] = usage
         for siblings in families.values():
             self._advance_leads(siblings, elapsed_ms)
+
+    def _leads_left(self, usage: Usage) -> dict[Account, float]:
+        return {
+            account: min(earlier_ms, lead_ms)
+            for account, earlier_ms in usage.earlier_leads_ms.items()
+            if account in self.accounts and (lead_ms := self.accounts[account].lead_ms - usage.lead_ms) > 0
+        }
 
     def _advance_leads(self, siblings: Mapping[Account, Usage], elapsed_ms: int) -> None:
         if len(siblings) == 1:

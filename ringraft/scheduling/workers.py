@@ -268,6 +268,8 @@ class Worker:
         """Return whether one queue's first item would make that of another start later here."""
         if large.kind.account[0] == CPU and small.kind.account[0] == GPU:
             return False
+        if large.lacks_leases and small.key.shape.submitter != large.key.shape.submitter:
+            return False
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self._capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
@@ -275,6 +277,8 @@ class Worker:
             # While it waits for a GPU, it can count on the slot and the CPUs that will be freed with that.
             if not room.without(one for one in occupants if one.account[0] == CPU).fits(large.kind.demand):
                 room = room.without(one for one in occupants if one.account[0] == GPU)
+        elif not room.has_resources(large.kind.demand):
+            room = room.without(room.surely_ending(occupants, large.kind.demand))
         return room.would_delay(small.kind.demand, large.kind.demand)
 
 

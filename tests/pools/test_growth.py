@@ -289,3 +289,14 @@ async def test_a_missing_key_names_the_voter_and_nothing_is_rented_while_the_lis
     world.market.refusing.clear()
     await world.until(world.market.live, 15)
     assert not world.problems()
+
+
+@simulated
+async def test_a_pool_rents_no_more_than_a_quota_can_use_and_says_so(world):
+    world.run_s = 3000
+    world.do(ops.SetShares((("", "leases", 2),)))
+    world.add_pool(machines_max=10)
+    for _ in range(50):
+        world.add()
+    await world.after(400)
+    assert len(world.market.requests) == 2 and "quota" in str(world.verdict())

@@ -10,7 +10,7 @@ import math
 import random
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import count
 from typing import Final, NamedTuple
@@ -74,6 +74,8 @@ class Stop(NamedTuple):
 class History:
     starts: list[Lease] = field(default_factory=list)
     stops: list[Stop] = field(default_factory=list)
+    preempted_after_ms: list[int] = field(default_factory=list)
+    """How long each preempted job had run."""
     gpu_ms: defaultdict[Jobs | Loop, float] = field(default_factory=lambda: defaultdict(float))
     added: dict[str, Jobs] = field(default_factory=dict)
     empty_claims: int = 0
@@ -82,9 +84,9 @@ class History:
     """When a worker was lost, drained or limited."""
 
 
-def requirements(gpus: float, model: str = "") -> bytes:
+def requirements(gpus: float, model: str = "", cpus: int = 0) -> bytes:
     gpu = {"count": gpus} | ({"names": [model]} if model else {})
-    packed: bytes = msgpack.packb({"gpu": gpu} if gpus else {"cpus": 1})
+    packed: bytes = msgpack.packb({**({"gpu": gpu} if gpus else {"cpus": 1}), **({"cpus": cpus} if cpus else {})})
     return packed
 
 
@@ -117,9 +119,11 @@ class Run:
         """``watch`` is called whenever all claims are answered."""
         world = self.world
         limits = Limits(lease_default_ms=LEASE_MS, lease_max_ms=LEASE_MS, retention_ms=MINUTE_MS, nodes_max=8192)
-        self.leader.do(ops.Configure(limits))
+        self.leader.do(ops.Configure(replace(limits, preempt_margin=world.preempt_margin)))
         for machine in world.machines:
             self._add_machine(machine)
+        for command in world.commands:
+            self.leader.do(command)
         for jobs in world.jobs:
             self._after(jobs.from_ms, partial(self._submit, jobs))
         for loop in world.loops:
@@ -155,7 +159,8 @@ class Run:
     def _add_machine(self, machine: Machine) -> None:
         name = f"w{next(self._numbers)}"
         self.machines[name], self.running[name] = machine, []
-        capabilities = msgpack.packb({"gpus": [{"name": machine.model, "vram_gb": 80}] * machine.gpus, "cpus": 2})
+        gpus = [{"name": machine.model, "vram_gb": 80}] * machine.gpus
+        capabilities = msgpack.packb({"gpus": gpus, "cpus": machine.cpus})
         slots = self.slots_of(name)
         self.leader.do(ops.RegisterNode(name, 1, ("worker",), None, capabilities, (), __version__, OFFER, slots=slots))
 
@@ -204,7 +209,7 @@ class Run:
             b"\x80",
             work_id,
             priority=jobs.priority,
-            requirements=requirements(jobs.gpus, jobs.model),
+            requirements=requirements(jobs.gpus, jobs.model, jobs.cpus),
             gang_size=gang_size,
             gang_timeout_ms=MINUTE_MS if gang_size else 0,
         )
@@ -271,11 +276,23 @@ class Run:
             for worker in self._rng.sample(list(self.machines), len(self.machines)):
                 self._claim(worker)
             self.leader.keep_up()
+            if self.world.preempt_margin:
+                self._save_checkpoints()
             has_changed = before != self._decisions()
 
     def _decisions(self) -> object:
         reserved = Counter((one.workers, not one.awaits) for one in self.leader.tables.logged_reservations)
-        return len(self.history.starts), reserved
+        return len(self.history.starts), len(self.history.preempted_after_ms), reserved
+
+    def _save_checkpoints(self) -> None:
+        """A job learns of its preemption when it renews its lease."""
+        for lease in [lease for leases in self.running.values() for lease in leases]:
+            if isinstance(lease.work, Jobs) and lease.work.has_checkpoints and lease.work_id not in self.waiting:
+                renewal = ops.LeaseRef(lease.work_id, lease.token, msgpack.packb({"files": ["ab"]}))
+                if not self.leader.do(ops.Renew(lease.worker, (renewal,)))["leases"][0]["ok"]:
+                    self.history.preempted_after_ms.append(self.now_ms - lease.start_ms)
+                    self._vacate_all(lease.work_id)
+                    self.waiting[lease.work_id] = lease.work
 
     def _claim(self, worker: str) -> None:
         if (free := self.slots_of(worker) - len(self.running[worker])) <= 0:

@@ -6,6 +6,8 @@ import random
 from dataclasses import dataclass, replace
 from typing import Final
 
+from ringraft.state.commands import Op
+
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
 DAY_MS: Final = 24 * HOUR_MS
@@ -19,6 +21,7 @@ class Machine:
     model: str = "A100"
     slots: int = 0
     """By default enough for halves of all GPUs, and two more."""
+    cpus: int = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +38,9 @@ class Jobs:
     from_ms: int = 0
     count: int = 0
     every_ms: int = 0
+    cpus: int = 0
+    """Beside its GPUs. A job without GPUs has at least one."""
+    has_checkpoints: bool = False
 
     @property
     def is_backlog(self) -> bool:
@@ -66,6 +72,9 @@ class World:
     report_ms: int = 5 * MINUTE_MS
     faults: tuple[tuple[int, str], ...] = ()
     """Each one's time, and its kind of ``FAULTS``."""
+    preempt_margin: int = 0
+    commands: tuple[Op, ...] = ()
+    """Quotas and limits, which are set at the start."""
 
     @property
     def gpus(self) -> int:

@@ -3,7 +3,13 @@
 from __future__ import annotations
 
 from ringraft.state.pools.machines import BOOTING, REQUESTED
-from ringraft.state.queue.scheduling.policy import eligible_workers, is_quarantined, unsatisfiable_because
+from ringraft.state.queue.scheduling.policy import (
+    able_workers,
+    eligible_workers,
+    is_quarantined,
+    limit_of,
+    unsatisfiable_because,
+)
 from ringraft.state.records import ShapeKey
 from ringraft.state.tables import Tables
 
@@ -20,6 +26,8 @@ def why_waits(tables: Tables, needs: ShapeKey) -> str | None:
     why = unsatisfiable_because(tables, needs)
     if why is None and not eligible_workers(tables, needs):
         why = "every worker that can run them is down or drained"
+    if why is None and all(limit_of(tables, name, needs.work_type) == 0 for name in able_workers(tables, needs)):
+        why = f"every worker that can run them has a limit of 0 for {needs.work_type}; see ringraft work limits"
     if why is None or not tables.pools:
         return why
     is_starting = any(one.state in (REQUESTED, BOOTING) for one in tables.machines.values())

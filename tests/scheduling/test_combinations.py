@@ -1,0 +1,122 @@
+"""Quotas, limits, CPUs and preemption together with reservations and engines, on virtual time."""
+
+from dataclasses import replace
+
+import pytest
+
+from chaos.sim.scheduling.run import Run
+from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
+from ringraft.state import commands as ops
+from ringraft.state.training.campaigns import shape_of
+from ringraft.state.waiting.stuck import why_waits
+
+ENGINES = [Loop("game", warm_up_ms=10 * MINUTE_MS)]
+ONE, TWO, FOUR, H100 = Machine(1), Machine(2), Machine(4, cpus=16), Machine(1, "H100")
+BACKLOG, CPU_BACKLOG = Jobs("alice", HOUR_MS), Jobs("alice", HOUR_MS, 0)
+
+
+def long_job(owner, gpus=1, **fields):
+    return Jobs(owner, 9 * DAY_MS, gpus, count=1, **fields)
+
+
+def job(owner, gpus=1, **fields):
+    return Jobs(owner, HOUR_MS, gpus, **{"count": 1, "priority": 100, "from_ms": HOUR_MS} | fields)
+
+
+def quota(submitter, leases):
+    return ops.SetShares(((submitter, "leases", leases),))
+
+
+def played(machines, jobs, loops=(), *commands, hours=5, report_ms=10 * MINUTE_MS, **fields):
+    run = Run(World(machines, jobs, loops, hours * HOUR_MS, report_ms, commands=commands, **fields))
+    run.play()
+    return run
+
+
+def has_started(run):
+    return any(lease.work == run.world.jobs[-1] for lease in run.history.starts)
+
+
+def why(run):
+    return run.leader.why(list(run.waiting)[-1])
+
+
+LARGE_JOB_WAITS = [long_job("bob", model="A100"), job("alice", 4, priority=50, from_ms=1), job("bob", model="A100")]
+CASES = {
+    "a CPU job, at a quota": ([FOUR], [BACKLOG, job("alice", 0)], (), quota("alice", 2)),
+    "a job for another worker, at a quota": (
+        [FOUR, H100],
+        [replace(BACKLOG, model="A100"), Jobs("bob", HOUR_MS, model="H100"), job("alice", model="H100")],
+        (),
+        quota("alice", 2),
+    ),
+    "beside a gang beyond its quota": (
+        [ONE] * 3,
+        [long_job("alice"), job("alice", members=2, from_ms=1), job("bob")],
+        (),
+        quota("alice", 2),
+    ),
+    "beside a reservation of the last lease": (
+        [FOUR, H100],
+        [*LARGE_JOB_WAITS, job("alice", from_ms=2 * HOUR_MS)],
+        (),
+        quota("alice", 1),
+    ),
+    "beside a reservation that it cannot delay": ([FOUR], [long_job("alice", 3), job("bob", 2, from_ms=1), job("eve")]),
+    "at a worker's limit": ([FOUR], [CPU_BACKLOG, job("bob")], ENGINES, ops.SetNodeLimits((("w1", "job", 1),))),
+    "a fraction beside its owner's CPU jobs": ([Machine(1, slots=2)], [CPU_BACKLOG, job("alice", 0.5)], ENGINES),
+    "with CPUs, beside its owner's engines": ([FOUR], [replace(BACKLOG, cpus=16), job("admin", cpus=4)], ENGINES),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_last_job_starts(case):
+    assert has_started(played(*CASES[case]))
+
+
+@pytest.mark.parametrize("urgent", [job("admin", 0), job("admin", members=2)], ids=["a CPU job", "a gang"])
+def test_engines_give_up_only_the_leases_that_their_owners_job_needs(urgent):
+    run = played([TWO] * 3, [urgent], ENGINES, quota("", 3), hours=3)
+    assert has_started(run) and len(run.history.stops) == urgent.members
+
+
+def test_a_new_loop_is_not_owed_the_time_that_another_has_waited():
+    blocked = [long_job("eve", model="H100"), job("bob", model="H100", from_ms=1)]
+    jobs = [*blocked, Jobs("alice", 8 * HOUR_MS, count=4, from_ms=2), job("alice", from_ms=11 * HOUR_MS)]
+    assert has_started(played([FOUR, H100], jobs, [replace(ENGINES[0], from_ms=10 * HOUR_MS)], hours=12))
+
+
+@pytest.mark.parametrize("loops", [(), ENGINES], ids=["jobs", "engines"])
+def test_a_waiting_reservation_does_not_cost_its_owner_the_share_of_other_workers(loops):
+    own = replace(BACKLOG, from_ms=2 * HOUR_MS)
+    jobs = [long_job("eve", 2, model="A100"), *LARGE_JOB_WAITS[1:], own, *([] if loops else [Jobs("bob", HOUR_MS)])]
+    run = played([FOUR, H100, H100], jobs, [replace(loop, from_ms=2) for loop in loops], hours=10)
+    assert run.history.gpu_ms[own] > 6 * HOUR_MS
+
+
+def test_no_engine_is_stopped_for_a_job_that_is_preempted_at_once():
+    jobs = [Jobs("alice", DAY_MS, priority=10, has_checkpoints=True), job("bob", count=0)]
+    run = played([TWO], jobs, ENGINES, hours=6, report_ms=3 * MINUTE_MS, preempt_margin=20)
+    assert min(run.history.preempted_after_ms) > 0
+
+
+def test_a_gates_further_matches_preempt_no_job():
+    jobs = [Jobs("alice", DAY_MS, priority=30, has_checkpoints=True)]
+    loops = [replace(ENGINES[0], generation_ms=2 * HOUR_MS)]
+    history = played([FOUR], jobs, loops, hours=2, report_ms=3 * MINUTE_MS, preempt_margin=20).history
+    assert any(lease.work_type == "evaluation" for lease in history.starts) and not history.preempted_after_ms
+
+
+def test_the_reason_names_the_slots_beside_free_gpus():
+    run = played([replace(FOUR, slots=6)], [Jobs("alice", DAY_MS, 0, count=6), job("bob")], hours=2)
+    assert "GPUs are free on w1, but all slots there are in use" in why(run)
+
+
+def test_the_reason_names_the_item_for_which_a_lease_is_kept():
+    jobs = [*LARGE_JOB_WAITS, job("alice", priority=50, from_ms=2 * HOUR_MS)]
+    assert "whose next lease is kept for job-4" in why(played([FOUR, H100], jobs, (), quota("alice", 1), hours=3))
+
+
+def test_the_reason_names_a_limit_of_zero():
+    tables = played([ONE], [], ENGINES, ops.SetNodeLimits((("w1", "training", 0),)), hours=1).leader.tables
+    assert "a limit of 0 for training" in why_waits(tables, shape_of(tables, tables.loops["loop-game"].order.train))
