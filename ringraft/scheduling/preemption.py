@@ -73,8 +73,6 @@ class RoomSearch:
 
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
-        if not worker.suits(self._queue):
-            return None
         if self._reservation is None or worker.name not in self._reservation.workers:
             if worker.is_kept_from(self._queue):
                 return None
@@ -96,6 +94,8 @@ class RoomSearch:
     def _opening(self, worker: Worker, backfill_since_ms: int | None) -> Opening | None:
         """``backfill_since_ms`` is set on a held worker: engines that have started since may be stopped in any case."""
         queue, demand, is_held = self._queue, self._queue.kind.demand, backfill_since_ms is not None
+        if not worker.suits(queue):
+            return None
         room, occupants = worker.future()
         lacks_quota = not queue.key.shape.gang_size and self._snapshot.quota_left(queue, is_reserved=is_held) < 1
         lacks_quota = lacks_quota and not (self._reservation and self._reservation.is_stopping)
@@ -218,17 +218,17 @@ class RoomSearch:
 
 
 def taker_of_lease(snapshot: Snapshot, engine: Item, warm_up_ms: int) -> Queue | None:
-    """Return the queue that has room, and has for a warm-up lacked only leases that its submitter's engines hold."""
+    """Return the queue that has for a warm-up lacked leases which its submitter's engines hold.
+
+    A late one gets them even if it has no room yet, because it cannot reserve any without them.
+    """
     tables, submitter = snapshot.tables, engine.spec.submitter
     queue = snapshot.first_in_quota.get(submitter)
     if queue is None or queue.served or not queue.lacks_leases or queue.kind.length is Length.ENGINE:
         return None
-    if snapshot.log_ms - queue.since_log_ms < warm_up_ms or not snapshot.gets_lease_before(queue, engine.priority):
+    if snapshot.log_ms - queue.since_log_ms < warm_up_ms:
         return None
-    reservation = next((hold.reservation for hold in snapshot.holds if hold.queue is queue), None)
-    search, workers = RoomSearch(snapshot, queue, reservation), snapshot.workers_for(queue)
-    ready = (one for one in workers if one.can_start(queue) or ((opening := search.on(one)) and not opening.awaits))
-    if len(list(islice(ready, queue.members))) < queue.members:
+    if not snapshot.is_late(queue) and not (queue.priority > engine.priority and _has_room(snapshot, queue)):
         return None
     are_stopping = [
         worker.is_told_to_stop(one)
@@ -239,6 +239,13 @@ def taker_of_lease(snapshot: Snapshot, engine: Item, warm_up_ms: int) -> Queue |
     running = sum(count for (shape, _), count in tables.indexes.running.items() if shape.submitter == submitter)
     lacking = running + queue.members - (share_of(tables, submitter, "leases") or 0)
     return queue if sum(are_stopping) < lacking <= len(are_stopping) else None
+
+
+def _has_room(snapshot: Snapshot, queue: Queue) -> bool:
+    reservation = next((hold.reservation for hold in snapshot.holds if hold.queue is queue), None)
+    search, workers = RoomSearch(snapshot, queue, reservation), snapshot.workers_for(queue)
+    ready = (one for one in workers if one.can_start(queue) or ((opening := search.on(one)) and not opening.awaits))
+    return len(list(islice(ready, queue.members))) == queue.members
 
 
 def _total(stops: Sequence[Occupant], costs: Mapping[Occupant, Cost]) -> Cost:
@@ -252,21 +259,28 @@ def _cheapest(room: Room, demand: Demand, costs: Mapping[Occupant, Cost]) -> lis
     """Return the cheapest stops that make room. A large victim may beat two small ones, so each sort leads once."""
     by_cost = sorted(costs, key=lambda one: (costs[one], -one.token))
     orders = [by_cost]
-    if len(sorts := dict.fromkeys((one.demand, one.shared_gpu) for one in by_cost)) > 1:
-        for sort in sorts:
-            alike = [one for one in by_cost if (one.demand, one.shared_gpu) == sort]
-            orders.append([*alike, *(one for one in by_cost if one not in alike)])
-    return min((_enough(room, demand, order) for order in orders), key=lambda stops: _total(stops, costs))
+    sorts = dict.fromkeys((one.demand, one.shared_gpu) for one in by_cost)
+    if len(sorts) <= 1:
+        return _enough(room, demand, by_cost)
+    for sort in sorts:
+        alike = [one for one in by_cost if (one.demand, one.shared_gpu) == sort]
+        orders.append([*alike, *(one for one in by_cost if one not in alike)])
+    choices = (_without_needless(room, demand, _enough(room, demand, order)) for order in orders)
+    return min(choices, key=lambda stops: _total(stops, costs))
 
 
 def _enough(room: Room, demand: Demand, order: Sequence[Occupant]) -> list[Occupant]:
-    """Stop occupants in this order until the item fits, and then spare those that turn out not to matter."""
+    """Stop occupants in this order until the item fits."""
     stops, cleared = [], room.without()
     for occupant in order:
         if cleared.fits(demand):
             break
         cleared.remove(occupant)
         stops.append(occupant)
+    return stops
+
+
+def _without_needless(room: Room, demand: Demand, stops: list[Occupant]) -> list[Occupant]:
     for spared in reversed(stops[:-1]):
         if room.without(one for one in stops if one is not spared).fits(demand):
             stops.remove(spared)

@@ -92,7 +92,7 @@ class Snapshot:
                 self.hold(waiting, reservation)
 
     def _mark_restricted(self, shapes: list[ShapeKey]) -> None:
-        late = [queue for queue in self.queues.values() if self.log_ms - queue.since_log_ms > PATIENCE_MS]
+        late = [queue for queue in self.queues.values() if self.is_late(queue)]
         workers: defaultdict[str, set[str]] = defaultdict(set)
         least: dict[str, Need] = {}
         for shape in shapes if late else ():
@@ -112,6 +112,8 @@ class Snapshot:
         for queue in sorted(self.queues.values(), key=lambda one: (-one.priority, one.since_log_ms, one.place)):
             shape = queue.key.shape
             if shape.submitter in first or queue.is_throttled or self._leases[queue.kind]:
+                continue
+            if queue.key.source and not queue.is_loop_step and not self.is_late(queue):
                 continue
             quota = share_of(self.tables, shape.submitter, "leases") or 0
             if queue.members <= quota and queue.members <= len(self.memory.capacity.places(self.tables, shape).workers):
@@ -173,13 +175,14 @@ class Snapshot:
             if other.key.shape.submitter == submitter and not (reservation.awaits and other.priority < queue.priority)
         ]
         first = self.first_in_quota.get(submitter, queue)
-        if first is not queue and not self.shares.is_running(first) and self.gets_lease_before(first, queue.priority):
-            earlier.append(first)
+        if first is not queue and not self.shares.is_running(first):
+            is_peer = first.priority == queue.priority or (queue.key.source and not queue.is_loop_step)
+            if first.priority > queue.priority or (is_peer and self.is_late(first)):
+                earlier.append(first)
         return earlier
 
-    def gets_lease_before(self, first: Queue, priority: int) -> bool:
-        is_late = self.log_ms - first.since_log_ms > PATIENCE_MS
-        return first.priority > priority or (first.priority == priority and is_late)
+    def is_late(self, queue: Queue) -> bool:
+        return self.log_ms - queue.since_log_ms > PATIENCE_MS
 
     def start(self, queue: Queue, workers: Iterable[Worker]) -> None:
         for worker in workers:

@@ -63,6 +63,12 @@ CASES = {
         quota("alice", 1),
     ),
     "beside a reservation that it cannot delay": ([FOUR], [long_job("alice", 3), job("bob", 2, from_ms=1), job("eve")]),
+    "behind both a job and its owner's engines, at a quota": (
+        [TWO, H100],
+        [replace(BACKLOG, model="H100"), job("admin", model="H100", priority=40)],
+        [replace(ENGINES[0], from_ms=1)],
+        quota("", 2),
+    ),
     "at a worker's limit": ([FOUR], [CPU_BACKLOG, job("bob")], ENGINES, ops.SetNodeLimits((("w1", "job", 1),))),
     "a fraction beside its owner's CPU jobs": ([Machine(1, slots=2)], [CPU_BACKLOG, job("alice", 0.5)], ENGINES),
     "with CPUs, beside its owner's engines": ([FOUR], [replace(BACKLOG, cpus=16), job("admin", cpus=4)], ENGINES),
@@ -114,7 +120,8 @@ def test_the_reason_names_the_slots_beside_free_gpus():
 
 def test_the_reason_names_the_item_for_which_a_lease_is_kept():
     jobs = [*LARGE_JOB_WAITS, job("alice", priority=50, from_ms=2 * HOUR_MS)]
-    assert "whose next lease is kept for job-4" in why(played([FOUR, H100], jobs, (), quota("alice", 1), hours=3))
+    run = played([FOUR, H100], jobs, (), quota("alice", 1), hours=3)
+    assert f"whose next lease is kept for {next(iter(run.waiting))};" in why(run)
 
 
 def test_the_reason_names_a_limit_of_zero():
