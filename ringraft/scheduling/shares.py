@@ -113,7 +113,7 @@ class Shares:
                 leads_ms[account] += turn * self.warm_up_ms(head.kind.account)
         satisfied = self._satisfied(heads, fitting)
         behind = min(heads, key=leads_ms.__getitem__)
-        if plays_in_rounds(self._tables, heads[behind].key.source):
+        if plays_in_rounds(self._tables, heads[behind].key.source) and not heads[behind].is_loop_step:
             satisfied.discard(behind)  # It gives up its room after each round, so it catches up only above its share.
 
         def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], Account]:
