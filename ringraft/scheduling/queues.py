@@ -114,7 +114,7 @@ class Queue:
     since_log_ms: int = 0
     """Since when it has waited with nothing running."""
     is_restricted: bool = False
-    """Whether it has waited long, and cannot use just any room that its submitter's other work gets."""
+    """Whether it is a gang, or has waited long and cannot use just any room that its submitter's other work gets."""
     only_worker: str | None = None
     """The worker that it waits for (``affinity``)."""
     served: int = 0

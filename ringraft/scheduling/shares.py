@@ -26,6 +26,8 @@ TURN_WARM_UPS: Final = 12
 UNKNOWN_WARM_UP_MS: Final = 60_000
 PATIENCE_MS: Final = HOUR_MS
 """An account's first item goes before other accounts once its own later work has passed it for this long."""
+FIRST_PATIENCE_MS: Final = 60_000
+"""The same for a gang, if only smaller items have put the account ahead. Those may have had mere leftovers."""
 ROUNDING: Final = 1e-6
 
 
@@ -163,7 +165,8 @@ class Shares:
     def _is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
         started_log_ms = self._log_ms if self.engines[account] else self._usage[account].started_log_ms
-        return started_log_ms - head.since_log_ms > PATIENCE_MS and not self.is_running(head)
+        patience_ms = FIRST_PATIENCE_MS if self._usage[account].largest < head.size else PATIENCE_MS
+        return started_log_ms - head.since_log_ms > patience_ms and not self.is_running(head)
 
     # -- stops -------------------------------------------------------------------------------------------------
 

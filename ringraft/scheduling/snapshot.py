@@ -82,6 +82,7 @@ class Snapshot:
         for key, queue in self.queues.items():
             is_served = self.shares.is_running(queue)
             queue.since_log_ms = log_ms if is_served else memory.waiting_since_ms.get(key, log_ms)
+            queue.is_restricted = queue.members > 1
             queue.lacks_leases = leases_left(tables, key.shape.submitter) < queue.members
         self._mark_restricted(shapes)
         self.first_in_quota = self._find_first_in_quota() if tables.shares else {}
@@ -104,7 +105,7 @@ class Snapshot:
             own, other = need_of(queue.kind.demand.requirements), least[shape.submitter]
             needs_more = own.cpus > other.cpus or own.memory > other.memory or own.gpus > other.gpus == 0
             suitable = self.memory.capacity.places(self.tables, shape).workers
-            queue.is_restricted = queue.members > 1 or needs_more or len(suitable) < len(workers[shape.submitter])
+            queue.is_restricted |= needs_more or len(suitable) < len(workers[shape.submitter])
 
     def _find_first_in_quota(self) -> dict[str, Queue]:
         """Return, for each submitter with a quota, its most urgent queue that could run and has nothing running."""

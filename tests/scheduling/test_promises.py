@@ -133,3 +133,8 @@ def test_an_engine_that_jobs_keep_stopping_catches_up_with_its_owners_other_loop
 @pytest.mark.parametrize("seed", [seed for seed in range(20) if draw(seed, machines_max=2).loops])
 def test_the_promises_hold_beside_a_loop_with_an_end(seed):
     assert Checker(with_rounds(draw(seed, machines_max=2)), seed).check() == {}
+
+
+@pytest.mark.long
+def test_a_gang_starts_soon_although_leftover_gpus_have_put_its_owner_ahead():
+    assert Checker(draw(9027, machines_max=12), 9027).check() == {}
