@@ -26,8 +26,8 @@ SUBMITTER, KIND, SOURCE = 2, 3, 4
 """The lengths of the paths at each level."""
 
 HOUR_MS: Final = 3_600_000
-LEAD_HALF_LIFE_MS: Final = 96 * HOUR_MS
-"""Longer than the jobs that should be evened out."""
+LEAD_HALF_LIFE_MS: Final = 30 * 24 * HOUR_MS
+"""Many times the length of the jobs that should be evened out, or part of each one would be free."""
 RECENT_HALF_LIFE_MS: Final = HOUR_MS
 GAP_MS: Final = 60_000
 """An account stays behind through a gap in its work of this length, as between two stages of a loop."""
