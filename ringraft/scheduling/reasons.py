@@ -74,7 +74,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         is_own = work_id in ("", hold.reservation.item)
         return about_reservation(snapshot, hold, "it" if is_own else f"{hold.reservation.item}, which goes first")
     workers = snapshot.workers_for(queue)
-    if queue.only_worker is not None:
+    able = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).workers
+    if queue.only_worker is not None and len(able) > 1:
         trainer = _names(snapshot, [queue.only_worker])
         return f"it is kept for {trainer}, which has its games and its state; to move it now, drain that worker"
     if len(workers) < queue.members:
@@ -117,6 +118,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             own, rival = rivals_of(queue.kind.account, other.kind.account)
             until = " until the engines are owed a long turn" if queue.kind.length is Length.ENGINE else ""
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
+    awaited = {work_id for one in openings if one.awaits for work_id in _in_the_way(queue, one.worker, one.awaits)}
+    if awaited:
+        message += f" beside {listed(sorted(awaited))}"
     return f"{message}: it gets or reserves the next room that running work frees, or start another worker"
 
 
@@ -158,15 +162,18 @@ def _is_told_to_stop(snapshot: Snapshot, engine: Item) -> bool:
 
 def awaited_ids(snapshot: Snapshot, hold: Hold) -> list[str]:
     """Return the running items that may be in a reservation's way."""
-    demand, ids = hold.queue.kind.demand, set()
-    for worker in (snapshot.fleet[name] for name in hold.reservation.workers):
-        room = worker.room.without(one for one in worker.running if one.length < hold.reservation.awaits)
-        longest = [one for one in worker.running if one.length == hold.reservation.awaits]
-        with_gpu = [one for one in longest if one.demand.has_gpu]
-        if not room.fits(demand):
-            in_the_way = with_gpu if room.without(with_gpu).fits(demand) else longest
-            ids |= {one.item.spec.work_id for one in in_the_way if one.item is not None}
-    return sorted(ids)
+    workers = (snapshot.fleet[name] for name in hold.reservation.workers)
+    return sorted({work_id for one in workers for work_id in _in_the_way(hold.queue, one, hold.reservation.awaits)})
+
+
+def _in_the_way(queue: Queue, worker: Worker, awaits: int) -> list[str]:
+    demand, room = queue.kind.demand, worker.room.without(one for one in worker.running if one.length < awaits)
+    if room.fits(demand):
+        return []
+    longest = [one for one in worker.running if one.length == awaits]
+    with_gpu = [one for one in longest if one.demand.has_gpu]
+    in_the_way = with_gpu if room.without(with_gpu).fits(demand) else longest
+    return [one.item.spec.work_id for one in in_the_way if one.item is not None]
 
 
 def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker]) -> Iterator[str]:

@@ -242,10 +242,12 @@ class Worker:
         return is_reserved or (self.admits(queue) and not self.is_kept_from(queue))
 
     def is_kept_from(self, queue: Queue) -> bool:
-        """Return whether the queue's first item is a job that would take the room of a loop's next stage."""
-        if self.name not in self._fleet.kept or queue.kind.length is not Length.JOB:
+        """Return whether the queue's first item would take the room of a loop's next stage. Engines give it back."""
+        if self.name not in self._fleet.kept or queue.kind.length is Length.ENGINE:
             return False
-        (_, kept), demand = self._fleet.kept[self.name], queue.kind.demand
+        (loop_id, kept), demand = self._fleet.kept[self.name], queue.kind.demand
+        if queue.key.source == loop_id:
+            return False
         return self.room.fits(kept) and self.room.fits(demand) and self.room.would_delay(demand, kept)
 
     def admits(self, queue: Queue) -> bool:

@@ -4,6 +4,7 @@ import msgpack
 import pytest
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, UPLOAD_MS_MAX
+from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
 from ringraft.state import commands as ops
 from ringraft.state.model import Origin, Purpose
@@ -99,3 +100,19 @@ def test_a_loop_that_has_waited_catches_up_above_its_share_and_then_gives_way():
     for lease in leases:
         leader.finish(lease)
     assert sorted(leader.gets("w1", 4)) == ["job", "job", "selfplay", "selfplay"]
+
+
+def test_the_place_is_also_kept_from_another_loops_items(leader):
+    leader.start_loop(9, "loop-2", class_key="go_2p", requirements=leader.requirements)
+    leader.finish(leader.lease, 1)
+    assert leader.start("w1") == []
+    leader.done(ops.Tick(), GAP_MS)
+    assert len(leader.start("w1")) == 1
+
+
+def test_a_training_with_no_other_worker_names_the_job_in_its_way(leader):
+    leader.finish(leader.lease, 1)
+    leader.done(ops.DrainNode("w1"))
+    leader.done(ops.Cancel("job-1"))
+    leader.add_stage("training", window=(0, 0, 5))
+    assert "too few free resources for it beside job-0" in why_loop_waits(leader.view(), LOOP)
