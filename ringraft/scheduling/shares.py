@@ -145,14 +145,14 @@ class Shares:
     def _held_with_debts(self, siblings: Collection[Account]) -> dict[Account, float]:
         """An account whose large items have put it ahead counts as holding more, until it has paid that back.
 
-        So does one that is far ahead and holds nothing. It would otherwise always go before a rival that holds one GPU.
+        So does any that is far ahead. Where shares are not whole GPUs, it could otherwise always get the odd one.
         """
         least_ms, period_ms = min(self._usage[account].lead_ms for account in siblings), self._payback_ms(siblings)
         held = {}
         for account in siblings:
             usage = self._usage[account]
             debt = (usage.lead_ms - least_ms) * self.weights.get(account, 1) // period_ms
-            debt_max = 1 if debt > 1 and self.held[account] <= ROUNDING else 0
+            debt_max = 1 if debt > 1 else 0
             held[account] = self.held[account] + min(debt, max(debt_max, 2 * (usage.largest - 1)))
         return held
 

@@ -275,6 +275,10 @@ class Worker:
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self._capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
+        if large.size > 1 and large.kind.account[0] == GPU and any(hold.queue is large for hold in self.holds):
+            # It will stop the engines on its worker, so they leave no less room for others.
+            room = room.without(one for one in occupants if one.length is Length.ENGINE)
+            occupants = [one for one in occupants if one.length is not Length.ENGINE]
         if large.kind.account[0] == GPU and small.kind.account[0] == CPU:
             # While it waits for a GPU, it can count on the slot and the CPUs that will be freed with that.
             if not room.without(one for one in occupants if one.account[0] == CPU).fits(large.kind.demand):

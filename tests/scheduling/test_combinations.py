@@ -127,3 +127,10 @@ def test_the_reason_names_the_item_for_which_a_lease_is_kept():
 def test_the_reason_names_a_limit_of_zero():
     tables = played([ONE], [], ENGINES, ops.SetNodeLimits((("w1", "training", 0),)), hours=1).leader.tables
     assert "a limit of 0 for training" in why_waits(tables, shape_of(tables, tables.loops["loop-game"].order.train))
+
+
+def test_engines_on_a_small_gangs_workers_leave_a_third_submitter_its_share():
+    own = replace(BACKLOG, from_ms=2 * HOUR_MS)
+    jobs = [long_job("eve", model="H100"), job("bob", members=3, from_ms=1), own]
+    run = played([FOUR, TWO, H100], jobs, [replace(ENGINES[0], from_ms=2)])
+    assert run.history.gpu_ms[own] > 6 * HOUR_MS

@@ -140,6 +140,6 @@ def test_a_gang_starts_soon_although_leftover_gpus_have_put_its_owner_ahead():
     assert Checker(draw(9027, machines_max=12), 9027).check() == {}
 
 
-@pytest.mark.parametrize("seed", [9218, 9282])
-def test_jobs_of_days_are_evened_out(seed):
+@pytest.mark.parametrize("seed", [9218, 9282, 9458])
+def test_a_lead_from_long_jobs_or_from_an_odd_gpu_is_evened_out(seed):
     assert Checker(draw(seed, machines_max=6), seed).check() == {}

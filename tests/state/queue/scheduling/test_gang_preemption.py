@@ -10,6 +10,7 @@ from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
+from ringraft.state.queue.storage.indexes import sort_key
 from tests.breadth import examples
 from tests.scheduling.scheduled import Scheduled
 from tests.state.support import PROFILE, new_item
@@ -132,11 +133,14 @@ def test_a_preempted_gang_does_not_take_back_the_freed_worker() -> None:
 
 
 def starved_items(cluster: Cluster) -> list[str]:
-    """The waiting items that could preempt enough lower-priority work."""
+    """The waiting items that could preempt enough lower-priority work, and would delay no reserved gang before them."""
     tables = cluster.machine.tables
     items = [item for item in tables.items.values() if not item.is_final]
     running = [item.priority for item in items for _ in item.holders()]
     waiting = [item for item in items if not item.is_leased]
+    reserved = (tables.items[one.item] for one in tables.logged_reservations if len(one.workers) == len(NODES))
+    for gang in reserved:
+        waiting = [item for item in waiting if sort_key(item) <= sort_key(gang)]
     return [
         item.spec.id
         for item in waiting
