@@ -238,11 +238,16 @@ class Snapshot:
             for level in levels_of(kind.account):
                 held[level] += count * kind.size
         wanting = [queue for queue, count in ready.items() if count > 0 and self._could_grow(queue, leases[queue.kind])]
-        waiting = {level for queue in wanting for level in levels_of(queue.kind.account)}
+        waiting: set[Account] = set()
+        for queue in wanting:
+            submitter, *below = levels_of(queue.kind.account)
+            waiting.update(below)  # At its quota, a submitter's kinds of work still wait for each other.
+            if self.quota_left(queue, is_reserved=True) >= queue.members:
+                waiting.add(submitter)
         return Holdings(held, self.shares.weights, waiting)
 
     def _could_grow(self, queue: Queue, leases: int) -> bool:
-        if queue.is_throttled or self.quota_left(queue, is_reserved=True) < queue.members:
+        if queue.is_throttled:
             return False
         if self.memory.contacts.unlisted:
             return True

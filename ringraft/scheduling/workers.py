@@ -242,8 +242,8 @@ class Worker:
         return is_reserved or (self.admits(queue) and not self.is_kept_from(queue))
 
     def is_kept_from(self, queue: Queue) -> bool:
-        """Return whether the queue's first item would take the room of a loop's next stage. Engines give it back."""
-        if self.name not in self._fleet.kept or queue.kind.length is Length.ENGINE:
+        """Return whether the queue's first item would take the room of a loop's next stage."""
+        if self.name not in self._fleet.kept:
             return False
         (loop_id, kept), demand = self._fleet.kept[self.name], queue.kind.demand
         if queue.key.source == loop_id:

@@ -134,3 +134,9 @@ def test_engines_on_a_small_gangs_workers_leave_a_third_submitter_its_share():
     jobs = [long_job("eve", model="H100"), job("bob", members=3, from_ms=1), own]
     run = played([FOUR, TWO, H100], jobs, [replace(ENGINES[0], from_ms=2)])
     assert run.history.gpu_ms[own] > 6 * HOUR_MS
+
+
+def test_a_submitters_loops_share_the_time_of_its_one_lease():
+    loops = [Loop("short", 5 * MINUTE_MS), Loop("long", 30 * MINUTE_MS)]
+    used_ms = played([TWO], [], loops, quota("", 1)).history.gpu_ms
+    assert min(used_ms[loop] for loop in loops) > 2 * HOUR_MS

@@ -171,16 +171,16 @@ class Checker:
             has_engines = any(loop.warm_up_ms for loop in run.loops.values())
             if not reserved.get(worker) or free < 1:
                 self._idle_since_ms.pop(worker, None)
-            if free < 1:
+            is_between_stages = run.now_ms < run.stage_end_ms.get(worker, -STEP_MS) + STEP_MS
+            if free < 1 or is_between_stages:
                 continue
-            is_held = worker in reserved or run.now_ms < run.stage_end_ms.get(worker, -STEP_MS) + STEP_MS
             if reserved.get(worker):
                 since_ms = self._idle_since_ms.setdefault(worker, run.now_ms)
                 if run.now_ms - since_ms > 2 * MINUTE_MS + 4 * self._world.report_ms:
                     yield f"{worker} has been about to start its reserved item since minute {since_ms // MINUTE_MS}"
-            elif has_engines or (has_loop_work and not is_held):
+            elif has_engines or (has_loop_work and worker not in reserved):
                 yield f"{worker} has {free} free GPUs beside a loop"
-            elif not is_held:
+            elif worker not in reserved:
                 for work_id, jobs in run.waiting.items():
                     fits = jobs.members == 1 and 0 < jobs.gpus <= free and jobs.model in ("", machine.model)
                     if fits and (jobs.is_backlog or not reserved):
