@@ -7,8 +7,9 @@ the other, the lowest price limit first. So no two machines are rented for the s
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from ringraft.base.providers import QUEUE_TOGETHER
@@ -145,9 +146,13 @@ def decide(
         kept = sum(one.state not in LEAVING for one in plan.machines)
         if (short := plan.record.order.machines_min - kept) > 0:
             plan.unserved = _open(plan, None, short)[1]
+    leases: defaultdict[str, float] = defaultdict(float)
     # Work that needs a GPU goes first, so that other work can share its machines.
     for work in sorted(waiting, key=lambda one: (math.isinf(one.count), not one.gang_size, not one.requirements)):
-        _pack(tables, plans, work)
+        if math.isinf(work.slots_max):
+            _pack(tables, plans, work)
+        elif (left := work.slots_max - leases[work.shape.submitter]) >= work.gang_size:
+            leases[work.shape.submitter] += _pack(tables, plans, replace(work, slots_max=left))
     no_demand = _why_no_demand(tables, waiting)
     return {plan.record.name: _conclude(plan, no_demand, wall_ms) for plan in plans}
 
@@ -238,7 +243,8 @@ def obstacle(tables: Tables, record: PoolRecord, wall_ms: int) -> GrowthObstacle
     return None
 
 
-def _pack(tables: Tables, plans: list[_Plan], work: Waiting) -> None:
+def _pack(tables: Tables, plans: list[_Plan], work: Waiting) -> float:
+    """Return the slots that the work gets on machines that are planned or on their way."""
     able = []
     for plan in plans:
         if (missing := _missing_slots(plan, work)) <= 0:
@@ -264,6 +270,7 @@ def _pack(tables: Tables, plans: list[_Plan], work: Waiting) -> None:
                 placed += taken
                 plan.unserved = why_not or plan.unserved
                 plan.growth.is_wanted |= taken > 0
+    return placed
 
 
 def _missing_slots(plan: _Plan, work: Waiting) -> float:

@@ -296,7 +296,7 @@ async def test_a_pool_rents_no_more_than_a_quota_can_use_and_says_so(world):
     world.run_s = 3000
     world.do(ops.SetShares((("", "leases", 2),)))
     world.add_pool(machines_max=10)
-    for _ in range(50):
-        world.add()
+    for number in range(50):
+        world.add(memory_gb=1 + number % 3)
     await world.after(400)
     assert len(world.market.requests) == 2 and "quota" in str(world.verdict())
