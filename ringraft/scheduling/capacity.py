@@ -6,6 +6,7 @@ import math
 from collections.abc import Collection, Mapping
 from functools import lru_cache
 from itertools import islice
+from statistics import fmean
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.room import Demand, Room, gpu_count
@@ -83,15 +84,16 @@ class Capacity:
     def _find_places(self, tables: Tables, shape: ShapeKey) -> Places:
         able = (name for name in able_workers(tables, shape) if limit_of(tables, name, shape.work_type) != 0)
         workers = tuple(islice(able, WORKERS_MAX + shape.gang_size))
-        fraction_min = min((self._fraction_min(tables, name) for name in workers), default=0.0)
+        fraction_min = self._fraction_min(tables, workers)
         if len(workers) >= WORKERS_MAX:
             return Places(workers, math.inf, fraction_min)
         return Places(workers, sum(self._fill_worker(tables, name, shape)[0] for name in workers), fraction_min)
 
-    def _fraction_min(self, tables: Tables, name: str) -> float:
+    def _fraction_min(self, tables: Tables, workers: Collection[str]) -> float:
         """Return the smallest fraction whose items can fill half of the GPUs, and leave a slot for each other GPU."""
-        half = gpu_count(tables.nodes[name].capabilities) / 2
-        return half / max(half, self._slots_of(tables, name) - half)
+        halves = {name: gpu_count(tables.nodes[name].capabilities) / 2 for name in workers}
+        fractions = [half / max(half, self._slots_of(tables, name) - half) for name, half in halves.items()]
+        return fmean(fractions, list(halves.values())) if any(halves.values()) else 0.0
 
     def _fill_worker(self, tables: Tables, name: str, shape: ShapeKey) -> tuple[int, Room]:
         limit = limit_of(tables, name, shape.work_type)

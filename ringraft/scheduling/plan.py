@@ -33,7 +33,7 @@ QUEUES_MAX: Final = 24
 """A pass orders this many queues that can start, and as many that cannot: those of the accounts that hold least."""
 SEARCHED_MAX: Final = 48
 """A pass that has made a reservation, and has looked at this many workers, leaves the rest to the next."""
-REVIEWS_MAX: Final = 8
+REVIEWS_MAX: Final = 4
 """Beyond this many, the reservations take turns in being reviewed, apart from those on the worker that asks."""
 GANG_CHOICE: Final = 4
 """A gang first compares this many of the emptiest workers for each member. Later passes find better ones."""
@@ -94,8 +94,14 @@ class _Planner:
                 is_due = not before.is_stopping and self._fits_claim(queue, before)
             if not is_due and self._asking not in before.workers:
                 continue
+            if hold not in snapshot.holds:
+                continue
+            workers = (snapshot.fleet[name] for name in before.workers)
+            behind = [other for one in workers for other in one.holds if one.gang_before(*other) is hold]
             snapshot.release(hold)
             if self._fits_claim(queue, before) and not self._is_outranked(hold) and self._start(queue, before):
+                for other in behind:
+                    snapshot.release(other)  # It has not had its turn against the next gang.
                 continue
             after = self._renewed(queue, before, may_search=claimer is None and queue not in settled)
             if after is not None:
@@ -231,7 +237,7 @@ class _Planner:
     def _reserve(self, queue: Queue, worker: Worker) -> bool:
         """Reserve this worker and a gang's others, unless the item can have room by cheaper stops elsewhere."""
         search = RoomSearch(self._snapshot, queue)
-        if self._snapshot.quota_left(queue) < 1 or (here := search.on(worker)) is None:
+        if self._snapshot.quota_left(queue) < 1 or (here := search.on(worker) or search.behind_gangs(worker)) is None:
             return False
         openings = [here]
         if queue.members > 1:
@@ -283,7 +289,7 @@ class _Planner:
             return False
         if not queue.key.copy_of and self._snapshot.quota_left(queue, is_reserved=reservation is not None) < 1:
             return False
-        return claimer.can_start(queue, is_reserved=reservation is not None and claimer.name in reservation.workers)
+        return claimer.can_start(queue, reservation)
 
     def _start(self, queue: Queue, reservation: Reservation | None = None) -> bool:
         """Give the claiming worker an item that fits there. Return False if a gang's other members are not ready."""
@@ -297,7 +303,7 @@ class _Planner:
             ready = [
                 worker
                 for worker in (snapshot.fleet[name] for name in names if name != self._claimer.name)
-                if _has_asked_since(worker, queue) and worker.can_start(queue, is_reserved=bool(held))
+                if _has_asked_since(worker, queue) and worker.can_start(queue, reservation)
             ]
             if len(ready) + 1 < queue.members or snapshot.quota_left(queue, is_reserved=bool(held)) < queue.members:
                 return False

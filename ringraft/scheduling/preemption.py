@@ -16,7 +16,7 @@ from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpus_of
 from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, SOURCE, Account
-from ringraft.scheduling.workers import Worker
+from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import need_of
 from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.reservations import has_checkpoint, is_preemptible
@@ -77,8 +77,25 @@ class RoomSearch:
             if worker.is_kept_from(self._queue):
                 return None
             return self._opening(worker, None) if worker.admits(self._queue) else self._by_preemption(worker)
+        if (gang := worker.gang_before(self._queue, self._reservation)) is not None:
+            return self._by_preemption(worker) or self._behind(gang, worker)
         # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
         return self._opening(worker, self._reservation.first_log_ms) or self._opening(worker, 0)
+
+    def behind_gangs(self, worker: Worker) -> Opening | None:
+        """Return an opening for a job on a worker that only waiting gangs keep from it.
+
+        Gangs can have reserved all workers, and smaller jobs would otherwise always get the room that they leave.
+        """
+        holds = worker.blocking_holds(self._queue)
+        if self._queue.is_single_job and holds and all(hold.queue.members > 1 for hold in holds):
+            return self._behind(holds[0], worker)
+        return None
+
+    def _behind(self, gang: Hold, worker: Worker) -> Opening | None:
+        if self._opening(worker, None) is None:
+            return None
+        return Opening(worker, awaits=int(Length.JOB), age_ms=self._snapshot.log_ms - gang.reservation.first_log_ms)
 
     def _by_preemption(self, worker: Worker) -> Opening | None:
         """Return an opening on a worker that is reserved for less urgent work, which may not preempt the jobs there.

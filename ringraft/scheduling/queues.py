@@ -137,6 +137,10 @@ class Queue:
         return priority_at(self.place)
 
     @property
+    def is_single_job(self) -> bool:
+        return self.members == 1 and self.kind.length is Length.JOB
+
+    @property
     def is_loop_step(self) -> bool:
         """Whether it has a loop's trainings or matches, which go before that loop's self-play."""
         return is_loop(self.key.source) and self.key.shape.work_type != SELFPLAY

@@ -46,7 +46,8 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
 def _rejection(queue: Queue, worker: Worker) -> str | None:
     if not worker.suits(queue):
         return KEPT
-    if worker.can_start(queue) or (worker.room.fits(queue.kind.demand) and _holds_of(queue, worker.holds)):
+    is_next = any(worker.gang_before(*hold) is None for hold in _holds_of(queue, worker.holds))
+    if worker.can_start(queue) or (worker.room.fits(queue.kind.demand) and is_next):
         return None
     if worker.room.fits(queue.kind.demand):
         return GANG if worker.holds and worker.holds[0].queue.members > 1 else RESERVED
@@ -102,7 +103,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             name = _names(snapshot, [worker.name])
             return f"{name} keeps its room while {loop_id} is between two stages: wait, or pause that loop"
         if not worker.admits(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
-            hold = next(one for one in worker.holds if one.reservation.awaits)
+            hold = worker.blocking_holds(queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
     if why := next(_engine_reasons(snapshot, queue, workers), None):
         return why
@@ -144,6 +145,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         if all(_is_told_to_stop(snapshot, victim) for victim in victims):
             return f"{message}: it waits for {names} to exit, which can take the stage's grace_s"
         return f"{message}: it takes the place of {names} at the next report or renewal"
+    if (gang := snapshot.fleet[reservation.workers[0]].gang_before(queue, reservation)) is not None:
+        return f"{message}, but first {about_reservation(snapshot, gang, gang.reservation.item)}"
     if not reservation.awaits:
         return f"{message}, and it starts at the next claim"
     message += ", and wait" if queue.members > 1 else ", and waits"
@@ -189,7 +192,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                 yield "it waits for its loop's running items, because stopping an engine would lose more"
             elif shares.harm_of_stop(queue, engine.account) is None:
                 own, rival = rivals_of(taker, engine.account)
-                excess_ms = shares.lead_over(own, rival) - shares.lead_allowed_ms(queue, engine.account)
+                excess_ms = snapshot.memory.ledger.lead_over(own, rival) - shares.lead_allowed_ms(queue, engine.account)
                 rate = shares.standing(rival)[0] - shares.held[own] / shares.weights.get(own, 1)
                 if excess_ms <= 0 or math.isinf(excess_ms) or rate <= 0:
                     yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
@@ -275,7 +278,7 @@ def _compare(snapshot: Snapshot, own: Account, rival: Account) -> str:
     verb = "holds or has reserved" if reserving & {own, rival} else "holds"
     message = f"{_name(own)} {verb} {round(held[own], 2):g} of the {own[0].upper()}s"
     message += f" and {_name(rival)} {round(held[rival], 2):g}"
-    if snapshot.shares.lead_over(own, rival) > 0:
+    if snapshot.memory.ledger.lead_over(own, rival) > 0:
         message += f", and {_name(own)} has had more for its weight"
     return message + _advice(own)
 

@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from ringraft.scheduling.usage import Account
-from ringraft.state.matching import WHOLE_GPU, Load, need_of, unpack_map
+from ringraft.state.matching import WHOLE_GPU, Load, may_take_rarer_gpu, need_of, unpack_map
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import NO_SHARED_GPU
 from ringraft.state.records import Item
@@ -109,6 +109,9 @@ class Room:
             return True
         if self.has_resources(large):
             return self.slots <= 0 or small.work_type == large.work_type
+        if small.has_gpu and large.has_gpu:
+            if may_take_rarer_gpu(small.requirements, large.requirements, self.capabilities, COMMAND_VERSION):
+                return True
         room.load.add(large.requirements)
         # A shared GPU that is refilled never becomes free, so a fraction counts as a whole GPU.
         return not room.load.leaves_room(small.requirements, self.capabilities, COMMAND_VERSION, NO_SHARED_GPU)

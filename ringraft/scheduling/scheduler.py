@@ -13,7 +13,7 @@ from ringraft.scheduling.plan import Plan, plan
 from ringraft.scheduling.preemption import taker_of_lease
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
-from ringraft.scheduling.shares import account_beside
+from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
 from ringraft.scheduling.workers import OPEN_CLAIM_MS, EngineReport, OpenClaim
@@ -123,7 +123,7 @@ class Scheduler:
         memory = self.memory
         memory.proposals.append(Proposal(workers, Counter(queue.key for queue in starts), log_ms))
         for queue, count in Counter(starts).items():
-            memory.ledger.note_start(queue.kind.account, queue.size, count)
+            memory.ledger.note_start(queue.kind.account, queue.kind.size, queue.members, count)
             memory.waiting_since_ms.pop(queue.key, None)
             memory.trainer_unready_since_ms.pop(queue.key, None)
         for name in workers:
@@ -203,6 +203,8 @@ class Scheduler:
         self.memory.rounds += 1
         self._hung = [item.spec.id for item in copies.hung_without_copy(tables, log_ms)]
         snapshot, ledger = self._snapshot(tables, log_ms), self.memory.ledger
+        for account in snapshot.shares.weights:
+            ledger.note_weight(account, set_weight_of(tables, account))
         self._adopt(snapshot, plan(snapshot))
         ledger.forget_idle()
         commands = [*upgrade.free_kept_items(tables, log_ms), *self.unlogged_reservations(tables)]

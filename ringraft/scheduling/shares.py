@@ -8,6 +8,7 @@ Each stop of an engine loses a warm-up. So what cannot be divided goes to an eng
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from enum import IntEnum
@@ -28,6 +29,8 @@ PATIENCE_MS: Final = HOUR_MS
 """An account's first item goes before other accounts once its own later work has passed it for this long."""
 FIRST_PATIENCE_MS: Final = 60_000
 """The same for a gang, if only smaller items have put the account ahead. Those may have had mere leftovers."""
+PAYBACK_MS: Final = 60_000
+"""Beside large items, a debt of one GPU for this long counts as holding one. Beside engines, it takes a turn."""
 ROUNDING: Final = 1e-6
 
 
@@ -46,6 +49,7 @@ class Shares:
 
     def __init__(self, tables: Tables, ledger: Ledger, sources: Collection[Account], log_ms: int) -> None:
         self._tables, self._usage, self._log_ms = tables, ledger.accounts, log_ms
+        self._ledger = ledger
         self.weights = weights_of(tables, sources)
         self.held: defaultdict[Account, float] = defaultdict(float)
         self._awaited: defaultdict[Account, float] = defaultdict(float)
@@ -53,6 +57,13 @@ class Shares:
         self.engines = Counter[Account]()
         self._running = Counter[Kind]()
         self._playing = Counter[Account]()
+        self._play_priorities: dict[Account, int] = {}
+
+    def note_waiting(self, queue: Queue) -> None:
+        """A running engine has the priority of the items that it would go on with."""
+        if queue.kind.length is Length.ENGINE:
+            account = _ranked_as(queue.kind.account)
+            self._play_priorities[account] = max(queue.priority, self._play_priorities.get(account, 0))
 
     def add(self, kind: Kind, leases: int, *, is_awaited: bool = False) -> None:
         for level in levels_of(kind.account):
@@ -109,7 +120,7 @@ class Shares:
 
         largest = max(head.size for head in heads.values())
         turn = TURN_WARM_UPS * largest / min(self.weights[account] for account in heads)
-        leads_ms = {account: self._usage[account].lead_ms for account in heads}
+        leads_ms = self._ledger.leads_among(heads)
         for account, head in heads.items():
             if head.kind.length is Length.ENGINE:
                 leads_ms[account] += turn * self.warm_up_ms(head.kind.account)
@@ -143,21 +154,24 @@ class Shares:
         return {account for account in heads if lacking[account] + largest - sizes[account] <= ROUNDING}
 
     def _held_with_debts(self, siblings: Collection[Account]) -> dict[Account, float]:
-        """An account whose large items have put it ahead counts as holding more, until it has paid that back.
+        """An account that is ahead counts as holding more, until it has paid that back.
 
-        So does any that is far ahead. Where shares are not whole GPUs, it could otherwise always get the odd one.
+        Large items leave large differences, which are paid back quickly. Otherwise a debt counts for one GPU at most:
+        where shares are not whole GPUs, the same account could always get the odd one.
         """
-        least_ms, period_ms = min(self._usage[account].lead_ms for account in siblings), self._payback_ms(siblings)
+        leads_ms = self._ledger.leads_among(siblings)
+        least_ms = min(leads_ms.values())
+        largest, turn_ms = max(self._usage[account].largest for account in siblings), self._turn_ms(siblings)
         held = {}
         for account in siblings:
-            usage = self._usage[account]
-            debt = (usage.lead_ms - least_ms) * self.weights.get(account, 1) // period_ms
-            debt_max = 1 if debt > 1 else 0
-            held[account] = self.held[account] + min(debt, max(debt_max, 2 * (usage.largest - 1)))
+            debt_ms = (leads_ms[account] - least_ms) * self.weights.get(account, 1)
+            beside_large = min(debt_ms // max(PAYBACK_MS, turn_ms), 2 * (largest - 1))
+            is_far_ahead = debt_ms >= 2 * max(PATIENCE_MS, turn_ms)
+            held[account] = self.held[account] + max(beside_large, int(is_far_ahead))
         return held
 
-    def _payback_ms(self, siblings: Collection[Account]) -> int:
-        return max(PATIENCE_MS, TURN_WARM_UPS * max(self._usage[account].warm_up_ms for account in siblings))
+    def _turn_ms(self, siblings: Collection[Account]) -> int:
+        return TURN_WARM_UPS * max(self._usage[account].warm_up_ms for account in siblings)
 
     def _waits_behind_own_play(self, head: Queue) -> bool:
         return head.is_loop_step and self._playing[head.kind.account] > 0 and not self.is_running(head)
@@ -181,11 +195,14 @@ class Shares:
         if taker == victim:
             return Harm.NONE if queue.is_loop_step else None
         own, other = rivals_of(taker, victim)
-        if len(own) == SOURCE and not is_loop(queue.key.source) and (order := _order_of(self._tables, victim)):
-            if queue.priority != order.priority:
-                return Harm.NONE if queue.priority > order.priority else None
+        if len(own) == SOURCE:
+            priority = self._play_priorities.get(_ranked_as(own), queue.priority)
+            order = _order_of(self._tables, victim)
+            rival_priority = self._play_priorities.get(_ranked_as(other), priority if order is None else order.priority)
+            if priority != rival_priority:
+                return Harm.NONE if priority > rival_priority else None
 
-        lead_ms, payback_ms = self.lead_over(own, other), self._payback_ms((own, other))
+        lead_ms, payback_ms = self._ledger.lead_over(own, other), max(PATIENCE_MS, self._turn_ms((own, other)))
         if lead_ms > self.lead_allowed_ms(queue, victim):
             # The account may still exchange room that it holds for room that suits this item.
             is_affordable = lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
@@ -199,10 +216,6 @@ class Shares:
         )
         keeps_share = self.held[other] - queue.kind.size >= share - ROUNDING
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
-
-    def lead_over(self, own: Account, other: Account) -> float:
-        rival = self._usage[other]
-        return self._usage[own].lead_ms - rival.lead_ms - rival.earlier_leads_ms.get(own, 0)
 
     def lead_allowed_ms(self, queue: Queue, victim: Account) -> float:
         """Return the greatest lead over the victim with which the queue's account may stop one of its engines."""
@@ -236,6 +249,11 @@ def rivals_of(one: Account, other: Account) -> tuple[Account, Account]:
     return next(pair for pair in zip(levels_of(one), levels_of(other), strict=True) if pair[0] != pair[1])
 
 
+def _ranked_as(source: Account) -> Account:
+    """A variant's loops all have the priority of the most urgent one."""
+    return source[:KIND] if is_loop(source[-1]) else source
+
+
 def _with_top_priority(heads: Mapping[Account, Queue]) -> dict[Account, Queue]:
     """Within one work type and variant, priority decides. Loops rank alike, and queued items go before campaigns."""
     of_loops = max((head.priority for head in heads.values() if is_loop(head.key.source)), default=0)
@@ -253,6 +271,18 @@ def _order_of(tables: Tables, source: Account) -> CampaignOrder | None:
     return None if campaign is None else campaign.order
 
 
+def set_weight_of(tables: Tables, account: Account) -> float:
+    """Return the weight that users have set. The default is 1."""
+    if len(account) == SUBMITTER:
+        return (share_of(tables, account[-1], "weight") or WEIGHT_DEFAULT) / WEIGHT_DEFAULT
+    if len(account) == SOURCE:
+        order = _order_of(tables, account)
+        return 1 if order is None else order.share / WEIGHT_DEFAULT
+    work_type, _, variant = account[-1].partition("/")
+    keys = (("type", work_type), ("config", variant))
+    return math.prod(tables.weights[key].weight / WEIGHT_DEFAULT for key in keys if key in tables.weights)
+
+
 def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, float]:
     """Return the weight in force of these accounts and of those above them. The default is 1.
 
@@ -262,16 +292,11 @@ def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, fl
     with_factors: defaultdict[Account, dict[Account, float]] = defaultdict(dict)
     for source in sources:
         submitter, kind = source[:SUBMITTER], source[:KIND]
-        order = _order_of(tables, source)
-        weights[source] = 1 if order is None else order.share / WEIGHT_DEFAULT
+        weights[source] = set_weight_of(tables, source)
         if kind in weights:
             continue
-        weights[submitter] = (share_of(tables, submitter[-1], "weight") or WEIGHT_DEFAULT) / WEIGHT_DEFAULT
+        weights[submitter], weights[kind] = set_weight_of(tables, submitter), set_weight_of(tables, kind)
         work_type, _, variant = kind[-1].partition("/")
-        weights[kind] = 1
-        for key in (("type", work_type), ("config", variant)):
-            if key in tables.weights:
-                weights[kind] *= tables.weights[key].weight / WEIGHT_DEFAULT
         if tables.factors and (variant or source[-1]):
             with_factors[submitter][kind] = weight_of(tables, "type", work_type) * weight_of(tables, "config", variant)
     for computed in with_factors.values():

@@ -80,6 +80,7 @@ class Snapshot:
         for kind, count in self._leases.items():
             self.shares.add(kind, count)
         for key, queue in self.queues.items():
+            self.shares.note_waiting(queue)
             is_served = self.shares.is_running(queue)
             queue.since_log_ms = log_ms if is_served else memory.waiting_since_ms.get(key, log_ms)
             queue.is_restricted = queue.members > 1

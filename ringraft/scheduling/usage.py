@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Collection, Iterable, Mapping, Set
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -36,6 +36,7 @@ IDLE_ACCOUNTS_MAX: Final = 64
 START_MS: Final = 10
 """What a start counts for, so that items which end between two passes are not free."""
 RECORDED_MAX: Final = 256
+EARLIER_LEADS_MAX: Final = 8
 
 
 @lru_cache(maxsize=8192)
@@ -50,7 +51,7 @@ class Usage:
     recent_ms: float = 0.0
     """All that it has held, with a half-life of ``RECENT_HALF_LIFE_MS``."""
     largest: int = 0
-    """The size of its largest item since it last had no lead."""
+    """The GPUs or CPUs that its largest item has touched, since it last had no lead."""
     warm_up_ms: int = 0
     """What a stop of one of its engines loses; 0 until one has reported."""
     started_log_ms: int = 0
@@ -58,6 +59,7 @@ class Usage:
     """When it last started an item, and when it last had any work."""
     earlier_leads_ms: dict[Account, float] = field(default_factory=dict)
     """What is left of its siblings' leads from before it had work. They owe that to others, and not to it."""
+    set_weight: float = 0.0
 
 
 class Holdings(NamedTuple):
@@ -73,7 +75,11 @@ class Ledger:
     def __init__(self, recorded: Iterable[AccountUsage] = (), log_ms: int = 0) -> None:
         self.accounts: defaultdict[Account, Usage] = defaultdict(Usage)
         for one in recorded:
-            self.accounts[one.account] = Usage(one.lead_ms, one.recent_ms, one.largest, one.warm_up_ms, 0, log_ms)
+            usage = self.accounts[one.account] = Usage(
+                one.lead_ms, one.recent_ms, one.largest, one.warm_up_ms, 0, log_ms
+            )
+            usage.earlier_leads_ms = {(*one.account[:-1], name): lead_ms for name, lead_ms in one.earlier_leads_ms}
+        self._drop_leads_of_unknown()
         self.holdings = Holdings()
         self._log_ms = log_ms
 
@@ -81,15 +87,47 @@ class Ledger:
         """Return the accounts that matter most: submitters first, and then by their usage."""
         ranked = sorted(self.accounts.items(), key=lambda entry: (len(entry[0]), -entry[1].recent_ms))
         return tuple(
-            AccountUsage(account, round(usage.lead_ms), round(usage.recent_ms), usage.largest, usage.warm_up_ms)
+            AccountUsage(
+                account,
+                round(usage.lead_ms),
+                round(usage.recent_ms),
+                usage.largest,
+                usage.warm_up_ms,
+                tuple((one[-1], round(lead_ms)) for one, lead_ms in usage.earlier_leads_ms.items()),
+            )
             for account, usage in ranked[:RECORDED_MAX]
         )
 
-    def note_start(self, account: Account, size: float, count: int) -> None:
-        self._charge(account, count * size * START_MS)
+    def lead_over(self, own: Account, other: Account) -> float:
+        """Return how much more an account has had than a sibling, since both have had work."""
+        mine, theirs = self.accounts[own], self.accounts[other]
+        return mine.lead_ms + mine.earlier_leads_ms.get(other, 0) - theirs.lead_ms - theirs.earlier_leads_ms.get(own, 0)
+
+    def leads_among(self, siblings: Collection[Account]) -> dict[Account, float]:
+        """Return each one's mean of ``lead_over`` against all of these, plus a constant."""
+        leads_ms = {account: self.accounts[account].lead_ms for account in siblings}
+        for account in siblings:
+            for other, earlier_ms in self.accounts[account].earlier_leads_ms.items():
+                if other in leads_ms:
+                    leads_ms[account] += earlier_ms / len(siblings)
+                    leads_ms[other] -= earlier_ms / len(siblings)
+        return leads_ms
+
+    def note_weight(self, account: Account, set_weight: float) -> None:
+        """When a user changes a weight, the account and its siblings start level. Their leads were for the old one."""
+        if self.accounts[account].set_weight not in (0, set_weight):
+            for sibling in self._siblings_of(account):
+                self.accounts[sibling].lead_ms, self.accounts[sibling].earlier_leads_ms = 0.0, {}
+        self.accounts[account].set_weight = set_weight
+
+    def _siblings_of(self, account: Account) -> list[Account]:
+        return [one for one in self.accounts if one[:-1] == account[:-1]]
+
+    def note_start(self, account: Account, size: float, members: int, count: int) -> None:
+        self._charge(account, count * members * size * START_MS)
         for level in levels_of(account):
             usage = self.accounts[level]
-            usage.started_log_ms, usage.largest = self._log_ms, max(usage.largest, math.ceil(size))
+            usage.started_log_ms, usage.largest = self._log_ms, max(usage.largest, members * math.ceil(size))
 
     def note_stop(self, taker: Account, victim: Account, lost_ms: float) -> None:
         """Count what a stop loses as the usage of the work that takes the place, and not as that of its victim."""
@@ -106,11 +144,10 @@ class Ledger:
         for account in self.holdings.weights:
             usage = self.accounts[account]
             if self._log_ms - usage.active_log_ms >= GAP_MS:
-                usage.earlier_leads_ms = {one: math.inf for one in self.accounts if one[:-1] == account[:-1]}
-            if usage.earlier_leads_ms:
-                usage.earlier_leads_ms = self._leads_left(usage)
+                self._note_arrival(account)
             usage.active_log_ms = self._log_ms + elapsed_ms
         self._log_ms += elapsed_ms
+        debts_ms = self._debts_of_newcomers(elapsed_ms)
         recent_part, lead_part = 0.5 ** (elapsed_ms / RECENT_HALF_LIFE_MS), 0.5 ** (elapsed_ms / LEAD_HALF_LIFE_MS)
         families: defaultdict[Account, dict[Account, Usage]] = defaultdict(dict)
         for account, usage in self.accounts.items():
@@ -119,23 +156,45 @@ class Ledger:
             families[account[:-1]][account] = usage
         for siblings in families.values():
             self._advance_leads(siblings, elapsed_ms)
+        for (own, other), debt_ms in debts_ms.items():
+            # An earlier lead shrinks as it is paid back to others, or the newcomer would come to owe it.
+            earlier_ms = self.accounts[own].earlier_leads_ms
+            earlier_ms[other] -= max(0.0, self.lead_over(own, other) - debt_ms)
+            if earlier_ms[other] < 1:
+                del earlier_ms[other]
 
-    def _leads_left(self, usage: Usage) -> dict[Account, float]:
-        return {
-            account: min(earlier_ms, lead_ms)
-            for account, earlier_ms in usage.earlier_leads_ms.items()
-            if account in self.accounts and (lead_ms := self.accounts[account].lead_ms - usage.lead_ms) > 0
-        }
+    def _note_arrival(self, account: Account) -> None:
+        earlier_ms = self.accounts[account].earlier_leads_ms
+        for other in self._siblings_of(account):
+            if (lead_ms := self.lead_over(other, account)) > 0:
+                earlier_ms[other] = earlier_ms.get(other, 0) + lead_ms
+        for other in sorted(earlier_ms, key=earlier_ms.__getitem__)[:-EARLIER_LEADS_MAX]:
+            del earlier_ms[other]
+
+    def _debts_of_newcomers(self, elapsed_ms: int) -> dict[tuple[Account, Account], float]:
+        """Return the most that each account can owe, after this time, to each sibling with an earlier lead."""
+        debts_ms = {}
+        for own, usage in self.accounts.items():
+            for other in usage.earlier_leads_ms:
+                taken_ms = self._used_ms(own, elapsed_ms) if other in self.holdings.waiting else 0
+                debt_ms = self.lead_over(own, other) + taken_ms - self._used_ms(other, elapsed_ms)
+                debts_ms[own, other] = max(0.0, debt_ms) if self._is_active(other) else 0.0
+        return debts_ms
+
+    def _used_ms(self, account: Account, elapsed_ms: int) -> float:
+        return self.holdings.held.get(account, 0) * elapsed_ms / self.holdings.weights.get(account, 1)
+
+    def _is_active(self, account: Account) -> bool:
+        return self._log_ms - self.accounts[account].active_log_ms < GAP_MS
 
     def _advance_leads(self, siblings: Mapping[Account, Usage], elapsed_ms: int) -> None:
         if len(siblings) == 1:
             next(iter(siblings.values())).lead_ms = 0.0
             return
-        held, weights, waiting = self.holdings
         before = {account: usage.lead_ms for account, usage in siblings.items()}
-        used = {account: held.get(account, 0) * elapsed_ms / weights.get(account, 1) for account in siblings}
+        used = {account: self._used_ms(account, elapsed_ms) for account in siblings}
         after, repaid_ms = before, max(used.values())
-        if waiters := siblings.keys() & waiting:
+        if waiters := siblings.keys() & self.holdings.waiting:
             least_before = min(before[account] for account in waiters)
             progress = min(before[account] + used[account] for account in waiters) - least_before
             # Nobody falls further behind the waiting account that has had least.
@@ -144,7 +203,7 @@ class Ledger:
                 for account, lead_ms in before.items()
             }
             repaid_ms = 0.0
-        active = {account for account, usage in siblings.items() if self._log_ms - usage.active_log_ms < GAP_MS}
+        active = set(filter(self._is_active, siblings))
         least = min((after[account] for account in active), default=0.0) + repaid_ms
         for account, usage in siblings.items():
             usage.lead_ms = max(0.0, after[account] - (least if account in active else max(0.0, least)))
@@ -157,3 +216,9 @@ class Ledger:
         for position, account in enumerate(idle):
             if position >= IDLE_ACCOUNTS_MAX or self._log_ms - self.accounts[account].active_log_ms > FORGOTTEN_MS:
                 del self.accounts[account]
+        self._drop_leads_of_unknown()
+
+    def _drop_leads_of_unknown(self) -> None:
+        for usage in self.accounts.values():
+            for other in [one for one in usage.earlier_leads_ms if one not in self.accounts]:
+                del usage.earlier_leads_ms[other]

@@ -230,7 +230,7 @@ class Worker:
 
     # -- its reservations --------------------------------------------------------------------------------------
 
-    def can_start(self, queue: Queue, *, is_reserved: bool = False) -> bool:
+    def can_start(self, queue: Queue, reservation: Reservation | None = None) -> bool:
         """Return whether the queue's first item fits now, and takes nothing that is reserved for another."""
         demand = queue.kind.demand
         if not self.room.fits(demand):
@@ -239,7 +239,9 @@ class Worker:
             room, _ = self.future(hold)
             if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand):
                 return False
-        return is_reserved or (self.admits(queue) and not self.is_kept_from(queue))
+        if reservation is not None and self.name in reservation.workers:
+            return self.gang_before(queue, reservation) is None
+        return self.admits(queue) and not self.is_kept_from(queue)
 
     def is_kept_from(self, queue: Queue) -> bool:
         """Return whether the queue's first item would take the room of a loop's next stage."""
@@ -251,20 +253,31 @@ class Worker:
         return self.room.fits(kept) and self.room.fits(demand) and self.room.would_delay(demand, kept)
 
     def admits(self, queue: Queue) -> bool:
-        """Return whether the reservations that still wait here let the queue's first item pass.
+        return not self.blocking_holds(queue)
 
-        It may if it should end before what they wait for (*backfill*), or has the same owner and a higher priority.
-        """
-        for large, reservation in self.holds:
-            if not reservation.awaits:
-                continue
-            if large is queue:
-                return False
-            is_more_urgent = queue.kind.account[1:] == large.kind.account[1:] and queue.priority > large.priority
-            is_more_urgent = is_more_urgent and not queue.key.source
-            if queue.kind.length >= reservation.awaits and not is_more_urgent and self.would_delay(queue, large):
-                return False
-        return True
+    def blocking_holds(self, queue: Queue) -> list[Hold]:
+        """Return the reservations that still wait here, and do not let the queue's first item pass."""
+        return [hold for hold in self.holds if hold.reservation.awaits and not self._may_pass(queue, hold)]
+
+    def _may_pass(self, queue: Queue, hold: Hold) -> bool:
+        """It may if it should end before the awaited work (*backfill*), or has the same owner and a higher priority."""
+        large, reservation = hold
+        if large is queue:
+            return False
+        if (
+            queue.kind.account[1:] == large.kind.account[1:]
+            and queue.priority > large.priority
+            and not queue.key.source
+        ):
+            return True
+        return queue.kind.length < reservation.awaits or not self.would_delay(queue, large)
+
+    def gang_before(self, queue: Queue, reservation: Reservation) -> Hold | None:
+        """Return the earlier gang behind which a job has reserved this worker."""
+        if not reservation.awaits or not queue.is_single_job:
+            return None
+        gangs = (hold for hold in self.blocking_holds(queue) if hold.queue.members > 1)
+        return next((hold for hold in gangs if hold.reservation.first_log_ms <= reservation.first_log_ms), None)
 
     def would_delay(self, small: Queue, large: Queue) -> bool:
         """Return whether one queue's first item would make that of another start later here."""

@@ -219,6 +219,12 @@ def _bounded(amount: Any) -> float:
     return min(amount, AMOUNT_MAX) if amount is not None and amount > 0 else 0
 
 
+def may_take_rarer_gpu(requirements: bytes, other: bytes, capabilities: bytes, version: int) -> bool:
+    """Whether an item may run both on a GPU that another one could use, and on one that it could not."""
+    own, others = _gpus_for(requirements, capabilities, version), _gpus_for(other, capabilities, version)
+    return bool(own & others and own & ~others)
+
+
 class Load:
     """The resources used by all leases of one node."""
 

@@ -2,11 +2,13 @@
 
 from dataclasses import replace
 
+import msgpack
 import pytest
 
-from chaos.sim.scheduling.run import Run
+from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.state import commands as ops
+from ringraft.state.records import CampaignOrder
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.waiting.stuck import why_waits
 
@@ -43,6 +45,7 @@ def why(run):
 
 LARGE_JOB_WAITS = [long_job("bob", model="A100"), job("alice", 4, priority=50, from_ms=1), job("bob", model="A100")]
 CASES = {
+    "a job for one of a machine's two models": ([Machine(4, "A100,H100")], [BACKLOG, job("bob", model="H100")]),
     "a CPU job, at a quota": ([FOUR], [BACKLOG, job("alice", 0)], (), quota("alice", 2)),
     "a job for another worker, at a quota": (
         [FOUR, H100],
@@ -140,3 +143,46 @@ def test_a_submitters_loops_share_the_time_of_its_one_lease():
     loops = [Loop("short", 5 * MINUTE_MS), Loop("long", 30 * MINUTE_MS)]
     used_ms = played([TWO], [], loops, quota("", 1)).history.gpu_ms
     assert min(used_ms[loop] for loop in loops) > 2 * HOUR_MS
+
+
+@pytest.mark.parametrize("gpus", [1, 2])
+def test_a_newcomer_gets_only_half_although_somebody_has_long_waited_for_other_hardware(gpus):
+    new = Jobs("carol", HOUR_MS // 4, model="A100", from_ms=12 * HOUR_MS)
+    others = [long_job("bob", model="H100"), job("eve", model="H100"), replace(BACKLOG, model="A100")]
+    run = played([Machine(gpus), H100], [*others, new], hours=24, faults=[(14 * HOUR_MS, "leader")])
+    assert 0.45 < run.history.gpu_ms[new] / (gpus * 12 * HOUR_MS) < 0.55
+
+
+def test_a_raised_weight_counts_at_once():
+    jobs = [Jobs("alice", 3 * HOUR_MS, weight=1), Jobs("bob", HOUR_MS, from_ms=1)]
+    run = played([ONE], jobs, hours=24, later_commands=[(4 * HOUR_MS, ops.SetShares((("alice", "weight", 100),)))])
+    assert run.history.gpu_ms[jobs[0]] > 18 * HOUR_MS
+
+
+def test_one_worker_with_many_slots_does_not_make_fractions_cheap_on_all():
+    run = played([Machine(8, slots=8), Machine(1, slots=4)], [Jobs("bob", HOUR_MS, 0.25)], ENGINES, hours=12)
+    assert run.history.gpu_ms[ENGINES[0]] > 42 * HOUR_MS
+
+
+@pytest.mark.parametrize("hours", [4, 9])
+def test_a_large_job_reserves_a_worker_behind_a_gang(hours):
+    blocker, small = Jobs("eve", 6 * HOUR_MS, model="H100", count=1), replace(BACKLOG, from_ms=2)
+    gang, large = job("bob", members=2, from_ms=1), job("carol", 4)
+    run = played([FOUR, H100], [blocker, gang, small, large], hours=hours)
+    if hours == 4:
+        work_id = next(name for name, work in run.waiting.items() if work == large)
+        assert "w1 is reserved for it, but first w1, w2 are reserved for job-" in run.leader.why(work_id)
+    else:
+        assert [lease.work for lease in run.history.starts if lease.work in (gang, large)] == [gang, gang, large]
+
+
+@pytest.mark.parametrize("priorities", [(90,), (50, 90), (10, 50)])
+def test_a_loop_and_campaigns_with_other_priorities_do_not_stop_each_other_in_a_circle(priorities):
+    config = msgpack.packb({"board_type": "game"})
+    order = CampaignOrder("selfplay", config=config, class_key="game_2p", item_units=10, requirements=requirements(1))
+    campaigns = [
+        (number * HOUR_MS, ops.CreateCampaign(campaign_id=f"c{number}", order=replace(order, priority=priority)))
+        for number, priority in enumerate(priorities, 1)
+    ]
+    stops = played([FOUR], [], ENGINES, later_commands=campaigns).history.stops
+    assert stops and max(stop.at_ms for stop in stops) < 3 * HOUR_MS

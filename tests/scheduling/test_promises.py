@@ -143,3 +143,9 @@ def test_a_gang_starts_soon_although_leftover_gpus_have_put_its_owner_ahead():
 @pytest.mark.parametrize("seed", [9218, 9282, 9458])
 def test_a_lead_from_long_jobs_or_from_an_odd_gpu_is_evened_out(seed):
     assert Checker(draw(seed, machines_max=6), seed).check() == {}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [9456, 9484, 20158])
+def test_jobs_for_whole_machines_get_their_share_beside_gangs_and_small_jobs(seed):
+    assert Checker(draw(seed, machines_max=6), seed).check() == {}

@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import count
+from itertools import count, cycle, islice
 from typing import Final, NamedTuple
 
 import msgpack
@@ -128,6 +128,8 @@ class Run:
             self._after(jobs.from_ms, partial(self._submit, jobs))
         for loop in world.loops:
             self._after(loop.from_ms, partial(self._start_loop, loop))
+        for at_ms, command in world.later_commands:
+            self._after(at_ms, partial(self.leader.do, command))
         for at_ms, fault in world.faults:
             self._after(at_ms, partial(self._inject, fault))
         self._tick()
@@ -159,7 +161,7 @@ class Run:
     def _add_machine(self, machine: Machine) -> None:
         name = f"w{next(self._numbers)}"
         self.machines[name], self.running[name] = machine, []
-        gpus = [{"name": machine.model, "vram_gb": 80}] * machine.gpus
+        gpus = [{"name": model, "vram_gb": 80} for model in islice(cycle(machine.model.split(",")), machine.gpus)]
         capabilities = msgpack.packb({"gpus": gpus, "cpus": machine.cpus})
         slots = self.slots_of(name)
         self.leader.do(ops.RegisterNode(name, 1, ("worker",), None, capabilities, (), __version__, OFFER, slots=slots))

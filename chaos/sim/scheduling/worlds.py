@@ -19,6 +19,7 @@ FAULTS: Final = ("loss", "drain", "limit", "leader")
 class Machine:
     gpus: int
     model: str = "A100"
+    """Or several with commas, which alternate."""
     slots: int = 0
     """By default enough for halves of all GPUs, and two more."""
     cpus: int = 2
@@ -75,6 +76,7 @@ class World:
     preempt_margin: int = 0
     commands: tuple[Op, ...] = ()
     """Quotas and limits, which are set at the start."""
+    later_commands: tuple[tuple[int, Op], ...] = ()
 
     @property
     def gpus(self) -> int:

@@ -780,6 +780,7 @@ class AccountUsage(NamedTuple):
     recent_ms: int
     largest: int
     warm_up_ms: int
+    earlier_leads_ms: tuple[tuple[str, int], ...] = ()
 
 
 @stored("ledger", since=13)
