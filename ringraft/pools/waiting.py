@@ -192,7 +192,7 @@ def _able(
     reserved = {name for one in tables.logged_reservations if one.queue.shape != shape for name in one.workers}
     for node in workers:
         name = node.node_id.lower()
-        is_busy = tables.is_busy(name) or name in reserved
+        is_busy = name in reserved or (tables.is_busy(name) and not (size > 1 and _has_room(tables, shape, node)))
         if (busy if is_busy else free) >= size or limit_of(tables, name, shape.work_type) == 0:
             continue
         if worker_refused_because(tables, shape, node) is not None:
@@ -202,3 +202,14 @@ def _able(
         # A pool's idle machine always counts: another one like it would be no better.
         free += not is_busy and (idle_ms < IGNORED_MS or name in tables.machines or size > 1)
     return busy, free
+
+
+def _has_room(tables: Tables, shape: ShapeKey, node: NodeRecord) -> bool:
+    """Whether a gang's member fits beside the worker's items."""
+    name, indexes = node.node_id.lower(), tables.indexes
+    limit, load = limit_of(tables, name, shape.work_type), indexes.loads.get(name)
+    if len(indexes.leases.get(name, ())) + len(indexes.copies.get(name, ())) >= (node.slots or 0):
+        return False
+    if limit is not None and indexes.held_types.get((name, shape.work_type), 0) >= limit:
+        return False
+    return load is None or load.leaves_room(requirements_of(tables, shape), node.capabilities, tables.version)

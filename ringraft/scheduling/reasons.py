@@ -8,11 +8,11 @@ from itertools import islice
 
 from ringraft.scheduling.plan import QUEUES_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, RoomSearch
-from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
+from ringraft.scheduling.usage import CPU, GPU, KIND, SOURCE, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect
 from ringraft.state.queue.scheduling.policy import OPERATOR
@@ -117,6 +117,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     for other in _earlier_queues(snapshot, queue):
         if other.kind.account != queue.kind.account:
             own, rival = rivals_of(queue.kind.account, other.kind.account)
+            are_loops = is_loop(queue.key.source) and is_loop(other.key.source)
+            if len(own) == SOURCE and other.priority > queue.priority and not are_loops:
+                return f"{message}, and {_outranked_by(rival)}"
             until = " until the engines are owed a long turn" if queue.kind.length is Length.ENGINE else ""
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
     awaited = {work_id for one in openings if one.awaits for work_id in _in_the_way(queue, one.worker, one.awaits)}
@@ -189,7 +192,10 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
             if queue.kind.account[0] == CPU and engine.account[0] == GPU:
                 yield "it needs no GPU, so it waits for room that no engine needs: raise worker.slots or add a worker"
             elif taker == engine.account:
-                yield "it waits for its loop's running items, because stopping an engine would lose more"
+                if queue.is_loop_step:
+                    yield "it waits for its loop's running items, because stopping an engine would lose more"
+            elif shares.priority_over(queue, engine.account) < 0:
+                yield f"no engine is stopped for it: {_outranked_by(engine.account)}"
             elif shares.harm_of_stop(queue, engine.account) is None:
                 own, rival = rivals_of(taker, engine.account)
                 excess_ms = snapshot.memory.ledger.lead_over(own, rival) - shares.lead_allowed_ms(queue, engine.account)
@@ -242,7 +248,7 @@ def why_loop_waits(snapshot: Snapshot, loop_id: str) -> str | None:
         waits = [hold.reservation.awaits for hold in holds]
         waits += [one.awaits for one in map(RoomSearch(snapshot, queue).on, workers) if one is not None]
         own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
-        if workers and min(waits, default=Length.JOB) > own_length:
+        if workers and min(waits, default=Length.JOB) > (own_length if running_types else 0):
             return f"its {work_type} waits for {_wanted_worker(snapshot, queue)}: {why_waits(snapshot, queue)}"
     return None
 
@@ -270,6 +276,10 @@ def _name(account: Account) -> str:
     if len(account) == SUBMITTER:
         return account[-1] or OPERATOR
     return account[-1].removesuffix("/") or "the queue"
+
+
+def _outranked_by(source: Account) -> str:
+    return f"{_name(source)} has work of the same variant with a higher priority; wait for its end, or stop it"
 
 
 def _compare(snapshot: Snapshot, own: Account, rival: Account) -> str:

@@ -195,12 +195,8 @@ class Shares:
         if taker == victim:
             return Harm.NONE if queue.is_loop_step else None
         own, other = rivals_of(taker, victim)
-        if len(own) == SOURCE:
-            priority = self._play_priorities.get(_ranked_as(own), queue.priority)
-            order = _order_of(self._tables, victim)
-            rival_priority = self._play_priorities.get(_ranked_as(other), priority if order is None else order.priority)
-            if priority != rival_priority:
-                return Harm.NONE if priority > rival_priority else None
+        if margin := self.priority_over(queue, victim):
+            return Harm.NONE if margin > 0 else None
 
         lead_ms, payback_ms = self._ledger.lead_over(own, other), max(PATIENCE_MS, self._turn_ms((own, other)))
         if lead_ms > self.lead_allowed_ms(queue, victim):
@@ -216,6 +212,14 @@ class Shares:
         )
         keeps_share = self.held[other] - queue.kind.size >= share - ROUNDING
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
+
+    def priority_over(self, queue: Queue, victim: Account) -> int:
+        """Return by how much the queue outranks an account's engines. Priority counts only within one variant."""
+        if queue.kind.account[1:KIND] != victim[1:KIND]:
+            return 0
+        priority = self._play_priorities.get(_ranked_as(account_beside(queue.kind.account, victim)), queue.priority)
+        order = _order_of(self._tables, victim)
+        return priority - self._play_priorities.get(_ranked_as(victim), priority if order is None else order.priority)
 
     def lead_allowed_ms(self, queue: Queue, victim: Account) -> float:
         """Return the greatest lead over the victim with which the queue's account may stop one of its engines."""

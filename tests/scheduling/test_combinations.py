@@ -7,6 +7,9 @@ import pytest
 
 from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
+from ringraft.pools.demand import RunTimes
+from ringraft.pools.waiting import Activity, survey
+from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.records import CampaignOrder
 from ringraft.state.training.campaigns import shape_of
@@ -27,6 +30,12 @@ def job(owner, gpus=1, **fields):
 
 def quota(submitter, leases):
     return ops.SetShares(((submitter, "leases", leases),))
+
+
+def campaign(priority):
+    config = msgpack.packb({"board_type": "game"})
+    order = CampaignOrder("selfplay", config=config, class_key="game_2p", item_units=10, requirements=requirements(1))
+    return ops.CreateCampaign(campaign_id=f"c{priority}", order=replace(order, priority=priority))
 
 
 def played(machines, jobs, loops=(), *commands, hours=5, report_ms=10 * MINUTE_MS, **fields):
@@ -178,11 +187,20 @@ def test_a_large_job_reserves_a_worker_behind_a_gang(hours):
 
 @pytest.mark.parametrize("priorities", [(90,), (50, 90), (10, 50)])
 def test_a_loop_and_campaigns_with_other_priorities_do_not_stop_each_other_in_a_circle(priorities):
-    config = msgpack.packb({"board_type": "game"})
-    order = CampaignOrder("selfplay", config=config, class_key="game_2p", item_units=10, requirements=requirements(1))
-    campaigns = [
-        (number * HOUR_MS, ops.CreateCampaign(campaign_id=f"c{number}", order=replace(order, priority=priority)))
-        for number, priority in enumerate(priorities, 1)
-    ]
+    campaigns = [(number * HOUR_MS, campaign(priority)) for number, priority in enumerate(priorities, 1)]
     stops = played([FOUR], [], ENGINES, later_commands=campaigns).history.stops
     assert stops and max(stop.at_ms for stop in stops) < 3 * HOUR_MS
+
+
+@pytest.mark.parametrize("loops", [ENGINES, [Loop("game")]])
+def test_a_loop_names_the_campaign_that_outranks_it(loops):
+    leader = played([TWO], [], loops, hours=2, later_commands=[(HOUR_MS, campaign(70))]).leader
+    reason = why_loop_waits(leader.scheduler.view(leader.tables, leader.now_ms), "loop-game")
+    assert "c70 has work of the same variant with a higher priority" in reason
+
+
+def test_a_pool_lacks_only_those_members_of_a_gang_that_have_no_room():
+    jobs = [long_job("alice", model="A100"), long_job("alice", model="H100"), job("bob", members=2)]
+    tables = played([TWO, H100], jobs, hours=2).leader.tables
+    [gang] = survey(tables, RunTimes(60), Activity(), {}, (), tables.wall_ms)
+    assert gang.missing(wait_s=10) == 1
