@@ -103,6 +103,8 @@ class _Planner:
                 for other in behind:
                     snapshot.release(other)  # It has not had its turn against the next gang.
                 continue
+            if self._has_lost_turn(hold):
+                continue
             after = self._renewed(queue, before, may_search=claimer is None and queue not in settled)
             if after is not None:
                 snapshot.hold(queue, after)
@@ -121,9 +123,21 @@ class _Planner:
             return self._would_preempt(queue, own)
 
         for queue in sorted(filter(outranks, self._snapshot.queues.values()), key=lambda one: one.place):
-            while queue.count > 0 and outranks(queue) and self._fits_claim(queue) and self._start(queue):
-                pass
+            while queue.count > 0 and outranks(queue) and self._fits_claim(queue):
+                if self._asking not in hold.reservation.workers and queue.members == 1:
+                    return True  # On other workers, that one needs a turn of its own.
+                if not self._start(queue):
+                    break
         return not self._fits_claim(own, hold.reservation)
+
+    def _has_lost_turn(self, hold: Hold) -> bool:
+        """Return whether its owner's more urgent items keep taking its room. It would only keep others from that."""
+        own, reservation = hold
+        if not reservation.awaits or self._claimer is None or self._claimer.name not in reservation.workers:
+            return False
+        urgent = (one for one in self._snapshot.queues.values() if one.outranks_own(own) and one.count > 0)
+        passing = (one for one in urgent if one in self._plan.starts or (one.count > 1 and self._fits_claim(one)))
+        return any(self._claimer.would_delay(one, own) for one in passing)
 
     def _would_preempt(self, urgent: Queue, queue: Queue) -> bool:
         """A job does not resume in a place that a waiting item would take from it at once."""
@@ -237,7 +251,9 @@ class _Planner:
     def _reserve(self, queue: Queue, worker: Worker) -> bool:
         """Reserve this worker and a gang's others, unless the item can have room by cheaper stops elsewhere."""
         search = RoomSearch(self._snapshot, queue)
-        if self._snapshot.quota_left(queue) < 1 or (here := search.on(worker) or search.behind_gangs(worker)) is None:
+        if self._snapshot.quota_left(queue) < 1 and (queue.awaiting or not queue.may_take_leases):
+            return False
+        if (here := search.on(worker) or search.behind_gangs(worker)) is None:
             return False
         openings = [here]
         if queue.members > 1:
@@ -331,7 +347,10 @@ class _Planner:
         if len(chosen) < queue.members or len(snapshot.holds) >= RESERVATIONS_MAX:
             return None
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
-        if queue.key.shape.gang_size and snapshot.quota_left(queue, is_reserved=True) < queue.members:
+        gang_size = queue.key.shape.gang_size
+        if gang_size and before is None and snapshot.quota_left(queue) < gang_size and snapshot.earlier_in_quota(queue):
+            return None
+        if chosen[0].lacks_lease or (gang_size and snapshot.quota_left(queue, is_reserved=True) < gang_size):
             awaits = int(Length.JOB)
         before = before or Reservation(queue.key, "", workers, log_ms, log_ms)
         has_moved = any(one.awaits and one.worker.name not in before.workers for one in chosen)
@@ -363,7 +382,7 @@ class _Planner:
 
 
 def _by_cost(opening: Opening) -> tuple[object, ...]:
-    return opening.cost, opening.worker.open_claim is None and not opening.stops
+    return opening.lacks_lease, opening.cost, opening.worker.open_claim is None and not opening.stops
 
 
 def _by_progress(hold: Hold) -> tuple[object, ...]:

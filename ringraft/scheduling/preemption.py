@@ -44,6 +44,8 @@ class Opening(NamedTuple):
     """The longest kind of work (``Length``) that must end by itself; 0 if stops are enough."""
     age_ms: int = 0
     """How long the oldest of that work has run."""
+    lacks_lease: bool = False
+    """Whether an engine on another worker must first give up its lease (``taker_of_lease``)."""
 
 
 class RoomSearch:
@@ -122,14 +124,16 @@ class RoomSearch:
         needed = []
         if lacks_quota:
             own = [one for one in costs if one.account[1] == queue.key.shape.submitter]
-            if not own or leases_over_quota(self._snapshot.tables, queue.key.shape.submitter) > 0:
+            if leases_over_quota(self._snapshot.tables, queue.key.shape.submitter) > 0:
                 return None
-            needed = [min(own, key=costs.__getitem__)]
+            if not own and (not queue.may_take_leases or self._snapshot.shares.is_running(queue)):
+                return None
+            needed = sorted(own, key=costs.__getitem__)[:1]
         cleared = room.without(costs)
         if cleared.fits(demand):
             others = {one: cost for one, cost in costs.items() if one not in needed}
             stops = [*needed, *_cheapest(room.without(needed), demand, others)]
-            return Opening(worker, stops, _total(stops, costs))
+            return Opening(worker, stops, _total(stops, costs), lacks_lease=lacks_quota and not needed)
         # An engine that is only about to start on a held worker can be stopped in a moment.
         ending = [one for one in occupants if one.length > Length.ENGINE or (is_held and one.item is None)]
         ending = [one for one in ending if one not in costs and self._competes(one)]
@@ -235,17 +239,14 @@ class RoomSearch:
 
 
 def taker_of_lease(snapshot: Snapshot, engine: Item, warm_up_ms: int) -> Queue | None:
-    """Return the queue that has for a warm-up lacked leases which its submitter's engines hold.
-
-    A late one gets them even if it has no room yet, because it cannot reserve any without them.
-    """
+    """Return the queue that has room, and has for a warm-up lacked leases which its submitter's engines hold."""
     tables, submitter = snapshot.tables, engine.spec.submitter
     queue = snapshot.first_in_quota.get(submitter)
     if queue is None or queue.served or not queue.lacks_leases or queue.kind.length is Length.ENGINE:
         return None
     if snapshot.log_ms - queue.since_log_ms < warm_up_ms:
         return None
-    if not snapshot.is_late(queue) and not (queue.priority > engine.priority and _has_room(snapshot, queue)):
+    if not (queue.may_take_leases or queue.priority > engine.priority) or not _has_room(snapshot, queue):
         return None
     are_stopping = [
         worker.is_told_to_stop(one)
@@ -259,8 +260,10 @@ def taker_of_lease(snapshot: Snapshot, engine: Item, warm_up_ms: int) -> Queue |
 
 
 def _has_room(snapshot: Snapshot, queue: Queue) -> bool:
-    reservation = next((hold.reservation for hold in snapshot.holds if hold.queue is queue), None)
-    search, workers = RoomSearch(snapshot, queue, reservation), snapshot.workers_for(queue)
+    """It takes the queue's reservation out of the snapshot, as a review does."""
+    if (hold := next((one for one in snapshot.holds if one.queue is queue), None)) is not None:
+        snapshot.release(hold)
+    search, workers = RoomSearch(snapshot, queue, hold.reservation if hold else None), snapshot.workers_for(queue)
     ready = (one for one in workers if one.can_start(queue) or ((opening := search.on(one)) and not opening.awaits))
     return len(list(islice(ready, queue.members))) == queue.members
 

@@ -123,6 +123,8 @@ class Queue:
     """How many have reservations that wait for other items to end."""
     lacks_leases: bool = False
     """Whether its submitter's running items leave too little of the quota for its first item."""
+    may_take_leases: bool = False
+    """Whether it is urgent or late, and so gets leases from its submitter's engines once it has room."""
 
     @property
     def members(self) -> int:
@@ -151,6 +153,12 @@ class Queue:
         if self.key.copy_of:
             return -1, STAGE_RANKS.get(self.key.shape.work_type, 1)
         return STAGE_RANKS.get(self.key.shape.work_type, 1), self.peek(self.served)[0]
+
+    def outranks_own(self, other: Queue) -> bool:
+        """Return whether both are one submitter's items of one kind, and this one has the higher priority."""
+        return (
+            self.kind.account[1:] == other.kind.account[1:] and self.priority > other.priority and not self.key.source
+        )
 
     def skip(self, count: int = 1) -> None:
         """Go on to a later item."""

@@ -204,7 +204,8 @@ class Shares:
             is_affordable = lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
             is_overdue = waited_ms > payback_ms and self._is_passed_over(queue, own)
             is_overdue = is_overdue and (queue.is_restricted or queue.size > 1)
-            if not (is_affordable and self._waits_behind_own_play(queue)) and not is_overdue:
+            is_blocked = self._waits_behind_own_play(queue) or (queue.is_loop_step and bool(queue.key.copy_of))
+            if not (is_affordable and is_blocked) and not is_overdue:
                 return None
         siblings = [account for account in self.weights if account[:-1] == other[:-1]]
         share = (

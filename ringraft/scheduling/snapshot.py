@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
-from ringraft.scheduling.room import Demand
+from ringraft.scheduling.room import Demand, Length
 from ringraft.scheduling.shares import PATIENCE_MS, Shares
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
@@ -87,6 +87,8 @@ class Snapshot:
             queue.lacks_leases = leases_left(tables, key.shape.submitter) < queue.members
         self._mark_restricted(shapes)
         self.first_in_quota = self._find_first_in_quota() if tables.shares else {}
+        for queue in self.first_in_quota.values():
+            queue.may_take_leases = queue.lacks_leases and self._may_free_leases(queue)
         self._ready = {queue: queue.count for queue in self.queues.values()}
         # A reservation ends with its item. If a queue has more reservations than items, the furthest along stay.
         for reservation in sorted(memory.reservations, key=lambda one: (not one.is_stopping, one.awaits > 0)):
@@ -121,6 +123,15 @@ class Snapshot:
             if queue.members <= quota and queue.members <= len(self.memory.capacity.places(self.tables, shape).workers):
                 first[shape.submitter] = queue
         return first
+
+    def _may_free_leases(self, queue: Queue) -> bool:
+        submitter = queue.key.shape.submitter
+        own = (one for one in self.queues.values() if one.key.shape.submitter == submitter)
+        is_urgent = all(queue.priority > one.priority for one in own if one.kind.length is Length.ENGINE)
+        if not self.is_late(queue) and (queue.key.source or not is_urgent):
+            return False
+        engines = sum(self.shares.engines[resource, submitter] for resource in (GPU, CPU))
+        return queue.kind.length is not Length.ENGINE and leases_left(self.tables, submitter) + engines >= queue.members
 
     def _count_leases(self) -> Counter[Kind]:
         """Count what runs, and what the proposed claims will start. Their items leave the queues."""
@@ -163,7 +174,10 @@ class Snapshot:
         if not self.tables.shares or share_of(self.tables, submitter, "leases") is None:
             return leases_left(self.tables, submitter)
         left = leases_left(self.tables, submitter) - self._leases_taken[submitter]
-        return left if is_reserved else left - sum(one.members for one in self.earlier_in_quota(queue))
+        if not is_reserved:
+            return left - sum(one.members for one in self.earlier_in_quota(queue))
+        ready = (one for one, held in self.holds if one.key.shape.submitter == submitter and not held.awaits)
+        return left - sum(one.members for one in ready if one.priority > queue.priority)
 
     def earlier_in_quota(self, queue: Queue) -> list[Queue]:
         """Return the queue of each item for which leases are kept from this one.

@@ -215,17 +215,19 @@ class Worker:
         """Return its room and its occupants once the decided stops are over, and their takers have started."""
         asked = (*self.holds, apart_from, len(self._started))
         if self._future is None or self._future[0] != asked:
-            self._future = asked, self._find_future(apart_from)
+            self._future = asked, self._find_future(self.holds, apart_from)
         return self._future[1]
 
-    def _find_future(self, apart_from: Hold | None) -> tuple[Room, list[Occupant]]:
-        stops = {token for hold in self.holds for token in hold.reservation.stops}
+    def _find_future(self, holds: list[Hold], apart_from: Hold | None) -> tuple[Room, list[Occupant]]:
+        stops = {token for hold in holds for token in hold.reservation.stops}
         leaving = [one for one in self.running if one.token in stops or self.is_told_to_stop(one)]
-        room = self.room.without(leaving)
-        takers = [hold.queue for hold in self.holds if not hold.reservation.awaits and hold is not apart_from]
         staying = [one for one in self.running if one not in leaving]
-        # One that does not fit has counted on another's stops, and its own review will find it new room.
-        arriving = [_add(room, queue.kind) for queue in takers if room.fits(queue.kind.demand)]
+        room, arriving = self.room.without(leaving), []
+        for hold in (hold for hold in holds if not hold.reservation.awaits and hold is not apart_from):
+            if not room.fits(hold.queue.kind.demand):
+                # It has counted on another's stops. Its own review will find it new room, and may give up its stops.
+                return self._find_future([one for one in holds if one is not hold], apart_from)
+            arriving.append(_add(room, hold.queue.kind))
         return room, [*staying, *self._started, *arriving]
 
     # -- its reservations --------------------------------------------------------------------------------------
@@ -264,11 +266,7 @@ class Worker:
         large, reservation = hold
         if large is queue:
             return False
-        if (
-            queue.kind.account[1:] == large.kind.account[1:]
-            and queue.priority > large.priority
-            and not queue.key.source
-        ):
+        if queue.outranks_own(large):
             return True
         return queue.kind.length < reservation.awaits or not self.would_delay(queue, large)
 
@@ -276,14 +274,17 @@ class Worker:
         """Return the earlier gang behind which a job has reserved this worker."""
         if not reservation.awaits or not queue.is_single_job:
             return None
-        gangs = (hold for hold in self.blocking_holds(queue) if hold.queue.members > 1)
-        return next((hold for hold in gangs if hold.reservation.first_log_ms <= reservation.first_log_ms), None)
+        for hold in self.holds:
+            if hold.queue.members > 1 and hold.reservation.first_log_ms <= reservation.first_log_ms:
+                if not hold.reservation.awaits or not self._may_pass(queue, hold):
+                    return hold
+        return None
 
     def would_delay(self, small: Queue, large: Queue) -> bool:
         """Return whether one queue's first item would make that of another start later here."""
         if large.kind.account[0] == CPU and small.kind.account[0] == GPU:
             return False
-        if large.lacks_leases and small.key.shape.submitter != large.key.shape.submitter:
+        if large.lacks_leases and not large.may_take_leases and small.key.shape.submitter != large.key.shape.submitter:
             return False
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self._capabilities) and large.kind.demand.has_gpu:
             return True

@@ -11,7 +11,7 @@ from ringraft.pools.demand import RunTimes
 from ringraft.pools.waiting import Activity, survey
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state import commands as ops
-from ringraft.state.records import CampaignOrder
+from ringraft.state.records import CampaignOrder, Reservation
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.waiting.stuck import why_waits
 
@@ -54,6 +54,21 @@ def why(run):
 
 LARGE_JOB_WAITS = [long_job("bob", model="A100"), job("alice", 4, priority=50, from_ms=1), job("bob", model="A100")]
 CASES = {
+    "a gang beside its owner's smaller gangs, at a quota": (
+        [FOUR, FOUR],
+        [Jobs("alice", HOUR_MS, 0.25, 2), Jobs("bob", HOUR_MS, cpus=8), job("alice", members=2, cpus=16)],
+        (),
+        quota("alice", 3),
+    ),
+    "beside a reservation that its owner's urgent backlog keeps filling": (
+        [FOUR],
+        [
+            replace(BACKLOG, owner="eve"),
+            job("alice", 4, priority=10, from_ms=1),
+            replace(BACKLOG, from_ms=HOUR_MS),
+            job("bob", from_ms=2 * HOUR_MS),
+        ],
+    ),
     "a job for one of a machine's two models": ([Machine(4, "A100,H100")], [BACKLOG, job("bob", model="H100")]),
     "a CPU job, at a quota": ([FOUR], [BACKLOG, job("alice", 0)], (), quota("alice", 2)),
     "a job for another worker, at a quota": (
@@ -173,11 +188,11 @@ def test_one_worker_with_many_slots_does_not_make_fractions_cheap_on_all():
     assert run.history.gpu_ms[ENGINES[0]] > 42 * HOUR_MS
 
 
-@pytest.mark.parametrize("hours", [4, 9])
-def test_a_large_job_reserves_a_worker_behind_a_gang(hours):
+@pytest.mark.parametrize(("hours", "loops"), [(4, []), (9, []), (9, [replace(ENGINES[0], from_ms=3 * HOUR_MS)])])
+def test_a_large_job_reserves_a_worker_behind_a_gang(hours, loops):
     blocker, small = Jobs("eve", 6 * HOUR_MS, model="H100", count=1), replace(BACKLOG, from_ms=2)
     gang, large = job("bob", members=2, from_ms=1), job("carol", 4)
-    run = played([FOUR, H100], [blocker, gang, small, large], hours=hours)
+    run = played([FOUR, H100], [blocker, gang, small, large], loops, hours=hours)
     if hours == 4:
         work_id = next(name for name, work in run.waiting.items() if work == large)
         assert "w1 is reserved for it, but first w1, w2 are reserved for job-" in run.leader.why(work_id)
@@ -204,3 +219,19 @@ def test_a_pool_lacks_only_those_members_of_a_gang_that_have_no_room():
     tables = played([TWO, H100], jobs, hours=2).leader.tables
     [gang] = survey(tables, RunTimes(60), Activity(), {}, (), tables.wall_ms)
     assert gang.missing(wait_s=10) == 1
+
+
+def test_no_engine_gives_up_its_lease_for_a_job_that_has_no_room():
+    jobs = [long_job("bob", model="H100"), job("admin", model="H100")]
+    assert not played([TWO, H100], jobs, [replace(ENGINES[0], from_ms=1)], quota("", 2)).history.stops
+
+
+def test_a_reservation_does_not_count_on_the_stop_for_an_item_that_would_not_fit():
+    jobs = [Jobs("alice", DAY_MS, 2, count=2)]
+    leader = played([Machine(3)], jobs, [replace(ENGINES[0], from_ms=1)], hours=1).leader
+    snapshot = leader.scheduler.view(leader.tables, leader.now_ms)
+    worker, [queue] = snapshot.fleet["w1"], [one for one in snapshot.queues.values() if one.size == 2]
+    [engine] = [one for one in worker.running if one.size == 1]
+
+    snapshot.hold(queue, Reservation(queue.key, "", ("w1",), 0, 0, stops=(engine.token,)))
+    assert engine in worker.future()[1]

@@ -19,3 +19,16 @@ def test_the_copy_of_a_hung_training_takes_one_engines_slot():
     fleet.claim_on(node)
     assert [copy.work_type for copy in fleet.tables.copies.values()] == ["training"]
     assert [fleet.ask(lease) for lease in engines.values()] == ["next"]
+
+
+def test_the_copy_of_a_hung_training_takes_the_slot_of_another_loops_engine():
+    fleet = Fleet(2)
+    fleet.add_run("a", items=1)
+    fleet.add_run("b")
+    fleet.run(3)
+    assert fleet.holders() == {"b": 1, "training": 1}
+    [engine] = [lease for lease in fleet.leases.values() if ".train" not in lease[0]]
+    assert fleet.ask(engine) == "next"
+
+    fleet.done(ops.Tick(), hangs.NEW_KIND_HUNG_MS_MIN)
+    assert fleet.ask(engine) == "stop"
