@@ -193,7 +193,8 @@ class _Planner:
         queues = [queue for queue in snapshot.queues.values() if claimer is None or claimer.asks_for(queue)]
         queues = self._shortlist(queues)
         passed: list[Queue] = []
-        while hopeful := {queue for queue in queues if self._has_chance(queue)}:
+        hopeful = set(filter(self._has_chance, queues))
+        while hopeful:
             queues = [queue for queue in queues if queue.count > 0]
             while (queue := snapshot.shares.first(queues, hopeful if claimer else ())) not in hopeful:
                 queues.remove(queue)
@@ -203,7 +204,10 @@ class _Planner:
                 queue = snapshot.shares.first(urgent or [queue], hopeful)
                 if self._yields_to_gate(queue):
                     return
-            if not (self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed)):
+            if self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed):
+                hopeful = set(filter(self._has_chance, queues))
+            else:
+                hopeful.remove(queue)
                 queues.remove(queue)
                 passed.append(queue)
 

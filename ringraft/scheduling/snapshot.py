@@ -232,7 +232,9 @@ class Snapshot:
 
     def victims_of(self, reservation: Reservation) -> list[Item]:
         """Return those of its stops that still run."""
-        running = (item for name in reservation.workers if reservation.stops for item in self.fleet[name].items)
+        if not reservation.stops:
+            return []
+        running = (item for name in reservation.workers for item in self.fleet[name].items)
         return [item for item in running if item.grant is not None and item.grant.token in reservation.stops]
 
     def recent_shares(self, level: int) -> dict[Account, float]:

@@ -167,15 +167,12 @@ class Worker:
 
     def gpus_within_reach(self, young_ms: int = 0) -> float:
         """Return its GPUs that only self-play holds, or work younger than ``young_ms``. A quick bound for a search."""
-        return gpu_count(self._capabilities) - sum(gpus for age_ms, gpus in self._other_work if age_ms >= young_ms)
-
-    @cached_property
-    def _other_work(self) -> list[tuple[int, float]]:
-        return [
-            (speeds.ran_ms(item.grant, self._fleet.log_ms), gpus_of(item.spec.new.requirements))
-            for item in self.items
-            if item.grant is not None and item.spec.new.work_type != SELFPLAY
-        ]
+        gpus: float = gpu_count(self._capabilities)
+        for item in self.items:
+            if item.spec.new.work_type != SELFPLAY and item.grant is not None:
+                if not young_ms or speeds.ran_ms(item.grant, self._fleet.log_ms) >= young_ms:
+                    gpus -= gpus_of(item.spec.new.requirements)
+        return gpus
 
     def start(self, queue: Queue) -> None:
         occupant = _add(self.room, queue.kind)
@@ -255,7 +252,7 @@ class Worker:
         return self.room.fits(kept) and self.room.fits(demand) and self.room.would_delay(demand, kept)
 
     def admits(self, queue: Queue) -> bool:
-        return not self.blocking_holds(queue)
+        return not self.holds or not self.blocking_holds(queue)
 
     def blocking_holds(self, queue: Queue) -> list[Hold]:
         """Return the reservations that still wait here, and do not let the queue's first item pass."""
