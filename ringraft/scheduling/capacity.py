@@ -9,7 +9,7 @@ from itertools import islice
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from ringraft.scheduling.room import Demand, Room, gpu_count
+from ringraft.scheduling.room import Demand, Room, gpu_count, gpus_of
 from ringraft.state.matching import Load
 from ringraft.state.queue.scheduling.policy import able_workers, limit_of, worker_refused_because
 from ringraft.state.records import ShapeKey
@@ -36,7 +36,7 @@ class Capacity:
     def __init__(self) -> None:
         self._places: dict[ShapeKey, Places] = {}
         self._current: set[ShapeKey] = set()
-        self._beside: dict[tuple[ShapeKey, frozenset[ShapeKey]], bool] = {}
+        self._displaced: dict[tuple[ShapeKey, frozenset[ShapeKey]], float] = {}
         self._matches: object = None
         self._limits: object = None
         self._reported_slots: Mapping[str, int] = {}
@@ -46,14 +46,14 @@ class Capacity:
         """The state replaces ``satisfiable`` whenever a worker or a game changes."""
         self._checks_left = CHECKS_MAX
         limits = (dict(tables.node_limits), [key for key, fault in tables.worker_faults.items() if fault.suspensions])
-        is_full = max(len(self._places), len(self._beside)) > ANSWERS_MAX
+        is_full = max(len(self._places), len(self._displaced)) > ANSWERS_MAX
         if is_full:
             self._places.clear()
         has_changed = limits != self._limits or reported_slots != self._reported_slots
         if is_full or has_changed or tables.satisfiable is not self._matches:
             self._matches, self._limits, self._reported_slots = tables.satisfiable, limits, dict(reported_slots)
             self._current.clear()
-            self._beside.clear()
+            self._displaced.clear()
 
     def places(self, tables: Tables, shape: ShapeKey) -> Places:
         if shape not in self._current and self._checks_left > 0:
@@ -62,18 +62,26 @@ class Capacity:
             self._checks_left -= len(places.workers) if math.isinf(places.items) else len(tables.nodes)
         return self._places.get(shape, Places())
 
-    def displaces_gpu_work(self, tables: Tables, shape: ShapeKey, gpu_shapes: frozenset[ShapeKey]) -> bool:
-        """Return whether work without a GPU can run only with a slot, CPUs or memory that a GPU would then lack."""
+    def displaced_gpus(self, tables: Tables, shape: ShapeKey, gpu_shapes: frozenset[ShapeKey]) -> float:
+        """Return the fewest GPUs that an item without any leaves idle, by taking their slots, CPUs or memory."""
         key = shape, gpu_shapes
-        if key not in self._beside:
+        if key not in self._displaced:
             workers = self.places(tables, shape).workers
             if self._checks_left <= 0:
-                return False
-            self._checks_left -= len(workers) * len(gpu_shapes) // 2
-            beside = (name for name in workers if self.has_room_beside(tables, name, shape, gpu_shapes))
-            members = max(1, shape.gang_size)
-            self._beside[key] = len(list(islice(beside, members))) == members
-        return not self._beside[key]
+                return 0
+            self._checks_left -= len(workers) * len(gpu_shapes)
+            counts = sorted(self._displaced_on(tables, name, shape, gpu_shapes) for name in workers)
+            self._displaced[key] = max(counts[: shape.gang_size or 1], default=1)
+        return self._displaced[key]
+
+    def _displaced_on(self, tables: Tables, name: str, shape: ShapeKey, gpu_shapes: Collection[ShapeKey]) -> float:
+        demand, most = demand_of(tables, shape), 0.0
+        for other in (one for one in gpu_shapes if worker_refused_because(tables, one, tables.nodes[name]) is None):
+            count, room = self._fill_worker(tables, name, other)
+            if not room.fits(demand):
+                count_beside, _ = self._fill_worker(tables, name, other, demand)
+                most = max(most, 1, (count - count_beside) * gpus_of(tables.requirements_of(other)))
+        return most
 
     def has_room_beside(self, tables: Tables, name: str, shape: ShapeKey, others: Collection[ShapeKey]) -> bool:
         """Return whether an item fits on a registered worker that runs as many as it can of any of the ``others``."""
@@ -95,9 +103,13 @@ class Capacity:
         fractions = [half / max(half, self._slots_of(tables, name) - half) for name, half in halves.items()]
         return fmean(fractions, list(halves.values())) if any(halves.values()) else 0.0
 
-    def _fill_worker(self, tables: Tables, name: str, shape: ShapeKey) -> tuple[int, Room]:
+    def _fill_worker(
+        self, tables: Tables, name: str, shape: ShapeKey, beside: Demand | None = None
+    ) -> tuple[int, Room]:
         limit = limit_of(tables, name, shape.work_type)
-        return _fill(tables.nodes[name].capabilities, self._slots_of(tables, name), limit, demand_of(tables, shape))
+        return _fill(
+            tables.nodes[name].capabilities, self._slots_of(tables, name), limit, demand_of(tables, shape), beside
+        )
 
     def _slots_of(self, tables: Tables, name: str) -> int:
         return tables.nodes[name].slots or min(UNKNOWN_SLOTS, self._reported_slots.get(name, UNKNOWN_SLOTS))
@@ -108,9 +120,14 @@ def demand_of(tables: Tables, shape: ShapeKey) -> Demand:
 
 
 @lru_cache(maxsize=4096)
-def _fill(capabilities: bytes, slots: int, limit: int | None, demand: Demand) -> tuple[int, Room]:
-    """Return how many such items fit on an empty worker, and the room that they leave."""
+def _fill(
+    capabilities: bytes, slots: int, limit: int | None, demand: Demand, beside: Demand | None
+) -> tuple[int, Room]:
+    """Return how many such items fit on an empty worker or beside one item, and the room that they leave."""
     room = Room(capabilities, Load(), slots, {} if limit is None else {demand.work_type: limit})
+    if beside is not None:
+        room.add(beside)
+    free_slots = room.slots
     while room.fits(demand):
         room.add(demand)
-    return slots - room.slots, room
+    return free_slots - room.slots, room

@@ -5,6 +5,7 @@ It is stopped if its games are no longer wanted, or if the plan gives its place 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from itertools import islice
 from typing import Final, Literal, NamedTuple
@@ -80,7 +81,8 @@ def _check_worker(tables: Tables, item: Item) -> None:
         raise _Unwanted("self-play is paused or in quarantine")
     if (limit := limit_of(tables, node_id, SELFPLAY)) is not None:
         held = (tables.items[work_id] for work_id in tables.indexes.leases.get(node_id, ()))
-        if sum(one.spec.new.work_type == SELFPLAY and not one.has_exited for one in held) > limit:
+        playing = [one for one in held if one.spec.new.work_type == SELFPLAY and not one.has_exited]
+        if _is_in_excess(tables, item, playing, len(playing) - limit):
             raise _Unwanted(f"its worker may run only {limit} items of self-play")
     node = tables.nodes.get(node_id)
     if node is not None and (requirement := FreeCapacity(tables, node_id, node.capabilities).refuses(shape)):
@@ -88,14 +90,19 @@ def _check_worker(tables: Tables, item: Item) -> None:
 
 
 def _check_quota(tables: Tables, item: Item) -> None:
-    """Raise _Unwanted for the engines beyond a quota. Those with the oldest items go, since they may be stopping."""
-    assert item.grant is not None
+    """Raise _Unwanted for the engines beyond a quota."""
     if excess := leases_over_quota(tables, item.spec.submitter):
         leased = (tables.items[work_id] for work_ids in tables.indexes.leases.values() for work_id in work_ids)
         own = (one for one in leased if one.spec.submitter == item.spec.submitter and not one.has_exited)
-        tokens = (one.grant.token for one in own if one.grant is not None and is_continuous(tables, one))
-        if sum(token < item.grant.token for token in tokens) < excess:
+        if _is_in_excess(tables, item, own, excess):
             raise _Unwanted("its submitter runs more items than its quota of leases allows")
+
+
+def _is_in_excess(tables: Tables, item: Item, running: Iterable[Item], excess: int) -> bool:
+    """Return whether an engine is one of so many that must go: those with the oldest items, which may be stopping."""
+    assert item.grant is not None
+    tokens = (one.grant.token for one in running if one.grant is not None and is_continuous(tables, one))
+    return sum(token < item.grant.token for token in tokens) < excess
 
 
 def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:

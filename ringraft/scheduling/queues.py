@@ -35,6 +35,8 @@ class Kind(NamedTuple):
     size: float
     """What one of them holds on one worker, in the GPUs or CPUs of its account."""
     length: Length
+    job_shape: ShapeKey | None
+    """It tells a gang, or a job for certain workers, from others that need the same of a worker."""
 
 
 def is_loop(source: str) -> bool:
@@ -59,7 +61,7 @@ def leases_over_quota(tables: Tables, submitter: str) -> int:
 class Kinds:
     """Sorts work into accounts, for one pass.
 
-    GPUs and CPUs are shared apart. Work without a GPU that can run only by leaving one idle counts as holding that GPU.
+    GPUs and CPUs are shared apart. Work without a GPU that can run only by leaving some idle counts as holding those.
     """
 
     def __init__(self, tables: Tables, capacity: Capacity, shapes: Iterable[ShapeKey]) -> None:
@@ -72,11 +74,11 @@ class Kinds:
         kind = self._known.get((shape, source))
         if kind is None:
             tables, demand = self._tables, demand_of(self._tables, shape)
-            takes_gpu = demand.has_gpu
-            if self._gpu_shapes and not takes_gpu:
-                takes_gpu = self._capacity.displaces_gpu_work(tables, shape, self._gpu_shapes)
+            gpus = gpus_of(demand.requirements)
+            if self._gpu_shapes and not gpus:
+                gpus = self._capacity.displaced_gpus(tables, shape, self._gpu_shapes)
             is_engine = plays_continuously(tables, shape.work_type, shape.variant)
-            kind = _kind(shape, source, demand, takes_gpu, is_engine)
+            kind = _kind(shape, source, demand, gpus, is_engine)
             if need_of(demand.requirements).fraction:
                 kind = kind._replace(size=max(kind.size, self._capacity.places(tables, shape).fraction_min))
             self._known[shape, source] = kind
@@ -84,18 +86,18 @@ class Kinds:
 
 
 @lru_cache(maxsize=8192)
-def _kind(shape: ShapeKey, source: str, demand: Demand, takes_gpu: bool, is_engine: bool) -> Kind:
-    size = gpus_of(demand.requirements) if takes_gpu else need_of(demand.requirements).cpus / 1000
+def _kind(shape: ShapeKey, source: str, demand: Demand, gpus: float, is_engine: bool) -> Kind:
+    size = gpus or need_of(demand.requirements).cpus / 1000
     # All stages of a loop count as its self-play.
     work_type = SELFPLAY if is_loop(source) else shape.work_type
-    account = (GPU if takes_gpu else CPU, shape.submitter, f"{work_type}/{shape.variant}", source)
+    account = (GPU if gpus else CPU, shape.submitter, f"{work_type}/{shape.variant}", source)
     if is_engine:
         length = Length.ENGINE
     elif not source and not (shape.variant and shape.work_type in (SELFPLAY, "evaluation")):
         length = Length.JOB
     else:
         length = Length.TRAINING if shape.work_type == TRAINING else Length.SHORT
-    return Kind(demand, account, size or 1, length)
+    return Kind(demand, account, size or 1, length, None if source else shape)
 
 
 @dataclass(slots=True, eq=False)
@@ -133,6 +135,11 @@ class Queue:
     @property
     def size(self) -> float:
         return self.kind.size * (self.key.shape.gang_size or 1)
+
+    @property
+    def footprint(self) -> int:
+        """Its size with each fraction as a whole."""
+        return self.members * math.ceil(self.kind.size)
 
     @property
     def priority(self) -> int:

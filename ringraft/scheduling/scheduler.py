@@ -123,7 +123,7 @@ class Scheduler:
         memory = self.memory
         memory.proposals.append(Proposal(workers, Counter(queue.key for queue in starts), log_ms))
         for queue, count in Counter(starts).items():
-            memory.ledger.note_start(queue.kind.account, queue.kind.size, queue.members, count)
+            memory.ledger.note_start(queue.kind.account, queue.size, queue.footprint, count)
             memory.waiting_since_ms.pop(queue.key, None)
             memory.trainer_unready_since_ms.pop(queue.key, None)
         for name in workers:

@@ -54,6 +54,8 @@ class Shares:
         self.held: defaultdict[Account, float] = defaultdict(float)
         self._awaited: defaultdict[Account, float] = defaultdict(float)
         """The part of ``held`` that is only reserved, and waits for other items to end."""
+        self._in_steps: defaultdict[Account, float] = defaultdict(float)
+        """The part of ``held`` that runs loops' trainings and matches."""
         self.engines = Counter[Account]()
         self._running = Counter[Kind]()
         self._playing = Counter[Account]()
@@ -72,6 +74,8 @@ class Shares:
                 self._awaited[level] += leases * kind.size
             elif kind.length is Length.ENGINE:
                 self.engines[level] += leases
+            elif kind.demand.work_type != SELFPLAY and is_loop(kind.account[-1]):
+                self._in_steps[level] += leases * kind.size
         self._running[kind] += leases
         if kind.demand.work_type == SELFPLAY:
             self._playing[kind.account] += leases
@@ -179,7 +183,7 @@ class Shares:
     def _is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
         started_log_ms = self._log_ms if self.engines[account] else self._usage[account].started_log_ms
-        patience_ms = FIRST_PATIENCE_MS if self._usage[account].largest < head.size else PATIENCE_MS
+        patience_ms = FIRST_PATIENCE_MS if self._usage[account].largest < head.footprint else PATIENCE_MS
         return started_log_ms - head.since_log_ms > patience_ms and not self.is_running(head)
 
     # -- stops -------------------------------------------------------------------------------------------------
@@ -204,8 +208,7 @@ class Shares:
             is_affordable = lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
             is_overdue = waited_ms > payback_ms and self._is_passed_over(queue, own)
             is_overdue = is_overdue and (queue.is_restricted or queue.size > 1)
-            is_blocked = self._waits_behind_own_play(queue) or (queue.is_loop_step and bool(queue.key.copy_of))
-            if not (is_affordable and is_blocked) and not is_overdue:
+            if not (is_affordable and self._is_blocked_step(queue, victim)) and not is_overdue:
                 return None
         siblings = [account for account in self.weights if account[:-1] == other[:-1]]
         share = (
@@ -213,6 +216,13 @@ class Shares:
         )
         keeps_share = self.held[other] - queue.kind.size >= share - ROUNDING
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
+
+    def _is_blocked_step(self, queue: Queue, victim: Account) -> bool:
+        """Return whether a loop's own work holds its share, and makes no room for its step within a warm-up."""
+        if queue.key.copy_of:
+            return queue.is_loop_step
+        has_waited = self._log_ms - queue.since_log_ms >= self.warm_up_ms(victim)
+        return self._waits_behind_own_play(queue) and (has_waited or self.engines[queue.kind.account] > 0)
 
     def priority_over(self, queue: Queue, victim: Account) -> int:
         """Return by how much the queue outranks an account's engines. Priority counts only within one variant."""
@@ -233,10 +243,12 @@ class Shares:
         warm_up_ms = self.warm_up_ms(victim)
         if held[own] / own_weight >= held[other] / other_weight - ROUNDING:
             return float("-inf")
+        is_engine = queue.kind.length is Length.ENGINE
+        if queue.kind.demand.work_type == SELFPLAY:
+            held[other] -= self._in_steps[other]  # Those places will come free without a stop.
         if (held[own] + queue.size) / own_weight <= (held[other] - queue.size) / other_weight + ROUNDING:
             # It stays within its share. The stops for the places that it still holds need not be paid back first.
             return self.held[own] * warm_up_ms * (1 / own_weight + 1 / other_weight) + ROUNDING
-        is_engine = queue.kind.length is Length.ENGINE
         if self.held[own] <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
             return ROUNDING
         if is_engine:
@@ -291,7 +303,7 @@ def set_weight_of(tables: Tables, account: Account) -> float:
 def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, float]:
     """Return the weight in force of these accounts and of those above them. The default is 1.
 
-    The leader's computed factors only divide what the variants get together, so they take nothing from users' jobs.
+    The leader's computed factors only divide what the variants without a set weight get together.
     """
     weights: dict[Account, float] = {}
     with_factors: defaultdict[Account, dict[Account, float]] = defaultdict(dict)
@@ -302,7 +314,7 @@ def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, fl
             continue
         weights[submitter], weights[kind] = set_weight_of(tables, submitter), set_weight_of(tables, kind)
         work_type, _, variant = kind[-1].partition("/")
-        if tables.factors and (variant or source[-1]):
+        if tables.factors and (variant or source[-1]) and ("config", variant) not in tables.weights:
             with_factors[submitter][kind] = weight_of(tables, "type", work_type) * weight_of(tables, "config", variant)
     for computed in with_factors.values():
         scale = sum(weights[kind] for kind in computed) / sum(computed.values())

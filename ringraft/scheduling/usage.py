@@ -9,7 +9,6 @@ Amounts are in GPUs or CPUs, and usage is an amount times milliseconds.
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Set
 from dataclasses import dataclass, field
@@ -51,7 +50,7 @@ class Usage:
     recent_ms: float = 0.0
     """All that it has held, with a half-life of ``RECENT_HALF_LIFE_MS``."""
     largest: int = 0
-    """The GPUs or CPUs that its largest item has touched, since it last had no lead."""
+    """The largest ``Queue.footprint`` of its items since it last had no lead."""
     warm_up_ms: int = 0
     """What a stop of one of its engines loses; 0 until one has reported."""
     started_log_ms: int = 0
@@ -123,11 +122,11 @@ class Ledger:
     def _siblings_of(self, account: Account) -> list[Account]:
         return [one for one in self.accounts if one[:-1] == account[:-1]]
 
-    def note_start(self, account: Account, size: float, members: int, count: int) -> None:
-        self._charge(account, count * members * size * START_MS)
+    def note_start(self, account: Account, size: float, footprint: int, count: int) -> None:
+        self._charge(account, count * size * START_MS)
         for level in levels_of(account):
             usage = self.accounts[level]
-            usage.started_log_ms, usage.largest = self._log_ms, max(usage.largest, members * math.ceil(size))
+            usage.started_log_ms, usage.largest = self._log_ms, max(usage.largest, footprint)
 
     def note_stop(self, taker: Account, victim: Account, lost_ms: float) -> None:
         """Count what a stop loses as the usage of the work that takes the place, and not as that of its victim."""

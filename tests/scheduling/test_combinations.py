@@ -235,3 +235,15 @@ def test_a_reservation_does_not_count_on_the_stop_for_an_item_that_would_not_fit
 
     snapshot.hold(queue, Reservation(queue.key, "", ("w1",), 0, 0, stops=(engine.token,)))
     assert engine in worker.future()[1]
+
+
+def test_a_cpu_job_is_charged_for_all_gpus_that_it_leaves_idle():
+    own = replace(BACKLOG, cpus=4)
+    assert played([FOUR], [own, Jobs("bob", HOUR_MS, 0, cpus=16)], hours=24).history.gpu_ms[own] > 40 * HOUR_MS
+
+
+def test_engines_do_not_stop_each_other_over_the_places_of_short_steps():
+    first = Loop("c", 2 * MINUTE_MS, 20 * MINUTE_MS, 1, 4 * MINUTE_MS, 100 * MINUTE_MS)
+    loops = [first, replace(first, name="e"), replace(first, name="d", item_ms=3 * MINUTE_MS, warm_up_ms=0)]
+    stops = played([Machine(6)], [], loops, hours=12, report_ms=5 * MINUTE_MS).history.stops
+    assert stops and not [stop.why for stop in stops if "selfplay" in stop.why and "d_2p" not in stop.why]

@@ -261,6 +261,15 @@ def test_a_job_without_a_gpu_starts_although_only_an_engine_tells_the_worker_s_s
     assert fleet.holders() == {"job": 1}
 
 
+def test_a_lowered_limit_stops_only_the_engines_beyond_it():
+    fleet = Fleet(0)
+    fleet.join("w0")
+    fleet.add_run("a")
+    engines = [fleet.claim_on("w0") for _ in range(3)]
+    fleet.done(ops.SetNodeLimits((("w0", "selfplay", 2),)))
+    assert [fleet.ask(lease, slots=3) for lease in engines] == ["stop", "next", "next"]
+
+
 def test_a_lowered_quota_stops_only_the_engines_beyond_it_and_is_the_reason():
     fleet = Fleet(4)
     fleet.add_run("a")

@@ -46,6 +46,14 @@ def test_a_favoured_variant_with_short_items_gets_most_of_the_time(leader):
     assert time_of_first(leader, {"loop-1": 0.5, "loop-2": 4}) == pytest.approx(wanted, abs=0.02)
 
 
+def test_a_set_weight_counts_against_the_default_whatever_the_factors(leader):
+    leader.start_loop(9999)
+    leader.start_loop(9999, "loop-2", class_key=GO)
+    leader.done(ops.SetFactors((), ((HEX, 17, ()), (GO, 17, ()))))
+    leader.done(ops.SetWeights(configs=((HEX, 30),)))
+    assert time_of_first(leader, {"loop-1": 0.5, "loop-2": 4}) == pytest.approx(0.75, abs=0.02)
+
+
 def test_two_experiments_of_a_variant_get_the_same_time(leader):
     leader.start_loop(9999, experiment="small")
     leader.start_loop(9999, "loop-2", experiment="large")

@@ -51,7 +51,7 @@ CASES = {
     ),
     Promise.STOPS: (
         world([Machine(4, slots=4), Machine(0, slots=1)], [Jobs("sweep", HOUR_MS, 0, from_ms=HOUR_MS)], [ENGINE]),
-        (Capacity, "displaces_gpu_work", lambda _, tables, shape, __: True),
+        (Capacity, "displaced_gpus", lambda _, tables, shape, __: True),
     ),
     Promise.NO_IDLE_GPU: (BLOCKED, (Worker, "admits", lambda worker, _: not worker.holds)),
     Promise.PAYS: (
@@ -136,8 +136,9 @@ def test_the_promises_hold_beside_a_loop_with_an_end(seed):
 
 
 @pytest.mark.long
-def test_a_gang_starts_soon_although_leftover_gpus_have_put_its_owner_ahead():
-    assert Checker(draw(9027, machines_max=12), 9027).check() == {}
+@pytest.mark.parametrize("seed", [9027, 31051])
+def test_a_gang_starts_soon_although_leftover_gpus_have_put_its_owner_ahead(seed):
+    assert Checker(draw(seed, machines_max=12), seed).check() == {}
 
 
 @pytest.mark.parametrize("seed", [9218, 9282, 9458])
