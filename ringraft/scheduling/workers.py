@@ -157,7 +157,11 @@ class Worker:
         slots = (self._node and self._node.slots) or self._fleet.contacts.slots.get(name) or max(1, self.used_slots)
         free_slots = slots - self.used_slots
         if self.open_claim is not None:
-            free_slots = max(free_slots, self.open_claim.claim.max_items + len(starting))
+            claimed_slots = self.open_claim.claim.max_items + len(starting)
+            if claimed_slots > free_slots and self._node is not None and self._node.slots:
+                # A claim can overtake the report of an exit. Such a slot must not be given out without its GPU.
+                claimed_slots -= sum(one.demand.has_gpu or self.is_told_to_stop(one) for one in self.running)
+            free_slots = max(free_slots, claimed_slots)
         load = tables.indexes.loads.get(name)
         room = Room(
             self._capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits

@@ -9,6 +9,7 @@ from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.pools.demand import RunTimes
 from ringraft.pools.waiting import Activity, survey
+from ringraft.scheduling.engines import Engine
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.records import CampaignOrder, Reservation
@@ -247,3 +248,10 @@ def test_engines_do_not_stop_each_other_over_the_places_of_short_steps():
     loops = [first, replace(first, name="e"), replace(first, name="d", item_ms=3 * MINUTE_MS, warm_up_ms=0)]
     stops = played([Machine(6)], [], loops, hours=12, report_ms=5 * MINUTE_MS).history.stops
     assert stops and not [stop.why for stop in stops if "selfplay" in stop.why and "d_2p" not in stop.why]
+
+
+def test_a_cpu_job_does_not_get_the_slot_of_an_engine_whose_exit_is_not_yet_reported():
+    run = played([Machine(1, slots=2)], [CPU_BACKLOG, job("bob", from_ms=HOUR_MS - 1)], ENGINES, hours=1)
+    [engine] = [lease for lease in run.history.starts if lease.is_engine]
+    assert run.leader.report(engine.work_id, Engine(1, True, True, True, MINUTE_MS, 2))[0] == "stop"
+    assert not run.leader.claim(ops.Claim("w1", None, 1, None, None))
