@@ -112,6 +112,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return f"{message}: wait for items to end, or raise worker.slots"
     names = _names(snapshot, (worker.name for worker in workers))
     message = f"every suitable worker that is up ({names}) has too few free resources for it"
+    awaited = {work_id for one in openings if one.awaits for work_id in _in_the_way(queue, one.worker, one.awaits)}
+    if awaited:
+        message += f" beside {listed(sorted(awaited))}"
     if _outranks_running_job(snapshot, work_id, workers):
         message += f" (it preempts only jobs that have a checkpoint, after {PREEMPT_AFTER_MS // 1000} s)"
     for other in _earlier_queues(snapshot, queue):
@@ -120,11 +123,10 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             are_loops = is_loop(queue.key.source) and is_loop(other.key.source)
             if len(own) == SOURCE and other.priority > queue.priority and not are_loops:
                 return f"{message}, and {_outranked_by(rival)}"
+            if other.is_loop_step and snapshot.memory.ledger.lead_over(own, rival) <= 0:
+                continue  # That step only takes the place of its own self-play, so no weight would help.
             until = " until the engines are owed a long turn" if queue.kind.length is Length.ENGINE else ""
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
-    awaited = {work_id for one in openings if one.awaits for work_id in _in_the_way(queue, one.worker, one.awaits)}
-    if awaited:
-        message += f" beside {listed(sorted(awaited))}"
     return f"{message}: it gets or reserves the next room that running work frees, or start another worker"
 
 

@@ -255,3 +255,8 @@ def test_a_cpu_job_does_not_get_the_slot_of_an_engine_whose_exit_is_not_yet_repo
     [engine] = [lease for lease in run.history.starts if lease.is_engine]
     assert run.leader.report(engine.work_id, Engine(1, True, True, True, MINUTE_MS, 2))[0] == "stop"
     assert not run.leader.claim(ops.Claim("w1", None, 1, None, None))
+
+
+def test_the_reason_names_the_job_in_the_way_also_if_another_submitter_goes_first():
+    run = played([ONE], [long_job("alice"), job("bob", from_ms=1), job("alice")], hours=2)
+    assert f"beside {run.history.starts[0].work_id}, and bob goes first" in why(run)
