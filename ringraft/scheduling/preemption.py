@@ -126,6 +126,8 @@ class RoomSearch:
             own = [one for one in costs if one.account[1] == queue.key.shape.submitter]
             if leases_over_quota(self._snapshot.tables, queue.key.shape.submitter) > 0:
                 return None
+            if queue.kind.length is Length.ENGINE and not queue.lacks_leases:
+                return None  # It would start at once, with the lease that is kept for other work.
             if not own and (not queue.may_take_leases or self._snapshot.shares.is_running(queue)):
                 return None
             needed = sorted(own, key=costs.__getitem__)[:1]

@@ -260,3 +260,12 @@ def test_a_cpu_job_does_not_get_the_slot_of_an_engine_whose_exit_is_not_yet_repo
 def test_the_reason_names_the_job_in_the_way_also_if_another_submitter_goes_first():
     run = played([ONE], [long_job("alice"), job("bob", from_ms=1), job("alice")], hours=2)
     assert f"beside {run.history.starts[0].work_id}, and bob goes first" in why(run)
+
+
+@pytest.mark.parametrize("minutes", [60, 63, 66])
+def test_no_engine_takes_back_a_lease_that_was_freed_for_a_gang(minutes):
+    loops = [Loop("slow", warm_up_ms=24 * MINUTE_MS), Loop("quick", warm_up_ms=6 * MINUTE_MS, from_ms=1)]
+    gang = job("admin", members=2, from_ms=minutes * MINUTE_MS)
+    history = played([FOUR, FOUR], [gang], loops, quota("", 3), hours=2).history
+    start_ms = next(lease.start_ms for lease in history.starts if lease.work == gang)
+    assert sum(gang.from_ms <= stop.at_ms <= start_ms for stop in history.stops) == 2
