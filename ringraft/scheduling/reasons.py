@@ -17,6 +17,7 @@ from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
+from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
 
@@ -89,6 +90,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     search = RoomSearch(snapshot, queue)
     openings = [opening for opening in map(search.on, workers) if opening is not None]
     ready, lacks_quota = [one for one in openings if not one.awaits], snapshot.quota_left(queue) < queue.members
+    slow = {one: hold for one in workers for hold in one.holds if _slow_victims(snapshot, hold)}
+    ready = [one for one in ready if one.worker not in slow or one.worker.can_start(queue)]
     if len(ready) >= queue.members and not (lacks_quota and queue.members > 1):
         names = _names(snapshot, (one.worker.name for one in ready))
         return f"it gets room when one of these workers next claims or reports: {names}"
@@ -102,6 +105,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             loop_id, _ = snapshot.fleet.kept[worker.name]
             name = _names(snapshot, [worker.name])
             return f"{name} keeps its room while {loop_id} is between two stages: wait, or pause that loop"
+        if worker in slow:
+            return about_reservation(snapshot, slow[worker], f"{slow[worker].reservation.item}, whose turn it is")
         if not worker.admits(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
             hold = worker.blocking_holds(queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
@@ -149,6 +154,9 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         names = listed(sorted({victim.spec.work_id for victim in victims}))
         if all(_is_told_to_stop(snapshot, victim) for victim in victims):
             return f"{message}: it waits for {names} to exit, which can take the stage's grace_s"
+        if slow := _slow_victims(snapshot, hold):
+            message += f": it takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
+            return f"{message}: wait, or start another worker; a smaller games_per_item shortens such waits"
         return f"{message}: it takes the place of {names} at the next report or renewal"
     if (gang := snapshot.fleet[reservation.workers[0]].gang_before(queue, reservation)) is not None:
         return f"{message}, but first {about_reservation(snapshot, gang, gang.reservation.item)}"
@@ -160,6 +168,13 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if snapshot.quota_left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _slow_victims(snapshot: Snapshot, hold: Hold) -> list[str]:
+    """Return the queued items among its stops whose engines report only when they have their games."""
+    queued = (one for one in snapshot.victims_of(hold.reservation) if one.spec.campaign is None)
+    engines = (one for one in queued if is_continuous(snapshot.tables, one) and not _is_told_to_stop(snapshot, one))
+    return sorted(one.spec.work_id for one in engines)
 
 
 def _is_told_to_stop(snapshot: Snapshot, engine: Item) -> bool:
@@ -247,8 +262,9 @@ def why_loop_waits(snapshot: Snapshot, loop_id: str) -> str | None:
         if work_type in running_types or (running_types and not queue.is_loop_step):
             continue
         workers, holds = snapshot.workers_for(queue), _holds_of(queue, snapshot.holds)
-        waits = [hold.reservation.awaits for hold in holds]
-        waits += [one.awaits for one in map(RoomSearch(snapshot, queue).on, workers) if one is not None]
+        waits = [Length.SHORT if _slow_victims(snapshot, hold) else hold.reservation.awaits for hold in holds]
+        if not any(_slow_victims(snapshot, hold) for hold in holds):
+            waits += [one.awaits for one in map(RoomSearch(snapshot, queue).on, workers) if one is not None]
         own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
         if workers and min(waits, default=Length.JOB) > (own_length if running_types else 0):
             return f"its {work_type} waits for {_wanted_worker(snapshot, queue)}: {why_waits(snapshot, queue)}"
@@ -290,6 +306,8 @@ def _compare(snapshot: Snapshot, own: Account, rival: Account) -> str:
     verb = "holds or has reserved" if reserving & {own, rival} else "holds"
     message = f"{_name(own)} {verb} {round(held[own], 2):g} of the {own[0].upper()}s"
     message += f" and {_name(rival)} {round(held[rival], 2):g}"
+    if any(hold.reservation.stops for hold in snapshot.holds):
+        message += " after the stops that are decided"
     if snapshot.memory.ledger.lead_over(own, rival) > 0:
         message += f", and {_name(own)} has had more for its weight"
     return message + _advice(own)

@@ -10,7 +10,7 @@ from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, 
 from ringraft.pools.demand import RunTimes
 from ringraft.pools.waiting import Activity, survey
 from ringraft.scheduling.engines import Engine
-from ringraft.scheduling.reasons import why_loop_waits
+from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.records import CampaignOrder, Reservation
 from ringraft.state.training.campaigns import shape_of
@@ -269,3 +269,13 @@ def test_no_engine_takes_back_a_lease_that_was_freed_for_a_gang(minutes):
     history = played([FOUR, FOUR], [gang], loops, quota("", 3), hours=2).history
     start_ms = next(lease.start_ms for lease in history.starts if lease.work == gang)
     assert sum(gang.from_ms <= stop.at_ms <= start_ms for stop in history.stops) == 2
+
+
+@pytest.mark.parametrize("jobs", [[], [job("bob", 2, from_ms=1), job("eve", from_ms=2)]])
+def test_the_reason_names_the_engine_that_must_first_reach_its_items_games(jobs):
+    rounds = replace(ENGINES[0], name="rounds", has_end=True, generation_ms=HOUR_MS)
+    run = played([TWO], jobs, [rounds, replace(ENGINES[0], from_ms=3)], hours=1, report_ms=DAY_MS)
+    snapshot = run.leader.scheduler.view(run.leader.tables, run.leader.tables.log_ms)
+    assert "to its last game first" in why_loop_waits(snapshot, "loop-game")
+    for item in map(run.leader.tables.item, run.waiting):
+        assert "to its last game first" in str(standing_of(snapshot, item))
