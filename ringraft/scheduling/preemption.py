@@ -228,6 +228,8 @@ class RoomSearch:
         queue, tables = self._queue, self._snapshot.tables
         if not tables.limits.preempt_margin or not queue.first_id or tables.version < SCHEDULER_SINCE:
             return -1
+        if queue.key.source and queue.kind.length is Length.ENGINE:
+            return -1  # The job would stop the engine in return, by its share.
         if self._match_wait_ms is not None and self._reservation is None:
             return -1
         position = queue.served

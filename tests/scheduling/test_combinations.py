@@ -279,3 +279,11 @@ def test_the_reason_names_the_engine_that_must_first_reach_its_items_games(jobs)
     assert "to its last game first" in why_loop_waits(snapshot, "loop-game")
     for item in map(run.leader.tables.item, run.waiting):
         assert "to its last game first" in str(standing_of(snapshot, item))
+
+
+def test_a_loops_engines_preempt_no_job_that_could_stop_them_in_return():
+    rounds = replace(ENGINES[0], has_end=True, generation_ms=DAY_MS, from_ms=1)
+    history = played(
+        [TWO], [long_job("bob", priority=20, has_checkpoints=True)], [rounds], hours=1, preempt_margin=20
+    ).history
+    assert history.gpu_ms[rounds] and not history.preempted_after_ms
