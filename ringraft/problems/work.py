@@ -65,7 +65,7 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
         due, title, keys = _due_shapes(tables, loop, live), f"Loop {name} ({loop.key}) is stuck", (f"stuck:{name}",)
         notice: Notice | None = Notice("loop_failed", title, keys, settings.stuck_s)
         fix, since_ms = f"see ringraft loop status {run_or_id(tables, loop)}", None
-        why = why_delayed(tables, loop)
+        why, verdict = why_delayed(tables, loop), "is stuck"
         waiting = [item for item in live if item.waiting and not setup_wait_in(item.waiting)]
         if not why and waiting:
             why = f"its item {waiting[0].spec.work_id} is {waiting[0].waiting}"
@@ -78,10 +78,11 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
             # A pool may rent its machine only once it is due.
             later = {shape_of(tables, loop.order.train)} if loop.order and not tables.pools else set()
             why, notice = _why_waits(tables, due | later), None
+            verdict = verdict if why == _why_waits(tables, due) else "cannot train"
         if why and why.endswith(SEE_POOLS):
             why, fix = why.removesuffix(f"; {SEE_POOLS}"), SEE_POOLS
         if why:
-            cause, page = f"{name} is stuck: {why}", page_of("plan", "loop", name)
+            cause, page = f"{name} {verdict}: {why}", page_of("plan", "loop", name)
             yield Problem(Kind.LOOP_STUCK, name, ERROR if held else WARNING, cause, fix, page, since_ms, notice)
 
 

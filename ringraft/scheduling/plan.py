@@ -33,7 +33,7 @@ QUEUES_MAX: Final = 24
 """A pass orders this many queues that can start, and as many that cannot: those of the accounts that hold least."""
 SEARCHED_MAX: Final = 48
 """A pass that has made a reservation, and has looked at this many workers, leaves the rest to the next."""
-REVIEWS_MAX: Final = 4
+REVIEWS_MAX: Final = 8
 """Beyond this many, the reservations take turns in being reviewed, apart from those on the worker that asks."""
 GANG_CHOICE: Final = 4
 """A gang first compares this many of the emptiest workers for each member. Later passes find better ones."""
@@ -230,18 +230,12 @@ class _Planner:
     def _make_room(self, queue: Queue, passed: list[Queue]) -> bool:
         """Return whether anything was decided."""
         reservation = self._reservation(queue, self._ready_openings(queue))
-        if reservation is None or reservation.awaits or self._would_lose_room(queue, reservation):
+        if reservation is None or reservation.awaits:
             return False
         if not any(self._protect(passed, queue, self._snapshot.fleet[name]) for name in reservation.workers):
             self._snapshot.hold(queue, reservation)
         self._is_over = self._searched >= SEARCHED_MAX
         return True
-
-    def _would_lose_room(self, queue: Queue, reservation: Reservation) -> bool:
-        snapshot = self._snapshot
-        urgent = (one for one in snapshot.queues.values() if one.count > 0 and self._would_preempt(one, queue))
-        able = (one for one in urgent if one.size <= queue.size and snapshot.quota_left(one) >= one.members)
-        return any(snapshot.fleet[name].suits(one) for one in able for name in reservation.workers)
 
     def _protect(self, passed: list[Queue], later: Queue, worker: Worker) -> bool:
         """Reserve for the first passed queue that a later one would delay on this worker. Return whether one did."""

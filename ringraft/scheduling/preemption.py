@@ -68,6 +68,23 @@ class RoomSearch:
             return False
         return item.is_ready and has_checkpoint(item) and may_restart(item)
 
+    def preemptor_on(self, worker: Worker) -> Queue | None:
+        """Return a queue that would take any room which stops make for this job there. So nothing is stopped."""
+        return next((queue for queue in self._preemptors if worker.suits(queue)), None)
+
+    @cached_property
+    def _preemptors(self) -> list[Queue]:
+        snapshot, own = self._snapshot, self._queue
+        if not snapshot.tables.limits.preempt_margin or (self._reservation and self._reservation.is_stopping):
+            return []
+        higher = (one for one in snapshot.queues.values() if one.count > 0 and one.priority > own.priority)
+        urgent = (one for one in higher if RoomSearch(snapshot, one).would_preempt(own))
+        fitting = (one for one in urgent if one.size <= own.size or one.kind.length is Length.ENGINE)
+        return [one for one in fitting if snapshot.quota_left(one) >= one.members]
+
+    def may_stop(self, worker: Worker, occupant: Occupant) -> bool:
+        return self._cost(worker, occupant, None) is not None
+
     def is_promising(self, worker: Worker, young_ms: int = 0) -> bool:
         """Return False if surely neither stops nor the end of work younger than ``young_ms`` would make room."""
         needed = gpus_of(self._queue.kind.demand.requirements)
@@ -152,7 +169,7 @@ class RoomSearch:
     def _cost(self, worker: Worker, occupant: Occupant, backfill_since_ms: int | None) -> Cost | None:
         """Return what it costs to stop the occupant; None if it may not be stopped."""
         item, snapshot = occupant.item, self._snapshot
-        if item is None:
+        if item is None or (self._preemptors and self.preemptor_on(worker)):
             return None
         is_decided = self._reservation is not None and occupant.token in self._reservation.stops
         if occupant.length is not Length.ENGINE:
@@ -228,8 +245,6 @@ class RoomSearch:
         queue, tables = self._queue, self._snapshot.tables
         if not tables.limits.preempt_margin or not queue.first_id or tables.version < SCHEDULER_SINCE:
             return -1
-        if queue.key.source and queue.kind.length is Length.ENGINE:
-            return -1  # The job would stop the engine in return, by its share.
         if self._match_wait_ms is not None and self._reservation is None:
             return -1
         position = queue.served
@@ -237,6 +252,8 @@ class RoomSearch:
             # Stops that have begun are for the very first items.
             position = sum(hold.queue is queue and hold.reservation.is_stopping for hold in self._snapshot.holds)
         item = tables.items[queue.peek(position)[1]]
+        if item.spec.minted is not None and queue.kind.length is Length.ENGINE:
+            return -1  # Its campaign's next item would not preempt, so the job would stop the engine in return.
         if self._snapshot.wall_ms - item.spec.created_wall_ms < PREEMPT_AFTER_MS:
             return -1
         return item.priority - tables.limits.preempt_margin

@@ -40,8 +40,21 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
         rejections = {worker.name: BUSY for worker in suitable if worker.room.slots <= 0} | rejections
     own = class_of_shape(queue.key.shape)
     earlier = (class_of_shape(other.key.shape) for other in _earlier_queues(snapshot, queue))
-    ahead = tuple(key for key in dict.fromkeys(earlier) if key != own)
-    return Standing(rejections, why_waits(snapshot, queue, item.spec.work_id), ahead)
+    has_turn = len(suitable) >= queue.members and not queue.lacks_leases
+    ahead = tuple(key for key in dict.fromkeys(earlier) if key != own and (has_turn or key.submitter == own.submitter))
+    return Standing(rejections, why_waits(snapshot, queue, item.spec.work_id), ahead, _next_lease(snapshot, queue))
+
+
+def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
+    """Return how the queue gets the leases that its submitter's engines hold, which never end by themselves."""
+    submitter = queue.key.shape.submitter
+    if not any(snapshot.shares.engines[resource, submitter] > 0 for resource in (GPU, CPU)):
+        return ""
+    if snapshot.shares.is_running(queue) and not _holds_of(queue, snapshot.holds):
+        return ""
+    if queue.may_take_leases or queue.served:
+        return "its submitter's engines give up theirs once it has room; wait"
+    return "its submitter's engines give up theirs for its share, for a higher priority, or after an hour; wait"
 
 
 def _rejection(queue: Queue, worker: Worker) -> str | None:
@@ -79,7 +92,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     able = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).workers
     if queue.only_worker is not None and len(able) > 1:
         trainer = _names(snapshot, [queue.only_worker])
-        return f"it is kept for {trainer}, which has its games and its state; to move it now, drain that worker"
+        return f"it is kept for {trainer}, which has the files of its last training; to move it now, drain that worker"
     if len(workers) < queue.members:
         return (
             f"only {len(workers)} of the workers that could run it are in service and claim work: "
@@ -105,6 +118,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             loop_id, _ = snapshot.fleet.kept[worker.name]
             name = _names(snapshot, [worker.name])
             return f"{name} keeps its room while {loop_id} is between two stages: wait, or pause that loop"
+        if (urgent := search.preemptor_on(worker)) is not None:
+            name = urgent.first_name(snapshot.tables)
+            return f"{name} has a higher priority, and would preempt it at once: wait, or start another worker"
         if worker in slow:
             return about_reservation(snapshot, slow[worker], f"{slow[worker].reservation.item}, whose turn it is")
         if not worker.admits(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
@@ -117,7 +133,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return f"{message}: wait for items to end, or raise worker.slots"
     names = _names(snapshot, (worker.name for worker in workers))
     message = f"every suitable worker that is up ({names}) has too few free resources for it"
-    awaited = {work_id for one in openings if one.awaits for work_id in _in_the_way(queue, one.worker, one.awaits)}
+    awaited = {name for one in openings if one.awaits for name in _in_the_way(snapshot, queue, one.worker, one.awaits)}
     if awaited:
         message += f" beside {listed(sorted(awaited))}"
     if _outranks_running_job(snapshot, work_id, workers):
@@ -132,6 +148,11 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
                 continue  # That step only takes the place of its own self-play, so no weight would help.
             until = " until the engines are owed a long turn" if queue.kind.length is Length.ENGINE else ""
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
+    # Who goes first can change with each item that ends, so the next room is promised only without a rival.
+    for other in _rival_queues(snapshot, queue):
+        if other.kind.account != queue.kind.account and not snapshot.shares.priority_over(queue, other.kind.account):
+            own, rival = rivals_of(queue.kind.account, other.kind.account)
+            return f"{message}, and it takes turns with {_name(rival)} as items end: {_compare(snapshot, own, rival)}"
     return f"{message}: it gets or reserves the next room that running work frees, or start another worker"
 
 
@@ -185,15 +206,18 @@ def _is_told_to_stop(snapshot: Snapshot, engine: Item) -> bool:
 
 def awaited_ids(snapshot: Snapshot, hold: Hold) -> list[str]:
     """Return the running items that may be in a reservation's way."""
-    workers = (snapshot.fleet[name] for name in hold.reservation.workers)
-    return sorted({work_id for one in workers for work_id in _in_the_way(hold.queue, one, hold.reservation.awaits)})
+    queue, reservation = hold
+    workers = (snapshot.fleet[name] for name in reservation.workers)
+    return sorted({work_id for one in workers for work_id in _in_the_way(snapshot, queue, one, reservation.awaits)})
 
 
-def _in_the_way(queue: Queue, worker: Worker, awaits: int) -> list[str]:
-    demand, room = queue.kind.demand, worker.room.without(one for one in worker.running if one.length < awaits)
+def _in_the_way(snapshot: Snapshot, queue: Queue, worker: Worker, awaits: int) -> list[str]:
+    search = RoomSearch(snapshot, queue)
+    gone = [one for one in worker.running if one.length < awaits or search.may_stop(worker, one)]
+    demand, room = queue.kind.demand, worker.room.without(gone)
     if room.fits(demand):
         return []
-    longest = [one for one in worker.running if one.length == awaits]
+    longest = [one for one in worker.running if one.length == awaits and one not in gone]
     with_gpu = [one for one in longest if one.demand.has_gpu]
     in_the_way = with_gpu if room.without(with_gpu).fits(demand) else longest
     return [one.item.spec.work_id for one in in_the_way if one.item is not None]
@@ -229,15 +253,18 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
 
 def _earlier_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     """Yield the queues that would get a worker before this one."""
-    if _holds_of(queue, snapshot.holds):
-        return
+    if not _holds_of(queue, snapshot.holds):
+        yield from (other for other in _rival_queues(snapshot, queue) if _goes_before(snapshot, other, queue))
+
+
+def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
+    """Yield the queues that wait for the same workers."""
     workers = snapshot.workers_for(queue)
     others = (one for one in snapshot.queues.values() if one is not queue and one.count > 0)
     for other in islice((one for one in others if one.kind.account[0] == queue.kind.account[0]), QUEUES_MAX):
-        if snapshot.quota_left(other) > 0 and _goes_before(snapshot, other, queue):
-            has_members = other.members == 1 or len(snapshot.workers_for(other)) >= other.members
-            if has_members and any(worker.suits(other) for worker in workers):
-                yield other
+        has_members = other.members == 1 or len(snapshot.workers_for(other)) >= other.members
+        if has_members and snapshot.quota_left(other) > 0 and any(worker.suits(other) for worker in workers):
+            yield other
 
 
 def _goes_before(snapshot: Snapshot, other: Queue, queue: Queue) -> bool:
@@ -247,7 +274,8 @@ def _goes_before(snapshot: Snapshot, other: Queue, queue: Queue) -> bool:
     ending = [one for one in running if len(running) == 1 and one.kind.length is not Length.ENGINE]
     for one in ending:
         shares.add(one.kind, -one.members)
-    first = shares.first([queue, other])
+    fitting = [one for one in (queue, other) if any(one.size <= ended.size for ended in ending)]
+    first = shares.first([queue, other], fitting)
     for one in ending:
         shares.add(one.kind, one.members)
     return first is other

@@ -281,9 +281,53 @@ def test_the_reason_names_the_engine_that_must_first_reach_its_items_games(jobs)
         assert "to its last game first" in str(standing_of(snapshot, item))
 
 
-def test_a_loops_engines_preempt_no_job_that_could_stop_them_in_return():
+@pytest.mark.parametrize("gpus", [0.5, 1, 2])
+def test_a_preempted_job_does_not_stop_the_engines_in_return(gpus):
     rounds = replace(ENGINES[0], has_end=True, generation_ms=DAY_MS, from_ms=1)
-    history = played(
-        [TWO], [long_job("bob", priority=20, has_checkpoints=True)], [rounds], hours=1, preempt_margin=20
-    ).history
-    assert history.gpu_ms[rounds] and not history.preempted_after_ms
+    run = played(
+        [TWO], [long_job("bob", gpus, priority=20, has_checkpoints=True)], [rounds], hours=1, preempt_margin=20
+    )
+    assert len(run.history.preempted_after_ms) == 1 and not run.history.stops
+    assert "would preempt it at once" in why(run)
+
+
+def test_the_lost_engines_of_an_endless_loop_preempt_no_job():
+    low = replace(long_job("bob", priority=20, has_checkpoints=True), count=2)
+    run = played(
+        [TWO, H100], [replace(low, model="A100")], [replace(ENGINES[0], from_ms=1)], hours=1, preempt_margin=20
+    )
+    leader = run.leader
+    [lost] = map(leader.tables.item, leader.tables.indexes.leases["w2"])
+    leader.do(ops.DrainNode("w2"))
+    leader.do(ops.Release(lost.spec.id, lost.grant.token))
+    leader.keep_up()
+    assert leader.tables.item(lost.spec.id).is_ready and not leader.tables.logged_reservations
+
+
+def test_the_reason_names_only_the_job_that_cannot_be_preempted():
+    jobs = [long_job("bob", has_checkpoints=True), long_job("eve"), job("alice", 2)]
+    run = played([TWO], jobs, preempt_margin=20)
+    saved, unsaved, _ = run.history.added
+    assert unsaved in why(run) and saved not in why(run)
+
+
+def test_a_gang_that_can_never_start_is_not_told_to_wait_for_others():
+    jobs = [BACKLOG, job("bob", members=2)]
+    for run, cause in (
+        (played([ONE], jobs, hours=2), "it needs 2 workers at once, and 1 of the 1 registered"),
+        (played([ONE, ONE], jobs, (), quota("bob", 1), hours=2), "bob has a quota of 1 leases, but the item needs 2"),
+    ):
+        [reason] = (run.leader.why(name) for name, work in run.waiting.items() if work.members == 2)
+        assert reason.startswith(cause) and "fair-share" not in reason
+
+
+def test_the_reason_says_when_engines_give_up_their_leases():
+    run = played([TWO, TWO], [job("admin", members=2, priority=50)], ENGINES, quota("", 2), hours=1.5)
+    assert "or after an hour" in why(run)
+
+
+def test_a_loop_is_not_promised_the_next_room_while_jobs_take_it():
+    run = Run(World([FOUR], [Jobs("alice", 15 * MINUTE_MS, 2, weight=30, from_ms=HOUR_MS)], ENGINES, 6 * HOUR_MS))
+    leader, reasons = run.leader, set()
+    run.play(lambda: reasons.add(why_loop_waits(leader.scheduler.view(leader.tables, leader.now_ms), "loop-game")))
+    assert reasons - {None} and all("alice" in reason or "reserved" in reason for reason in reasons - {None})

@@ -26,6 +26,7 @@ from ringraft.responses.scheduling import (
     WeightInForce,
     Weights,
 )
+from ringraft.scheduling.shares import set_weight_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.state.commands import LiftQuarantine, Op, PauseType, ResumeType, SetNodeLimits, SetShares, SetWeights
@@ -107,10 +108,11 @@ async def weights(call: Call) -> Weights:
 
 
 def _weights_in_force(snapshot: Snapshot) -> list[WeightInForce]:
-    """Return a row for each submitter's work types and variants that have work. The weight for GPUs is shown."""
+    """Return a row for each submitter's work types and variants with work or recent usage. Weights are for GPUs."""
     rows: dict[Account, WeightInForce] = {}
     parts = snapshot.recent_shares(KIND)
-    for account, weight in sorted(snapshot.shares.weights.items()):
+    idle = {one: set_weight_of(snapshot.tables, one) for one, part in parts.items() if round(part, 2)}
+    for account, weight in (*idle.items(), *sorted(snapshot.shares.weights.items())):
         if len(account) == KIND:
             work_type, _, variant = account[-1].partition("/")
             rows[account[1:]] = {

@@ -51,6 +51,8 @@ def health(seen: Answer) -> Iterator[Text]:
         failed = [one for one in seen.get("failed_checks", ()) if one["name"] in CHECKS_SHOWN]
         cause = "".join(f"; {one['node_id']}: {clip(one['detail'], CAUSE_CHARS_MAX)}" for one in failed[:1])
         why = f"{cluster['voters_alive']} of {votes} voters answer, {cluster['quorum_size']} are needed; writes fail"
+        if cluster["voters_alive"] >= cluster["quorum_size"]:
+            why = f"{cluster['voters_alive']} of {votes} voters answer, but have not formed a quorum; writes fail"
         yield _line("no quorum", "bold red", why + cause)
     elif not cluster["leader_id"]:
         yield _line("no leader", "bold red", "an election is in progress; writes are waiting")

@@ -250,11 +250,14 @@ def _reasons(
     if has_leases(tables, one.spec.shape):
         yield from of_workers
         return
-    yield from (reason for reason in of_workers if reason[0] not in ("QuotaExceeded", "GangWait"))
-    yield "QuotaExceeded", _lease_reason(tables, one)
+    hidden = ["QuotaExceeded", "GangWait"]
+    if max(1, one.spec.shape.gang_size) > (share_of(tables, one.spec.submitter, "leases") or 0):
+        hidden.append("WorkersBusy")
+    yield from (reason for reason in of_workers if reason[0] not in hidden)
+    yield "QuotaExceeded", _lease_reason(tables, one, "" if standing is None else standing.next_lease)
 
 
-def _lease_reason(tables: Tables, one: Item) -> str:
+def _lease_reason(tables: Tables, one: Item, next_lease: str) -> str:
     """Explain that the item's submitter has too few leases left in its quota."""
     shape, whose = one.spec.shape, one.spec.submitter or OPERATOR
     most, size = share_of(tables, one.spec.submitter, "leases") or 0, shape.gang_size
@@ -263,10 +266,11 @@ def _lease_reason(tables: Tables, one: Item) -> str:
         return f"{message}, but the item needs {size}: raise the quota"
     if size > 1:
         left = max(0, leases_left(tables, one.spec.submitter, shape))
-        return f"{message} with {left} free, but the item needs {size}: wait for other items to end, or raise the quota"
+        advice = next_lease or "wait for other items to end"
+        return f"{message} with {left} free, but the item needs {size}: {advice}, or raise the quota"
     is_reserved = any(tables.items[name].spec.submitter == shape.submitter for name in tables.gang_reservations)
     how = "all in use or reserved for its gang" if is_reserved else "all in use"
-    return f"{message}, {how}: wait for one to end, or raise the quota"
+    return f"{message}, {how}: {next_lease or 'wait for one to end'}, or raise the quota"
 
 
 def _held_until_wall_ms(tables: Tables, one: Item) -> int | None:
@@ -302,9 +306,11 @@ def _worker_reasons(
 ) -> Iterator[Reason]:
     """The reason why no registered worker can take the item now, if there is one."""
     workers = [node for node in tables.nodes.values() if node.is_worker]
-    if any(rejections.get(node.node_id) in (None, STATE_TAKEN) for node in workers):
-        if one.spec.shape.gang_size and (why := unsatisfiable_because(tables, one.spec.shape)) is not None:
+    if one.spec.shape.gang_size and any(rejections.get(node.node_id) in (None, *TEMPORARY) for node in workers):
+        if (why := unsatisfiable_because(tables, one.spec.shape)) is not None:
             yield "Unsatisfiable", f"{why}: start more workers"
+            return
+    if any(rejections.get(node.node_id) in (None, STATE_TAKEN) for node in workers):
         return
     new, codes = one.spec.new, set(rejections.values())
     if not workers:

@@ -43,6 +43,8 @@ class Standing(NamedTuple):
     """Why no worker has room for it, and what would change that."""
     ahead: Sequence[ClassKey]
     """The classes that go before it."""
+    next_lease: str = ""
+    """At a quota: how it gets a lease, unless that is by the end of another item."""
 
 
 def listed(names: Sequence[str]) -> str:

@@ -168,11 +168,19 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "created_at": rfc3339(record.created_wall_ms),
         "ended_at": rfc3339(record.changed_wall_ms if record.has_ended else None),
     }
+    if view.get("activity") == "training" and not record.is_endless and _only_plays_ahead(tables, record):
+        view["activity"] = "self-play"
     if engines := engines_view(usage):
         view["engines"] = engines
     if pace := pace_view(tables, record):
         view["pace"] = pace
     return view
+
+
+def _only_plays_ahead(tables: Tables, record: LoopRecord) -> bool:
+    """Whether a training has ended before the games that were added with it. Its gate waits for those."""
+    work_types = {item.spec.new.work_type for item in live_items(tables, record.loop_id)}
+    return "selfplay" in work_types and "training" not in work_types
 
 
 def _changeable(settings: LoopSettings) -> Json:
