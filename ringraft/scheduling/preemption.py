@@ -298,7 +298,8 @@ def _total(stops: Sequence[Occupant], costs: Mapping[Occupant, Cost]) -> Cost:
 
 def _cheapest(room: Room, demand: Demand, costs: Mapping[Occupant, Cost]) -> list[Occupant]:
     """Return the cheapest stops that make room. A large victim may beat two small ones, so each sort leads once."""
-    by_cost = sorted(costs, key=lambda one: (costs[one], -one.token))
+    # Of equal engines, the one with the oldest item reports next. A later report might not come before the choice ends.
+    by_cost = sorted(costs, key=lambda one: (costs[one], one.token if one.length is Length.ENGINE else -one.token))
     orders = [by_cost]
     sorts = dict.fromkeys((one.demand, one.shared_gpu) for one in by_cost)
     if len(sorts) <= 1:

@@ -42,7 +42,10 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     earlier = (class_of_shape(other.key.shape) for other in _earlier_queues(snapshot, queue))
     has_turn = len(suitable) >= queue.members and not queue.lacks_leases
     ahead = tuple(key for key in dict.fromkeys(earlier) if key != own and (has_turn or key.submitter == own.submitter))
-    return Standing(rejections, why_waits(snapshot, queue, item.spec.work_id), ahead, _next_lease(snapshot, queue))
+    why = why_waits(snapshot, queue, item.spec.work_id)
+    if item.spec.retries is not None and item.spec.retries.avoided:
+        why = f"it waits for {_wanted_worker(snapshot, item)}: {why}"
+    return Standing(rejections, why, ahead, _next_lease(snapshot, queue))
 
 
 def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
@@ -295,17 +298,18 @@ def why_loop_waits(snapshot: Snapshot, loop_id: str) -> str | None:
             waits += [one.awaits for one in map(RoomSearch(snapshot, queue).on, workers) if one is not None]
         own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
         if workers and min(waits, default=Length.JOB) > (own_length if running_types else 0):
-            return f"its {work_type} waits for {_wanted_worker(snapshot, queue)}: {why_waits(snapshot, queue)}"
+            wanted = _wanted_worker(snapshot, snapshot.tables.items.get(queue.first_id))
+            return f"its {work_type} waits for {wanted}: {why_waits(snapshot, queue)}"
     return None
 
 
-def _wanted_worker(snapshot: Snapshot, queue: Queue) -> str:
-    retries = snapshot.tables.items[queue.first_id].spec.retries if queue.first_id else None
-    if retries is None or not retries.avoided:
+def _wanted_worker(snapshot: Snapshot, item: Item | None) -> str:
+    if item is None or (retries := item.spec.retries) is None or not retries.avoided:
         return "a worker"
     other = f"a worker other than {_names(snapshot, retries.avoided)}"
-    if retries.failures or queue.key.shape.work_type != "evaluation":
-        return f"{other}, after a failure"
+    if retries.failures or item.spec.new.work_type != "evaluation":
+        is_last = item.attempt + 1 >= item.spec.new.max_attempts
+        return f"{other}, after a failure, {'for its last attempt' if is_last else 'for up to ten minutes'}"
     return f"{other} for up to an hour, so that one machine cannot decide the match"
 
 

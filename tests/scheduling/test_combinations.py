@@ -331,3 +331,19 @@ def test_a_loop_is_not_promised_the_next_room_while_jobs_take_it():
     leader, reasons = run.leader, set()
     run.play(lambda: reasons.add(why_loop_waits(leader.scheduler.view(leader.tables, leader.now_ms), "loop-game")))
     assert reasons - {None} and all("alice" in reason or "reserved" in reason for reason in reasons - {None})
+
+
+def test_the_reason_of_a_retry_names_the_idle_worker_that_it_avoids():
+    leader = played([ONE, ONE], [long_job("alice"), long_job("bob")], hours=1).leader
+    [failed] = map(leader.tables.item, leader.tables.indexes.leases["w2"])
+    leader.do(ops.Fail(failed.spec.id, failed.grant.token, "exit code 1"))
+    leader.now_ms += MINUTE_MS
+    leader.do(ops.Tick())
+    assert "a worker other than w2, after a failure, for up to ten minutes" in leader.why(failed.spec.id)
+
+
+def test_jobs_that_end_between_two_reports_get_their_share_beside_equal_engines(monkeypatch):
+    monkeypatch.setattr("chaos.sim.scheduling.run.ENGINE_ITEM_MS", 0)
+    short, loop = Jobs("alice", MINUTE_MS, from_ms=HOUR_MS), Loop("game", warm_up_ms=MINUTE_MS, from_ms=1)
+    run = played([Machine(8)], [Jobs("alice", HOUR_MS, count=1), short], [loop], hours=1.2)
+    assert len(run.history.stops) in (3, 4)

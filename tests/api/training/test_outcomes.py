@@ -55,3 +55,15 @@ def test_a_model_that_was_not_promoted_has_the_reason(fields, outcome):
 @pytest.mark.parametrize("history", [None, "text", [7], [{}]])
 def test_a_malformed_result_of_a_step_still_gives_a_status(history):
     assert complete_report(CONFIG, {"state": "running", "step": [], "history": history})["state"] == "running"
+
+
+async def test_a_loop_that_only_plays_ahead_is_not_said_to_train(tmp_path):
+    async with one_node() as node, ApiClient(node) as api:
+        run = League(api, tmp_path)
+        await run.add(PLAIN)
+        await run.begin("with an end")
+        await run.reach(2)
+        training = await run.until(lambda item: item["work_type"] == "training")
+        assert (await run.get(f"/loop/status?id={run.loop}"))["activity"] == "training"
+        await run.post("/work/complete", **await run.report(training))
+        assert (await run.get(f"/loop/status?id={run.loop}"))["activity"] == "self-play"

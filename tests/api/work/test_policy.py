@@ -197,3 +197,6 @@ async def test_weights_and_shares_show_the_time_that_each_got() -> None:
         ]
         [row] = (await api.get("/work/shares"))[1]["items"]
         assert row["gpu_share"] == 1 and "cpu_share" not in row
+        for item in (await api.get("/work/items?work_type=selfplay"))[1]["items"]:
+            await api.post("/work/cancel", {"work_id": item["work_id"]})
+        assert [row["gpu_share"] for row in (await api.get("/work/weights"))[1]["in_force"]] == [0.25, 0.75]

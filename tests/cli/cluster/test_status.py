@@ -109,6 +109,8 @@ def test_colour_is_for_terminals_only() -> None:
         ({"status": {"has_quorum": False, "voters_alive": 1},
           "failed_checks": [{"node_id": "n1", "name": "links", "detail": "no link"}]},
          ["no quorum: 1 of 3 voters answer, 2 are needed; writes fail; n1: no link"], ExitCode.UNHEALTHY),
+        ({"status": {"has_quorum": False, "voters_alive": 2}},
+         ["no quorum: 2 of 3 voters answer, but have not formed a quorum; writes fail"], ExitCode.UNHEALTHY),
         ({"status": {"leader_id": None}}, ["no leader: an election is in progress; writes are waiting"],
          ExitCode.UNHEALTHY),
     ],
