@@ -8,6 +8,8 @@ from enum import IntEnum
 from functools import lru_cache
 from typing import NamedTuple
 
+import msgpack
+
 from ringraft.scheduling.usage import Account
 from ringraft.state.matching import WHOLE_GPU, Load, may_take_rarer_gpu, need_of, unpack_map
 from ringraft.state.model import COMMAND_VERSION
@@ -47,6 +49,9 @@ class Demand(NamedTuple):
     @property
     def has_gpu(self) -> bool:
         return need_of(self.requirements).gpus > 0
+
+    def without_gpus(self) -> Demand:
+        return self._replace(requirements=msgpack.packb(unpack_map(self.requirements) | {"gpu": None}))
 
 
 @dataclass(slots=True, eq=False)
@@ -115,6 +120,12 @@ class Room:
         room.load.add(large.requirements)
         # A shared GPU that is refilled never becomes free, so a fraction counts as a whole GPU.
         return not room.load.leaves_room(small.requirements, self.capabilities, COMMAND_VERSION, NO_SHARED_GPU)
+
+    def gets_other_gpus(self, small: Demand, large: Demand) -> bool:
+        """Return whether one item has free GPUs, although all those of the model that another needs are leased."""
+        if not may_take_rarer_gpu(small.requirements, large.requirements, self.capabilities, COMMAND_VERSION):
+            return False
+        return self.fits(small) and self.load.has_all_gpus_for(large.requirements, self.capabilities, COMMAND_VERSION)
 
     def surely_ending(self, occupants: Sequence[Occupant], large: Demand) -> list[Occupant]:
         """Return the occupants beside which an item would not fit even if all others had ended."""

@@ -195,7 +195,7 @@ class Worker:
             report = fleet.contacts.engines.get(token) or EngineReport(self.name, 0, fleet.log_ms - age_ms)
             is_silent = fleet.log_ms - report.log_ms > max(SILENT_ENGINE_MS, 2 * report.warm_up_ms)
             length = Length.JOB if is_silent else Length.ENGINE
-        demand = Demand(spec.new.work_type, spec.new.requirements)
+        demand = Demand(spec.new.work_type, item.held_requirements)
         if item.grant.started_log_ms is None and (setup := setup_wait_in(item.waiting)) is not None:
             age_ms = int(1000 * setup.ran_s)
         size = kind.size * (spec.shape.gang_size or 1)
@@ -290,6 +290,9 @@ class Worker:
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self._capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
+        demand = small.kind.demand
+        if self.room.gets_other_gpus(demand, large.kind.demand):
+            demand = demand.without_gpus()
         if large.size > 1 and large.kind.account[0] == GPU and any(hold.queue is large for hold in self.holds):
             # It will stop the engines on its worker, so they leave no less room for others.
             room = room.without(one for one in occupants if one.length is Length.ENGINE)
@@ -300,7 +303,7 @@ class Worker:
                 room = room.without(one for one in occupants if one.account[0] == GPU)
         elif not room.has_resources(large.kind.demand):
             room = room.without(room.surely_ending(occupants, large.kind.demand))
-        return room.would_delay(small.kind.demand, large.kind.demand)
+        return room.would_delay(demand, large.kind.demand)
 
 
 def _add(room: Room, kind: Kind) -> Occupant:

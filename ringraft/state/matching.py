@@ -1,8 +1,8 @@
 """Matching an item's requirements against a node's capabilities and current load. Both are packed maps.
 
 CPUs and memory are summed over a node's leases. The worker chooses which GPU an item runs on, so each item counts
-against every GPU that it could use. On a node with different GPUs one may therefore stay idle, but a granted item
-always finds a GPU.
+against every GPU that it could use, until its worker reports the model (``with_gpu_name``). So a granted item always
+finds a GPU.
 
 A GPU fraction is placed at the grant. It joins a shared GPU that has room, or starts a new one, which counts as a whole
 GPU until its last lease ends. The lease records the shared GPU's id, and the worker runs all leases with one id on one
@@ -173,6 +173,16 @@ def with_suspect(requirements: bytes) -> bytes:
 
 
 @lru_cache(maxsize=4096)
+def with_gpu_name(requirements: bytes, name: str) -> bytes:
+    """Narrow packed requirements to the model of GPU that an item has got."""
+    wanted = unpack_map(requirements)
+    if (gpu := wanted.get("gpu")) is None:
+        return requirements
+    packed: bytes = msgpack.packb(wanted | {"gpu": (gpu if isinstance(gpu, dict) else {}) | {"names": [name]}})
+    return packed
+
+
+@lru_cache(maxsize=4096)
 def is_suspect(requirements: bytes) -> bool:
     return unpack_map(requirements).get("suspect") is True
 
@@ -293,6 +303,12 @@ class Load:
             free -= min(leases * need_of(other).gpus, (own & _gpus_for(other, capabilities, version)).bit_count())
         free -= sum(1 for sharers in self.shared.values() if own & _gpus_for_all(sharers, capabilities, version))
         return free >= need.gpus
+
+    def has_all_gpus_for(self, requirements: bytes, capabilities: bytes, version: int) -> bool:
+        """Whether each GPU that meets the requirements is surely leased as a whole."""
+        own = _gpus_for(requirements, capabilities, version)
+        within = (other for other in self.gpus if not _gpus_for(other, capabilities, version) & ~own)
+        return sum(self.gpus[other] * need_of(other).gpus for other in within) >= own.bit_count()
 
     def _left_of(self, shared_gpu: int) -> int:
         return WHOLE_GPU - sum(need_of(other).fraction * leases for other, leases in self.shared[shared_gpu].items())

@@ -19,8 +19,8 @@ ONE_GPU = {"gpu": {"count": 1}}
 TYPES = ("selfplay", "training", "evaluation", RUN_TYPE)
 
 
-def machine(cluster, name, gpus, slots=None):
-    capabilities = {"gpus": [{"name": "A100", "vram_gb": 80}] * gpus, "cpus": 16}
+def machine(cluster, name, gpus, slots=None, others=()):
+    capabilities = {"gpus": [{"name": "A100", "vram_gb": 80}] * gpus + [*others], "cpus": 16}
     settings = (f"worker.capabilities={json.dumps(capabilities)}", "worker.checkpoint_s=1")
     cluster.player(name, *settings, types=TYPES, slots=slots or gpus)
 
@@ -63,6 +63,30 @@ def test_a_job_stops_as_many_engines_as_it_needs_and_they_come_back(go, members)
     end(go, "job")
     eventually(lambda: len(go.engines()) == members)
     assert len(go.events("end")) == members and go.final("job")["state"] == "COMPLETED"
+
+
+@pytest.mark.long
+def test_a_job_for_one_of_two_models_stops_only_the_engine_on_that_one(go):  # noqa: F811
+    machine(go, "w1", 1, slots=4, others=[{"name": "T4", "vram_gb": 16}] * 2)
+    play(go, 3)
+    go.await_reports(6)
+    job(go, "job", "--gpu", "A100")
+    runs(go, "job")
+    assert len(go.events("end")) == 1
+
+
+@pytest.mark.long
+def test_jobs_on_one_model_are_not_in_the_way_of_those_for_another(go):  # noqa: F811
+    machine(go, "w1", 1, slots=4, others=[{"name": "T4", "vram_gb": 16}] * 2)
+    job(go, "any", "--gpus", "1")
+    runs(go, "any")
+    job(go, "first", "--gpu", "A100")
+    runs(go, "first")
+    job(go, "second", "--gpu", "A100")
+    job(go, "later", "--gpus", "1")
+    runs(go, "later")
+    end(go, "first")
+    runs(go, "second")
 
 
 @pytest.mark.long

@@ -257,7 +257,11 @@ def bodies(limits: Limits) -> dict[str, Object]:
     completion = _completion(limits)
     exited = Field(Nullable(Boolean()), "True once the program has exited. Its CPUs, memory and GPUs are then free.")
     waiting = Field(Nullable(String(WAITING_CHARS_MAX)), "Why the worker cannot go on. An empty text clears it.")
-    renewal = _by_token(progress=Field(Anything(), "At most 64 KiB."), has_exited=exited, waiting=waiting).fields
+    gpu_name = Field(
+        Nullable(String(256)), "The model of the item's GPUs. The worker's other models then count as free."
+    )
+    progress = Field(Anything(), "At most 64 KiB.")
+    renewal = _by_token(progress=progress, has_exited=exited, waiting=waiting, gpu_name=gpu_name).fields
     choice = {"work_id": Field(ID, "One item."), "group": Field(NAME, "All items of this group.")}
     return {
         "add": item_object(limits, is_open=True),

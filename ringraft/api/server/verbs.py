@@ -192,6 +192,7 @@ class Submission:
                 self._payload(lease.get("progress"), f"/leases/{i}/progress", faults),
                 bool(lease.get("has_exited")),
                 lease.get("waiting"),
+                lease.get("gpu_name") or "",
             )
             for i, lease in enumerate(body["leases"])
         )

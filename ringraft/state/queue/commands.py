@@ -104,6 +104,8 @@ class LeaseRef:
     """The program has exited, so the lease no longer uses the node's CPUs, memory and GPUs. Ignored for a gang."""
     waiting: Annotated[str | None, Since(7, is_hint=True)] = None
     """Why the worker cannot go on with the item. An empty text clears the reason, and None keeps it."""
+    gpu_name: Annotated[str, Since(13, is_hint=True)] = ""
+    """The model of the GPUs that the item has got. Ignored for a gang and a copy."""
 
 
 @command("renew")

@@ -13,7 +13,7 @@ from typing import Annotated, Any, NamedTuple
 import msgpack
 
 from ringraft.state.legacy import ids
-from ringraft.state.matching import with_suspect
+from ringraft.state.matching import with_gpu_name, with_suspect
 from ringraft.state.model import (
     FINAL,
     LEASED,
@@ -423,6 +423,15 @@ class Item(Compact, frozen=True):
 
     partial_artifacts: Annotated[bytes | None, Since(7)] = None
     """The packed list of the files that failed attempts have left. It is dropped when the item completes."""
+    gpu_name: Annotated[tuple[int, str] | None, Since(13)] = None
+    """The token of a lease, and the model of its GPUs, if its worker had several to choose from."""
+
+    @property
+    def held_requirements(self) -> bytes:
+        """What the newest lease takes of its node."""
+        if self.gpu_name is None or self.grant is None or self.grant.token != self.gpu_name[0]:
+            return self.spec.new.requirements
+        return with_gpu_name(self.spec.new.requirements, self.gpu_name[1])
 
     @property
     def has_exited(self) -> bool:

@@ -51,7 +51,7 @@ from ringraft.worker.attempt.states import (
     advance,
 )
 from ringraft.worker.attempt.succession import Slot, Succession
-from ringraft.worker.attempt.waiting import SETUP_EVERY_S, SETUP_FIRST_S, Waiting, upload_wait
+from ringraft.worker.attempt.waiting import SETUP_EVERY_S, SETUP_FIRST_S, LeaseField, upload_wait
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_code
@@ -193,7 +193,7 @@ class Attempt:
         self._capture = services.uploader.capture(item)
         self._redactor, self._stopper = Redactor(), Stopper()
         self._process: Program | None = None
-        self._waiting: Waiting | None = None
+        self._waiting: LeaseField | None = None
         self._is_upload_noted = self._has_diverged = False
         self._trainer_state: Restored | None = None
         self._output: JobOutput | None = None
@@ -444,7 +444,7 @@ class Attempt:
     def _on_note(self, text: str) -> None:
         """Show a ``Wait`` on the item, until the next note or the end of the step."""
         if self._waiting is None and isinstance(text, Wait):
-            self._waiting = Waiting(self._services.cluster, self._item)
+            self._waiting = LeaseField(self._services.cluster, self._item, "waiting")
             self._closers.append(self._waiting.close)
         if self._waiting is not None:
             self._waiting.set(self._redactor.text(text) if isinstance(text, Wait) else "")
@@ -522,6 +522,10 @@ class Attempt:
         self._gpus = await services.gpus.visible(item, executor)
         if services.gpus.has_lost(item):
             return self._pass_on()
+        if self._gpus and (model := services.gpus.chosen_model(item)):
+            gpu_name = LeaseField(services.cluster, item, "gpu_name")
+            self._closers.append(gpu_name.close)
+            gpu_name.set(model)
         self.inputs = executor.files(self._resolved.config)
         self._begin_input_check()
         if self.inputs or item.get("progress"):

@@ -1,11 +1,11 @@
-"""Tells the cluster why an attempt cannot go on, so that the reason shows on the item."""
+"""Tells the cluster why an attempt cannot go on, and which GPUs it has."""
 
 from __future__ import annotations
 
 import asyncio
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from ringraft.client import ApiError, ClientError
 from ringraft.client.work import UNFIT
@@ -25,20 +25,21 @@ def upload_wait(error: Exception) -> Wait:
     return Wait("waiting to upload its results: " + LONG_HASH.sub(r"\1", str(error)))
 
 
-class Waiting:
-    """Sends each new reason with a renewal of its own, which an older voter can refuse without harm to the lease."""
+class LeaseField:
+    """Sends each new text with a renewal of its own, which an older voter can refuse without harm to the lease."""
 
-    def __init__(self, cluster: Cluster, item: Mapping[str, Any]) -> None:
+    def __init__(self, cluster: Cluster, item: Mapping[str, Any], name: Literal["waiting", "gpu_name"]) -> None:
         self._cluster = cluster
         self._item = item
-        self._reason = self._sent = ""
+        self._name = name
+        self._text = self._sent = ""
         self._sending: asyncio.Task[None] | None = None
         self._is_closed = False
 
-    def set(self, reason: str) -> None:
-        """An empty ``reason`` says that the wait is over."""
-        self._reason = reason[:WAITING_CHARS_MAX]
-        if self._reason != self._sent and not self._is_closed and (self._sending is None or self._sending.done()):
+    def set(self, text: str) -> None:
+        """An empty ``text`` says that a wait is over."""
+        self._text = text[:WAITING_CHARS_MAX]
+        if self._text != self._sent and not self._is_closed and (self._sending is None or self._sending.done()):
             self._sending = asyncio.create_task(self._send())
 
     def close(self) -> None:
@@ -48,8 +49,8 @@ class Waiting:
 
     async def _send(self) -> None:
         lease, is_sure = self._item["lease"], True
-        while (reason := self._reason) != self._sent or not is_sure:
-            leases = [{"work_id": self._item["work_id"], "token": lease["token"], "waiting": reason}]
+        while (text := self._text) != self._sent or not is_sure:
+            leases = [{"work_id": self._item["work_id"], "token": lease["token"], self._name: text}]
             try:
                 await self._cluster.post("/work/renew", {"node_id": lease["node_id"], "leases": leases})
             except ClientError as error:
@@ -57,4 +58,4 @@ class Waiting:
                     is_sure = False
                     await asyncio.sleep(RETRY_S)
                     continue
-            self._sent, is_sure = reason, True
+            self._sent, is_sure = text, True

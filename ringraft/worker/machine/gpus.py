@@ -141,6 +141,15 @@ class Gpus:
             return (self._lent[token],)
         return self._holds[token].ids if token in self._holds else ()
 
+    def chosen_model(self, item: Mapping[str, Any]) -> str:
+        """The name of an item's GPUs if they have only one, and it could have got others. Otherwise empty."""
+        token, wanted, _ = _request(item)
+        if wanted is None or item.get("gang"):
+            return ""
+        fitting = {gpu_id: str(gpu["name"]) for gpu_id, gpu in self._offered.items() if fits_gpu(wanted, gpu)}
+        chosen = {fitting.get(gpu_id, "") for gpu_id in self.gpu_ids_of(token)}
+        return chosen.pop() if len(chosen) == 1 < len(set(fitting.values())) else ""
+
     def has_lost(self, item: Mapping[str, Any]) -> bool:
         """Whether an item lacks a GPU because that was withdrawn after the grant."""
         if len(self._ever_offered) == len(self._offered):

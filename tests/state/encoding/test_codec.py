@@ -295,6 +295,7 @@ EVERY_OP_SINCE_13 = (
     *OF_SCHEDULER,
     ops.ExplainLoss("w1", "OOMKilled", True, 5),
     ops.ClearSuspect("a", 4096),
+    ops.Renew("w1", (ops.LeaseRef("a", 4096, gpu_name="T4"),)),
 )
 EVERY_OP_SINCE_13 += (ops.SetSecret("K", (b"a",), "me"), ops.ResealSecret("K", (b"a",), (b"b",)), ops.RemoveSecret("K"))
 

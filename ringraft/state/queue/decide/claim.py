@@ -245,6 +245,8 @@ def _renew_one(
     expires_wall_ms = at.wall_ms + item.grant.lease_ms
     grant = item.grant._replace(expires_log_ms=at.log_ms + item.grant.lease_ms, expires_wall_ms=expires_wall_ms)
     progress = item.progress if ref.progress is None else ref.progress
+    if ref.gpu_name:
+        item = item._replace(gpu_name=(ref.token, ref.gpu_name))
     items[item.spec.id] = leased(item, item.state, grant, progress, item.shared_gpus)
     return {"work_id": ref.work_id, "ok": True, "expires_at_wall_ms": expires_wall_ms, "cancel": False}
 

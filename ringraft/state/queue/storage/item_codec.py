@@ -60,8 +60,8 @@ def pack_item(item: Item) -> bytes:
     )  # fmt: skip
     # The trailing fields are written only when set.
     saved = None if item.checkpoint is None else _CHECKPOINT.to_list(item.checkpoint)
-    if item.exited_token is not None or item.wait is not None or item.partial_artifacts is not None:
-        later = [item.exited_token, item.wait, item.partial_artifacts]
+    if item.exited_token is not None or item.wait is not None or item.partial_artifacts is not None or item.gpu_name:
+        later = [item.exited_token, item.wait, item.partial_artifacts, item.gpu_name]
         while later[-1] is None:
             later.pop()
         return pack((*parts, item.set_priority, item.members, item.shared_gpus, saved, *later))

@@ -42,6 +42,8 @@ def grant_successor(tables: TrainingTables, op: ops.GrantSuccessor, at: EntryCon
     leased = following._replace(
         state=ASSIGNED, grant=grant, shared_gpus=item.shared_gpus, wake_log_ms=None, wake_wall_ms=None, wait=None
     )
+    if item.gpu_name is not None and item.gpu_name[0] == old.token:
+        leased = leased._replace(gpu_name=(token, item.gpu_name[1]))
     events: list[PendingEvent] = [("WORK_EXITED", lease_event_data(item.spec, old))]
     if factory.items:
         events.append(("WORK_ADDED", item_event_data(spec)))

@@ -146,6 +146,21 @@ def test_an_exit_is_left_out_of_a_renewal_until_every_voter_knows_it():
     assert fitted.op == ops.Renew("w1", (ops.LeaseRef("a", 1),))
 
 
+def test_a_reported_model_frees_the_others_until_the_lease_ends():
+    cluster = Cluster([H100, RTX])
+    cluster.add(1)
+    [first] = cluster.granted()
+    lease = first["work_id"], first["lease"]["token"]
+    cluster.done(ops.Add(new_item(requirements=msgpack.packb({"gpu": "H100"}))))
+    assert not cluster.granted()
+    cluster.done(ops.Renew("w1", (ops.LeaseRef(*lease, gpu_name=RTX["name"]),)))
+    cluster.done(ops.Start(*lease))
+    assert len(cluster.granted()) == 1
+    assert restored(cluster.machine).tables.indexes.loads == cluster.machine.tables.indexes.loads
+    cluster.done(ops.Release(*lease))
+    assert cluster.granted() and cluster.machine.tables.item(first["work_id"]).gpu_name is None
+
+
 wanted_gpus = st.fixed_dictionaries(
     {"count": st.sampled_from([0.1, 0.25, 0.4, 0.5, 0.6, 0.75, 1, 2])},
     optional={"names": st.sampled_from([["H100"], ["4090"]])},
@@ -176,6 +191,8 @@ async def _add_and_end(cards, steps):
             ids = await gpus.take(lease["token"], wanted)
             assert len(set(ids)) == max(1, wanted["count"]) and all(fits_gpu(wanted, cards[int(one)]) for one in ids)
             running.append((item, ids))
+            if len(running) % 3 and (model := gpus.chosen_model(item)):
+                cluster.done(ops.Renew("w1", (ops.LeaseRef(item["work_id"], lease["token"], gpu_name=model),)))
         for place in range(len(cards)):
             counts = counts_of(item for item, ids in running if str(place) in ids)
             assert sum(min(1, Fraction(str(count))) for count in counts) <= 1
