@@ -28,7 +28,7 @@ UNKNOWN_WARM_UP_MS: Final = 60_000
 PATIENCE_MS: Final = HOUR_MS
 """An account's first item goes before other accounts once its own later work has passed it for this long."""
 FIRST_PATIENCE_MS: Final = 60_000
-"""The same for a gang, if only smaller items have put the account ahead. Those may have had mere leftovers."""
+"""The same if only smaller items, or other workers, have put the account ahead. Those may have been mere leftovers."""
 PAYBACK_MS: Final = 60_000
 """Beside large items, a debt of one GPU for this long counts as holding one. Beside engines, it takes a turn."""
 ROUNDING: Final = 1e-6
@@ -60,12 +60,15 @@ class Shares:
         self._running = Counter[Kind]()
         self._playing = Counter[Account]()
         self._play_priorities: dict[Account, int] = {}
+        self._confined: set[Account] = set()
 
     def note_waiting(self, queue: Queue) -> None:
         """A running engine has the priority of the items that it would go on with."""
         if queue.kind.length is Length.ENGINE:
             account = _ranked_as(queue.kind.account)
             self._play_priorities[account] = max(queue.priority, self._play_priorities.get(account, 0))
+            if queue.is_confined:
+                self._confined.add(queue.kind.account)
 
     def add(self, kind: Kind, leases: int, *, is_awaited: bool = False) -> None:
         for level in levels_of(kind.account):
@@ -132,10 +135,13 @@ class Shares:
         behind = min(heads, key=leads_ms.__getitem__)
         if plays_in_rounds(self._tables, heads[behind].key.source) and not heads[behind].is_loop_step:
             satisfied.discard(behind)  # It gives up its room after each round, so it catches up only above its share.
+        unserved = (head for account, head in heads.items() if level == SUBMITTER and self.held[account] <= ROUNDING)
+        unserved_since_ms = min((head.since_log_ms for head in unserved if head in fitting), default=math.inf)
 
         def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], Account]:
             head = heads[account]
-            is_owed = self._waits_behind_own_play(head) or (head.is_restricted and self._is_passed_over(head, account))
+            is_due_step = self._waits_behind_own_play(head) and head.since_log_ms <= unserved_since_ms
+            is_owed = is_due_step or (head.is_restricted and self._is_passed_over(head, account))
             return not is_owed, account in satisfied, leads_ms[account], self.standing(account), account
 
         return heads[min(heads, key=order)]
@@ -183,7 +189,10 @@ class Shares:
     def _is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
         started_log_ms = self._log_ms if self.engines[account] else self._usage[account].started_log_ms
-        patience_ms = FIRST_PATIENCE_MS if self._usage[account].largest < head.footprint else PATIENCE_MS
+        had_leftovers = self._usage[account].largest < head.footprint or (head.is_confined and head.footprint == 1)
+        patience_ms = FIRST_PATIENCE_MS if had_leftovers else PATIENCE_MS
+        if head.kind.length is Length.ENGINE:
+            patience_ms = max(patience_ms, self._turn_ms([head.kind.account]))
         return started_log_ms - head.since_log_ms > patience_ms and not self.is_running(head)
 
     # -- stops -------------------------------------------------------------------------------------------------
@@ -202,11 +211,16 @@ class Shares:
         if margin := self.priority_over(queue, victim):
             return Harm.NONE if margin > 0 else None
 
+        if victim in self._confined and self.engines[victim] == 1 and self.held[other] > self.held[victim]:
+            if self.is_running(queue) and queue.footprint == 1:
+                return None  # A loop's last engine would soon be passed over, and get its place back.
+
         lead_ms, payback_ms = self._ledger.lead_over(own, other), max(PATIENCE_MS, self._turn_ms((own, other)))
         if lead_ms > self.lead_allowed_ms(queue, victim):
             # The account may still exchange room that it holds for room that suits this item.
             is_affordable = lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
-            is_overdue = waited_ms > payback_ms and self._is_passed_over(queue, own)
+            due_ms = self._turn_ms((own, other)) if queue.is_confined else payback_ms
+            is_overdue = waited_ms > due_ms and self._is_passed_over(queue, own)
             is_overdue = is_overdue and (queue.is_restricted or queue.size > 1)
             if not (is_affordable and self._is_blocked_step(queue, victim)) and not is_overdue:
                 return None

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
 from ringraft.scheduling.room import Demand, Length
-from ringraft.scheduling.shares import PATIENCE_MS, Shares
+from ringraft.scheduling.shares import FIRST_PATIENCE_MS, PATIENCE_MS, Shares
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
 from ringraft.state.matching import Need, need_of
@@ -80,12 +80,13 @@ class Snapshot:
         for kind, count in self._leases.items():
             self.shares.add(kind, count)
         for key, queue in self.queues.items():
-            self.shares.note_waiting(queue)
             is_served = self.shares.is_running(queue)
             queue.since_log_ms = log_ms if is_served else memory.waiting_since_ms.get(key, log_ms)
             queue.is_restricted = queue.members > 1
             queue.lacks_leases = leases_left(tables, key.shape.submitter) < queue.members
         self._mark_restricted(shapes)
+        for queue in self.queues.values():
+            self.shares.note_waiting(queue)
         self.first_in_quota = self._find_first_in_quota() if tables.shares else {}
         for queue in self.first_in_quota.values():
             queue.may_take_leases = queue.lacks_leases and self._may_free_leases(queue)
@@ -96,19 +97,25 @@ class Snapshot:
                 self.hold(waiting, reservation)
 
     def _mark_restricted(self, shapes: list[ShapeKey]) -> None:
-        late = [queue for queue in self.queues.values() if self.is_late(queue)]
-        workers: defaultdict[str, set[str]] = defaultdict(set)
+        queues = [
+            queue
+            for queue in self.queues.values()
+            if self.log_ms - queue.since_log_ms > FIRST_PATIENCE_MS or queue.kind.length is Length.ENGINE
+        ]
+        submitters = {queue.key.shape.submitter for queue in queues}
+        workers: defaultdict[tuple[str, bool], set[str]] = defaultdict(set)
         least: dict[str, Need] = {}
-        for shape in shapes if late else ():
-            workers[shape.submitter].update(self.memory.capacity.places(self.tables, shape).workers)
+        for shape in dict.fromkeys(one for one in shapes if one.submitter in submitters):
             need = need_of(self.tables.requirements_of(shape))
+            workers[shape.submitter, need.gpus > 0].update(self.memory.capacity.places(self.tables, shape).workers)
             least[shape.submitter] = Need(*map(min, need, least.get(shape.submitter, need)))
-        for queue in late:
+        for queue in queues:
             shape = queue.key.shape
             own, other = need_of(queue.kind.demand.requirements), least[shape.submitter]
             needs_more = own.cpus > other.cpus or own.memory > other.memory or own.gpus > other.gpus == 0
             suitable = self.memory.capacity.places(self.tables, shape).workers
-            queue.is_restricted |= needs_more or len(suitable) < len(workers[shape.submitter])
+            queue.is_confined = len(suitable) < len(workers[shape.submitter, own.gpus > 0])
+            queue.is_restricted |= queue.is_confined or (needs_more and self.is_late(queue))
 
     def _find_first_in_quota(self) -> dict[str, Queue]:
         """Return, for each submitter with a quota, its most urgent queue that could run and has nothing running."""

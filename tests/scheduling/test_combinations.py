@@ -347,3 +347,32 @@ def test_jobs_that_end_between_two_reports_get_their_share_beside_equal_engines(
     short, loop = Jobs("alice", MINUTE_MS, from_ms=HOUR_MS), Loop("game", warm_up_ms=MINUTE_MS, from_ms=1)
     run = played([Machine(8)], [Jobs("alice", HOUR_MS, count=1), short], [loop], hours=1.2)
     assert len(run.history.stops) in (3, 4)
+
+
+ON_H100 = Jobs("alice", 2 * MINUTE_MS, model="H100")
+QUICK_ENGINES = Loop("game", warm_up_ms=MINUTE_MS, model="A100", from_ms=1)
+
+
+@pytest.mark.parametrize(
+    ("jobs", "loops"),
+    [
+        ([ON_H100, job("admin", model="H100")], [QUICK_ENGINES]),
+        ([ON_H100, Jobs("bob", 5 * MINUTE_MS), job("bob", model="H100")], []),
+        ([Jobs("bob", 5 * MINUTE_MS), job("bob", model="H100")], [replace(QUICK_ENGINES, model="H100")]),
+    ],
+)
+def test_the_use_of_unwanted_workers_does_not_keep_a_job_from_the_wanted_ones(jobs, loops):
+    assert has_started(played([FOUR, Machine(2, "H100")], jobs, loops, hours=1.5, report_ms=3 * MINUTE_MS))
+
+
+def test_the_use_of_unwanted_workers_leaves_another_loop_one_lasting_engine():
+    other = replace(QUICK_ENGINES, name="other", model="H100", from_ms=HOUR_MS)
+    history = played([FOUR, Machine(2, "H100")], [ON_H100], [QUICK_ENGINES, other], hours=3).history
+    assert 1.8 * HOUR_MS < history.gpu_ms[other] <= 2 * HOUR_MS and not history.stops
+
+
+def test_a_loops_steps_in_a_row_do_not_keep_a_job_from_their_worker():
+    loop = replace(QUICK_ENGINES, training_gpus=2, generation_ms=10 * MINUTE_MS, training_ms=2 * HOUR_MS)
+    late = job("alice", 2, from_ms=5 * HOUR_MS)
+    limit = ops.SetNodeLimits((("w3", "evaluation", 0),))
+    assert has_started(played([ONE, ONE, Machine(2, "H100")], [late], [loop], limit, hours=8))

@@ -237,7 +237,7 @@ class Run:
         order = partial(CampaignOrder, config=config, class_key=variant, loop=loop_id, item_units=item_games)
         games = loop.generation_ms // GAME_MS or 10**9
         train = order("training", games=games, window=1, priority=60, requirements=requirements(loop.training_gpus))
-        endless = EndlessOrder(order("selfplay", requirements=requirements(1)), train, b"\x80", b"\x80")
+        endless = EndlessOrder(order("selfplay", requirements=requirements(1, loop.model)), train, b"\x80", b"\x80")
         self.leader.do(ops.StartLoop(loop_id, b"\x80", endless))
 
     def _add_stage(self, loop: Loop, work_type: str) -> None:

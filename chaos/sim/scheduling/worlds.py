@@ -62,6 +62,8 @@ class Loop:
     from_ms: int = 0
     has_end: bool = False
     """Whether its self-play, its training and its gate take turns. It outlasts the world, and has no engines."""
+    model: str = ""
+    """The GPU that an endless loop plays on."""
 
 
 @dataclass(frozen=True, slots=True)

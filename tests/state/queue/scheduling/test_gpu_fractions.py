@@ -156,7 +156,9 @@ def test_a_reported_model_frees_the_others_until_the_lease_ends():
     cluster.done(ops.Renew("w1", (ops.LeaseRef(*lease, gpu_name=RTX["name"]),)))
     cluster.done(ops.Start(*lease))
     assert len(cluster.granted()) == 1
-    assert restored(cluster.machine).tables.indexes.loads == cluster.machine.tables.indexes.loads
+    loads = cluster.machine.tables.indexes.loads
+    restored(cluster)
+    assert cluster.machine.tables.indexes.loads == loads
     cluster.done(ops.Release(*lease))
     assert cluster.granted() and cluster.machine.tables.item(first["work_id"]).gpu_name is None
 
