@@ -33,7 +33,7 @@ QUEUES_MAX: Final = 24
 """A pass orders this many queues that can start, and as many that cannot: those of the accounts that hold least."""
 SEARCHED_MAX: Final = 48
 """A pass that has made a reservation, and has looked at this many workers, leaves the rest to the next."""
-REVIEWS_MAX: Final = 8
+REVIEWS_MAX: Final = 4
 """Beyond this many, the reservations take turns in being reviewed, apart from those on the worker that asks."""
 GANG_CHOICE: Final = 4
 """A gang first compares this many of the emptiest workers for each member. Later passes find better ones."""

@@ -376,3 +376,18 @@ def test_a_loops_steps_in_a_row_do_not_keep_a_job_from_their_worker():
     late = job("alice", 2, from_ms=5 * HOUR_MS)
     limit = ops.SetNodeLimits((("w3", "evaluation", 0),))
     assert has_started(played([ONE, ONE, Machine(2, "H100")], [late], [loop], limit, hours=8))
+
+
+@pytest.mark.parametrize("awaits", [0, 3])
+def test_a_job_behind_a_gang_does_not_take_the_worker_that_came_free_first(awaits):
+    leader = played([ONE, ONE], [long_job("eve"), long_job("dan"), job("bob", members=2), job("carol")], hours=2).leader
+    gang, single = sorted(
+        leader.scheduler.view(leader.tables, leader.now_ms).queues, key=lambda key: -key.shape.gang_size
+    )
+    [ended] = map(leader.tables.item, leader.tables.indexes.leases["w1"])
+    leader.do(ops.Complete(ended.spec.id, ended.grant.token))
+    first = Reservation(gang, "", ("w1", "w2"), 1, 1)._replace(awaits=awaits)
+    leader.scheduler.memory.reservations = first, Reservation(single, "", ("w1",), 2, 2)._replace(awaits=3)
+    snapshot = leader.scheduler.view(leader.tables, leader.now_ms)
+    assert snapshot.fleet["w1"].gang_before(*snapshot.holds[1]) == snapshot.holds[0]
+    assert not leader.claim(ops.Claim("w1", None, 1, None, None))
