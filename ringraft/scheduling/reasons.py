@@ -12,7 +12,7 @@ from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import CPU, GPU, KIND, SOURCE, SUBMITTER, Account
+from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect
 from ringraft.state.queue.scheduling.policy import OPERATOR
@@ -129,6 +129,19 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         if not worker.admits(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
             hold = worker.blocking_holds(queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
+    for other in _rival_queues(snapshot, queue):
+        is_alike = other.kind.account[:KIND] == queue.kind.account[:KIND] and other.key.source != queue.key.source
+        if (
+            is_alike
+            and other.priority > queue.priority
+            and not (is_loop(queue.key.source) and is_loop(other.key.source))
+        ):
+            return _outranked_by(other.kind.account)
+    demand = queue.kind.demand
+    roomy = (worker for worker in workers if worker.room.slots > 0 and worker.room.has_resources(demand))
+    if limited := [worker.name for worker in roomy if not worker.room.fits(demand)]:
+        message = f"there is room on {_names(snapshot, limited)}, but the limit for {demand.work_type} is reached there"
+        return f"{message}: wait for its turn, or raise that with ringraft work limits"
     if why := next(_engine_reasons(snapshot, queue, workers), None):
         return why
     if full := [worker.name for worker in workers if _lacks_slot_for_gpu(queue, worker)]:
@@ -144,9 +157,6 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     for other in _earlier_queues(snapshot, queue):
         if other.kind.account != queue.kind.account:
             own, rival = rivals_of(queue.kind.account, other.kind.account)
-            are_loops = is_loop(queue.key.source) and is_loop(other.key.source)
-            if len(own) == SOURCE and other.priority > queue.priority and not are_loops:
-                return f"{message}, and {_outranked_by(rival)}"
             if other.is_loop_step and snapshot.memory.ledger.lead_over(own, rival) <= 0:
                 continue  # That step only takes the place of its own self-play, so no weight would help.
             until = " until the engines are owed a long turn" if queue.kind.length is Length.ENGINE else ""
@@ -188,10 +198,20 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         return f"{message}, and it starts at the next claim"
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited := awaited_ids(snapshot, hold):
-        return f"{message} for the end of {listed(awaited)}: cancel that, or start another worker"
+        names = f"one of {listed(awaited)}" if _is_any_enough(snapshot, hold, awaited) else listed(awaited)
+        return f"{message} for the end of {names}: cancel that, or start another worker"
     if snapshot.quota_left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _is_any_enough(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> bool:
+    if hold.queue.members > 1 or len(awaited) == 1:
+        return False
+    worker = snapshot.fleet[hold.reservation.workers[0]]
+    room = worker.room.without(one for one in worker.running if one.length < hold.reservation.awaits)
+    ending = (one for one in worker.running if one.item is not None and one.item.spec.work_id in awaited)
+    return all(room.without([one]).fits(hold.queue.kind.demand) for one in ending)
 
 
 def _slow_victims(snapshot: Snapshot, hold: Hold) -> list[str]:
@@ -218,7 +238,7 @@ def _in_the_way(snapshot: Snapshot, queue: Queue, worker: Worker, awaits: int) -
     search = RoomSearch(snapshot, queue)
     gone = [one for one in worker.running if one.length < awaits or search.may_stop(worker, one)]
     demand, room = queue.kind.demand, worker.room.without(gone)
-    if room.fits(demand):
+    if room.fits(demand) and (queue.members > 1 or queue.lacks_leases or worker.room.fits(demand)):
         return []
     longest = [one for one in worker.running if one.length == awaits and one not in gone]
     with_gpu = [one for one in longest if one.demand.has_gpu]

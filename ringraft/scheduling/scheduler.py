@@ -260,6 +260,7 @@ class Scheduler:
         copied_ids = (*self._hung, *(work_id for work_id, _ in (claim.copies if claim else ())))
         uncopied = (tables.items.get(work_id) for work_id in copied_ids if work_id not in tables.copies)
         snapshot = Snapshot(tables, memory, log_ms, [item for item in uncopied if item is not None and item.is_leased])
+        memory.ledger.note_work(snapshot.shares.weights)
         memory.waiting_since_ms = {key: queue.since_log_ms for key, queue in snapshot.queues.items()}
         memory.trainer_unready_since_ms = affinity.bind_trainings(snapshot)
         memory.loop_places = affinity.keep_loop_places(snapshot)

@@ -138,11 +138,18 @@ class Shares:
         unserved = (head for account, head in heads.items() if level == SUBMITTER and self.held[account] <= ROUNDING)
         unserved_since_ms = min((head.since_log_ms for head in unserved if head in fitting), default=math.inf)
 
-        def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], Account]:
+        def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], int, Account]:
             head = heads[account]
             is_due_step = self._waits_behind_own_play(head) and head.since_log_ms <= unserved_since_ms
             is_owed = is_due_step or (head.is_restricted and self._is_passed_over(head, account))
-            return not is_owed, account in satisfied, leads_ms[account], self.standing(account), account
+            return (
+                not is_owed,
+                account in satisfied,
+                leads_ms[account],
+                self.standing(account),
+                head.since_log_ms,
+                account,
+            )
 
         return heads[min(heads, key=order)]
 

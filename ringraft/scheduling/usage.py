@@ -141,10 +141,7 @@ class Ledger:
         """Add the time since the last pass."""
         elapsed_ms = max(0, log_ms - self._log_ms)
         for account in self.holdings.weights:
-            usage = self.accounts[account]
-            if self._log_ms - usage.active_log_ms >= GAP_MS:
-                self._note_arrival(account)
-            usage.active_log_ms = self._log_ms + elapsed_ms
+            self.accounts[account].active_log_ms = self._log_ms + elapsed_ms
         self._log_ms += elapsed_ms
         debts_ms = self._debts_of_newcomers(elapsed_ms)
         recent_part, lead_part = 0.5 ** (elapsed_ms / RECENT_HALF_LIFE_MS), 0.5 ** (elapsed_ms / LEAD_HALF_LIFE_MS)
@@ -161,6 +158,13 @@ class Ledger:
             earlier_ms[other] -= max(0.0, self.lead_over(own, other) - debt_ms)
             if earlier_ms[other] < 1:
                 del earlier_ms[other]
+
+    def note_work(self, accounts: Iterable[Account]) -> None:
+        """Take the accounts that have work now. Newcomers among them are owed nothing, from their first pass on."""
+        for account in accounts:
+            if not self._is_active(account):
+                self._note_arrival(account)
+                self.accounts[account].active_log_ms = self._log_ms
 
     def _note_arrival(self, account: Account) -> None:
         earlier_ms = self.accounts[account].earlier_leads_ms

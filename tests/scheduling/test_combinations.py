@@ -391,3 +391,24 @@ def test_a_job_behind_a_gang_does_not_take_the_worker_that_came_free_first(await
     snapshot = leader.scheduler.view(leader.tables, leader.now_ms)
     assert snapshot.fleet["w1"].gang_before(*snapshot.holds[1]) == snapshot.holds[0]
     assert not leader.claim(ops.Claim("w1", None, 1, None, None))
+
+
+@pytest.mark.parametrize("late", ["bob", "eve"])
+def test_a_newcomer_does_not_overtake_a_large_job_that_has_had_nothing_either(late):
+    jobs = [long_job("alice", from_ms=HOUR_MS), job("dan", 4, from_ms=2 * HOUR_MS), job(late, from_ms=3 * HOUR_MS)]
+    assert not has_started(played([FOUR], jobs, ENGINES, hours=4))
+
+
+def test_the_reason_says_that_one_of_the_jobs_must_end():
+    run = played([FOUR], [replace(long_job("alice"), count=3), job("bob", 2), job("alice", from_ms=2 * HOUR_MS)])
+    assert "waits for the end of one of job-" in why(run)
+
+
+def test_a_loop_names_the_campaign_or_the_limit_before_any_turn():
+    loops, limit = [*ENGINES, replace(ENGINES[0], name="other")], ops.SetNodeLimits((("w1", "selfplay", 1),))
+    for later, cause in (([], "ringraft work limits"), ([(1, campaign(90))], "c90 has work of the same variant")):
+        leader = played(
+            [FOUR], [], [loops[1], replace(loops[0], from_ms=1)], limit, hours=1, later_commands=later
+        ).leader
+        snapshot = leader.scheduler.view(leader.tables, leader.now_ms)
+        assert cause in (why_loop_waits(snapshot, "loop-game") or why_loop_waits(snapshot, "loop-other"))

@@ -237,7 +237,9 @@ class Run:
         order = partial(CampaignOrder, config=config, class_key=variant, loop=loop_id, item_units=item_games)
         games = loop.generation_ms // GAME_MS or 10**9
         train = order("training", games=games, window=1, priority=60, requirements=requirements(loop.training_gpus))
-        endless = EndlessOrder(order("selfplay", requirements=requirements(1, loop.model)), train, b"\x80", b"\x80")
+        endless = EndlessOrder(
+            order("selfplay", requirements=requirements(loop.play_gpus, loop.model)), train, b"\x80", b"\x80"
+        )
         self.leader.do(ops.StartLoop(loop_id, b"\x80", endless))
 
     def _add_stage(self, loop: Loop, work_type: str) -> None:
@@ -310,6 +312,8 @@ class Run:
         work = self.history.added.get(work_id) or self.loops[new.class_key]
         if isinstance(work, Jobs):
             gpus, run_ms = work.gpus, work.run_ms
+        elif new.work_type == "selfplay":
+            gpus, run_ms = work.play_gpus, work.item_ms
         else:
             gpus, run_ms = (work.training_gpus, work.training_ms) if new.work_type == "training" else (1, work.item_ms)
         lease = Lease(work_id, token, worker, work, new.work_type, gpus, self.now_ms, self.now_ms)

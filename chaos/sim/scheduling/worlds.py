@@ -63,7 +63,8 @@ class Loop:
     has_end: bool = False
     """Whether its self-play, its training and its gate take turns. It outlasts the world, and has no engines."""
     model: str = ""
-    """The GPU that an endless loop plays on."""
+    play_gpus: int = 1
+    """The GPUs that an endless loop's self-play asks for."""
 
 
 @dataclass(frozen=True, slots=True)
