@@ -97,7 +97,10 @@ def _is_between_stages(snapshot: Snapshot, loop_id: str, worker: str) -> bool:
     if any(source == loop_id and shape.work_type in STAGES for shape, source in indexes.running):
         return False
     if waiting := [key for key in snapshot.queues if key.source == loop_id and key.shape.work_type in STAGES]:
-        return all(snapshot.queues[key].only_worker not in (None, worker) for key in waiting)
+        is_of_use = any(
+            worker in snapshot.memory.capacity.places(snapshot.tables, key.shape).workers for key in waiting
+        )
+        return is_of_use and all(snapshot.queues[key].only_worker not in (None, worker) for key in waiting)
     return loop_id in indexes.loop_items
 
 

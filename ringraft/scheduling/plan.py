@@ -241,14 +241,15 @@ class _Planner:
         """Reserve for the first passed queue that a later one would delay on this worker. Return whether one did."""
         for queue in list(passed):
             if queue.count > 0 and worker.suits(queue) and worker.would_delay(later, queue):
-                if self._reserve(queue, worker):
+                is_own = later.kind.account == queue.kind.account and not queue.key.source
+                if self._reserve(queue, worker, has_turn=is_own and not self._snapshot.shares.is_running(queue)):
                     passed.remove(queue)
                     return True
         return False
 
-    def _reserve(self, queue: Queue, worker: Worker) -> bool:
+    def _reserve(self, queue: Queue, worker: Worker, *, has_turn: bool = False) -> bool:
         """Reserve this worker and a gang's others, unless the item can have room by cheaper stops elsewhere."""
-        search = RoomSearch(self._snapshot, queue)
+        search = RoomSearch(self._snapshot, queue, has_turn=has_turn)
         if self._snapshot.quota_left(queue) < 1 and (queue.awaiting or not queue.may_take_leases):
             return False
         if (here := search.on(worker) or search.behind_gangs(worker)) is None:

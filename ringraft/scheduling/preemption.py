@@ -51,7 +51,11 @@ class Opening(NamedTuple):
 class RoomSearch:
     """Finds the openings for a queue's first item. It is valid until the snapshot changes."""
 
-    def __init__(self, snapshot: Snapshot, queue: Queue, reservation: Reservation | None = None) -> None:
+    def __init__(
+        self, snapshot: Snapshot, queue: Queue, reservation: Reservation | None = None, *, has_turn: bool = False
+    ) -> None:
+        """An item ``has_turn`` if its owner's later work would get room now. Smaller engines then give way."""
+        self._has_turn = has_turn
         self._snapshot, self._queue, self._reservation = snapshot, queue, reservation
         self._harms: dict[Account, Harm | None] = {}
 
@@ -95,7 +99,9 @@ class RoomSearch:
         if self._reservation is None or worker.name not in self._reservation.workers:
             if worker.is_kept_from(self._queue):
                 return None
-            return self._opening(worker, None) if worker.admits(self._queue) else self._by_preemption(worker)
+            if not worker.admits(self._queue):
+                return self._by_preemption(worker)
+            return self._opening(worker, None) or (self._opening(worker, 0) if self._has_turn else None)
         if (gang := worker.gang_before(self._queue, self._reservation)) is not None:
             return self._by_preemption(worker) or self._behind(gang, worker)
         # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.

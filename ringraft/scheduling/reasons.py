@@ -43,6 +43,8 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     has_turn = len(suitable) >= queue.members and not queue.lacks_leases
     ahead = tuple(key for key in dict.fromkeys(earlier) if key != own and (has_turn or key.submitter == own.submitter))
     why = why_waits(snapshot, queue, item.spec.work_id)
+    if queue.kind.account[0] == GPU and not queue.kind.demand.has_gpu:
+        why += " (it counts as GPU work, because it takes a slot, CPUs or memory that a GPU's work needs)"
     if item.spec.retries is not None and item.spec.retries.avoided:
         why = f"it waits for {_wanted_worker(snapshot, item)}: {why}"
     return Standing(rejections, why, ahead, _next_lease(snapshot, queue))
@@ -268,8 +270,9 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                     yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
                 else:
                     minutes = math.ceil(excess_ms / rate / 60_000)
+                    span = f"about {minutes:,} min" if minutes > 1 else "under a minute"
                     yield (
-                        f"it is the turn of {_name(rival)} for about {minutes:,} min, and then an engine is stopped: "
+                        f"it is the turn of {_name(rival)} for {span}, and then an engine is stopped: "
                         f"{_name(own)} has had its share, counting the games that its stops lost{_advice(own)}"
                     )
 

@@ -412,3 +412,19 @@ def test_a_loop_names_the_campaign_or_the_limit_before_any_turn():
         ).leader
         snapshot = leader.scheduler.view(leader.tables, leader.now_ms)
         assert cause in (why_loop_waits(snapshot, "loop-game") or why_loop_waits(snapshot, "loop-other"))
+
+
+@pytest.mark.parametrize(("machines", "gpus", "members"), [([FOUR], 4, 1), ([TWO, TWO], 2, 2)])
+def test_a_large_job_beside_engines_goes_before_its_owners_less_urgent_ones(machines, gpus, members):
+    jobs = [Jobs("alice", 2 * MINUTE_MS), job("alice", gpus, members=members)]
+    assert has_started(played(machines, jobs, ENGINES, hours=1.3, report_ms=3 * MINUTE_MS))
+
+
+def test_a_newcomer_stops_only_one_of_two_large_engines_although_their_loop_is_far_ahead():
+    jobs = [
+        long_job("eve", model="H100"),
+        job("dan", model="H100", from_ms=1),
+        job("bob", count=9, from_ms=4 * HOUR_MS),
+    ]
+    run = played([FOUR, H100], jobs, [replace(QUICK_ENGINES, play_gpus=2)], hours=4.5, report_ms=3 * MINUTE_MS)
+    assert len(run.history.stops) == 1

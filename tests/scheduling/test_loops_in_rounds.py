@@ -116,3 +116,10 @@ def test_a_training_with_no_other_worker_names_the_job_in_its_way(leader):
     leader.done(ops.Cancel("job-1"))
     leader.add_stage("training", window=(0, 0, 5))
     assert "too few free resources for it beside job-0" in why_loop_waits(leader.view(), LOOP)
+
+
+def test_no_place_is_kept_on_a_worker_that_cannot_run_the_next_stage(leader):
+    leader.finish(leader.lease, 1)
+    leader.done(ops.SetNodeLimits((("w1", "training", 0),)))
+    leader.add_stage("training", window=(0, 0, 5))
+    assert leader.gets("w1") == ["job"]
