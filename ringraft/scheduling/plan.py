@@ -241,7 +241,8 @@ class _Planner:
         """Reserve for the first passed queue that a later one would delay on this worker. Return whether one did."""
         for queue in list(passed):
             if queue.count > 0 and worker.suits(queue) and worker.would_delay(later, queue):
-                is_own = later.kind.account == queue.kind.account and not queue.key.source
+                is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
+                is_own = is_own and not (later.key.source or queue.key.source)
                 if self._reserve(queue, worker, has_turn=is_own and not self._snapshot.shares.is_running(queue)):
                     passed.remove(queue)
                     return True

@@ -118,7 +118,7 @@ class Queue:
     is_restricted: bool = False
     """Whether it is a gang, or has waited long and cannot use just any room that its submitter's other work gets."""
     is_confined: bool = False
-    """Whether its submitter's other work has workers that it cannot use. Known for engines, and after a short wait."""
+    """Whether its submitter's other work gets room that it cannot use. Known for engines, and after a short wait."""
     only_worker: str | None = None
     """The worker that it waits for (``affinity``)."""
     served: int = 0

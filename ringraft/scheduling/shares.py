@@ -130,7 +130,7 @@ class Shares:
         leads_ms = self._ledger.leads_among(heads)
         for account, head in heads.items():
             if head.kind.length is Length.ENGINE:
-                leads_ms[account] += turn * self.warm_up_ms(head.kind.account)
+                leads_ms[account] += turn * self._usage[head.kind.account].warm_up_ms  # A first engine waits for none.
         satisfied = self._satisfied(heads, fitting)
         behind = min(heads, key=leads_ms.__getitem__)
         if plays_in_rounds(self._tables, heads[behind].key.source) and not heads[behind].is_loop_step:

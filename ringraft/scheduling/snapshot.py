@@ -115,6 +115,7 @@ class Snapshot:
             needs_more = own.cpus > other.cpus or own.memory > other.memory or own.gpus > other.gpus == 0
             suitable = self.memory.capacity.places(self.tables, shape).workers
             queue.is_confined = len(suitable) < len(workers[shape.submitter, own.gpus > 0])
+            queue.is_confined |= needs_more and not queue.key.source
             queue.is_restricted |= queue.is_confined or (needs_more and self.is_late(queue))
 
     def _find_first_in_quota(self) -> dict[str, Queue]:

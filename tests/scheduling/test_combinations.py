@@ -357,6 +357,7 @@ QUICK_ENGINES = Loop("game", warm_up_ms=MINUTE_MS, model="A100", from_ms=1)
     ("jobs", "loops"),
     [
         ([ON_H100, job("admin", model="H100")], [QUICK_ENGINES]),
+        ([Jobs("alice", 2 * MINUTE_MS, cpus=16), job("admin", cpus=8)], [QUICK_ENGINES]),
         ([ON_H100, Jobs("bob", 5 * MINUTE_MS), job("bob", model="H100")], []),
         ([Jobs("bob", 5 * MINUTE_MS), job("bob", model="H100")], [replace(QUICK_ENGINES, model="H100")]),
     ],
@@ -428,3 +429,7 @@ def test_a_newcomer_stops_only_one_of_two_large_engines_although_their_loop_is_f
     ]
     run = played([FOUR, H100], jobs, [replace(QUICK_ENGINES, play_gpus=2)], hours=4.5, report_ms=3 * MINUTE_MS)
     assert len(run.history.stops) == 1
+
+
+def test_a_loops_first_engine_waits_for_no_long_turn():
+    assert played([ONE], [Jobs("alice", MINUTE_MS)], [QUICK_ENGINES], hours=0.05).history.gpu_ms[QUICK_ENGINES]

@@ -378,6 +378,7 @@ def test_the_reason_names_the_reservation_under_which_engines_play():
         fleet.claim_on(node)
     fleet.done(ops.Add(new_item("large", work_type="job", requirements=gpus(2)), "bob"))
     fleet.done(ops.Add(new_item("small", work_type="job", requirements=gpus(1)), "alice"))
+    assert not fleet.claim_on("w0")
     fleet.add_run("a", requirements=gpus(1))
     assert fleet.claim_on("w0")[0].startswith("loop-a")
     assert "w0 is reserved for large" in str(fleet.why("small"))
