@@ -364,7 +364,8 @@ class _Planner:
             stops.update(token for token in told if token in before.stops)
         is_stopping = before.is_stopping and not set(workers).isdisjoint(before.workers)
         # Nothing is stopped for a gang while one of its free workers may be gone.
-        is_in_doubt = queue.members > 1 and not is_stopping and any(_is_silent(one.worker, queue) for one in chosen)
+        free = (one.worker for one in chosen if not one.stops)
+        is_in_doubt = queue.members > 1 and not is_stopping and any(_is_silent(worker, queue) for worker in free)
         after = after._replace(stops=() if is_in_doubt else tuple(sorted(stops)), is_stopping=is_stopping)
         if not is_in_doubt and (stops or not all(one.worker.room.fits(queue.kind.demand) for one in chosen)):
             return after
