@@ -192,7 +192,8 @@ class Replica:
         self.applied_at_s = self._clock.monotonic_s()
         self.events.append(applied.events)
         memory, contacts = self.scheduler.memory, self.scheduler.memory.contacts
-        if memory.proposals or memory.reservations or contacts.engines or contacts.claims or contacts.absent:
+        has_contacts = contacts.engines or contacts.claims or contacts.absent
+        if memory.proposals or memory.reservations or has_contacts or machine.tables.shares:
             self.scheduler.applied(entry, applied)
         self._notify_archive(index, applied)
         if self._finals:

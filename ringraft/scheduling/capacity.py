@@ -76,7 +76,12 @@ class Capacity:
 
     def _displaced_on(self, tables: Tables, name: str, shape: ShapeKey, gpu_shapes: Collection[ShapeKey]) -> float:
         demand, most = demand_of(tables, shape), 0.0
-        for other in (one for one in gpu_shapes if worker_refused_because(tables, one, tables.nodes[name]) is None):
+        suited = [one for one in gpu_shapes if worker_refused_because(tables, one, tables.nodes[name]) is None]
+        unlimited = (one for one in suited if limit_of(tables, name, one.work_type) is None)
+        mix = tuple(sorted({demand_of(tables, one) for one in unlimited}))
+        if not _fits_beside_mixes(tables.nodes[name].capabilities, self._slots_of(tables, name), mix, demand):
+            most = 1
+        for other in suited:
             count, room = self._fill_worker(tables, name, other)
             if not room.fits(demand):
                 count_beside, _ = self._fill_worker(tables, name, other, demand)
@@ -131,3 +136,16 @@ def _fill(
     while room.fits(demand):
         room.add(demand)
     return free_slots - room.slots, room
+
+
+@lru_cache(maxsize=4096)
+def _fits_beside_mixes(capabilities: bytes, slots: int, others: tuple[Demand, ...], demand: Demand) -> bool:
+    """Return whether an item fits on a worker that any of the others has filled, and the rest have topped up."""
+    for first in others:
+        room = _fill(capabilities, slots, None, first, None)[1].without()
+        for other in others:
+            while room.fits(other):
+                room.add(other)
+        if not room.fits(demand):
+            return False
+    return True

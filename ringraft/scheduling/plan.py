@@ -220,6 +220,9 @@ class _Planner:
 
     def _serve_claim(self, queue: Queue, claimer: Worker, passed: list[Queue]) -> bool:
         """Return whether anything was decided."""
+        for earlier in filter(claimer.frees_lease_for, passed):
+            if claimer.room.would_delay(queue.kind.demand, earlier.kind.demand):
+                return False
         if self._protect(passed, queue, claimer):
             return True
         if self._plan.starts and not _may_share_claim(self._plan.starts[0], queue):

@@ -182,8 +182,12 @@ class RoomSearch:
             if item.priority > self._preempts_up_to or not is_preemptible(item):
                 return None
             saved_ms = occupant.age_ms if item.checkpoint is None else snapshot.wall_ms - item.checkpoint.wall_ms
-            harm = Harm.DECIDED if is_decided else Harm.BELOW_SHARE
+            harm = Harm.DECIDED if is_decided else max(Harm)
             return Cost(harm, item.priority, occupant.size * max(1, min(occupant.age_ms, saved_ms)))
+        if is_decided and self._queue.kind.length is Length.ENGINE:
+            # Stops for other work may since have taken the victim's surplus.
+            assert self._reservation is not None
+            is_decided = self._reservation.is_stopping or self._harm(occupant.account) is not None
         engine_harm = Harm.DECIDED if is_decided else self._harm(occupant.account)
         if backfill_since_ms is None and (engine_harm is None or self._spares_own_engine(worker, occupant)):
             return None

@@ -14,7 +14,8 @@ from ringraft.scheduling.shares import account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
-from ringraft.state.matching import is_suspect
+from ringraft.state.matching import is_suspect, need_other_gpus
+from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
 from ringraft.state.training.continuous import is_continuous
@@ -197,6 +198,10 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if (gang := snapshot.fleet[reservation.workers[0]].gang_before(queue, reservation)) is not None:
         return f"{message}, but first {about_reservation(snapshot, gang, gang.reservation.item)}"
     if not reservation.awaits:
+        workers = (snapshot.fleet[name] for name in reservation.workers)
+        items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
+        if exiting := sorted(item.spec.work_id for item in items if _is_told_to_stop(snapshot, item)):
+            return f"{message}: it waits for {listed(exiting)} to exit, which can take the stage's grace_s"
         return f"{message}, and it starts at the next claim"
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited := awaited_ids(snapshot, hold):
@@ -256,7 +261,9 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
         for engine in engines if _fits_without_engines(queue, worker) else ():
             taker = account_beside(queue.kind.account, engine.account)
             if queue.kind.account[0] == CPU and engine.account[0] == GPU:
-                yield "it needs no GPU, so it waits for room that no engine needs: raise worker.slots or add a worker"
+                lacks_slot = worker.room.has_resources(queue.kind.demand)
+                advice = "raise worker.slots" if lacks_slot else "ask for fewer CPUs or less memory,"
+                yield f"it needs no GPU, so it waits for room that no engine needs: {advice} or add a worker"
             elif taker == engine.account:
                 if queue.is_loop_step:
                     yield "it waits for its loop's running items, because stopping an engine would lose more"
@@ -289,8 +296,15 @@ def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     others = (one for one in snapshot.queues.values() if one is not queue and one.count > 0)
     for other in islice((one for one in others if one.kind.account[0] == queue.kind.account[0]), QUEUES_MAX):
         has_members = other.members == 1 or len(snapshot.workers_for(other)) >= other.members
-        if has_members and snapshot.quota_left(other) > 0 and any(worker.suits(other) for worker in workers):
+        if has_members and snapshot.quota_left(other) > 0 and any(_compete_on(one, queue, other) for one in workers):
             yield other
+
+
+def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
+    wanted = queue.kind.demand.requirements, other.kind.demand.requirements
+    if not worker.suits(other):
+        return False
+    return worker.room.slots <= 0 or not need_other_gpus(*wanted, worker.room.capabilities, COMMAND_VERSION)
 
 
 def _goes_before(snapshot: Snapshot, other: Queue, queue: Queue) -> bool:

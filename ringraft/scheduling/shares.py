@@ -40,8 +40,11 @@ class Harm(IntEnum):
     DECIDED = -1
     """An earlier pass has chosen this stop."""
     NONE = 0
-    BELOW_SHARE = 1
+    UNEVEN = 1
+    """Another of its owner's loops holds more, and would have to give it an engine."""
+    BELOW_SHARE = 2
     """The victim will want another place in return."""
+    BELOW_SHARE_AND_UNEVEN = 3
 
 
 class Shares:
@@ -236,7 +239,13 @@ class Shares:
             self.weights[other] * sum(self.held[one] for one in siblings) / sum(self.weights[one] for one in siblings)
         )
         keeps_share = self.held[other] - queue.kind.size >= share - ROUNDING
+        if any(self._has_richer_sibling(level) for level in levels_of(victim) if len(level) > len(other)):
+            return Harm.UNEVEN if keeps_share else Harm.BELOW_SHARE_AND_UNEVEN
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
+
+    def _has_richer_sibling(self, account: Account) -> bool:
+        playing = (one for one, count in self.engines.items() if count > 0 and one[:-1] == account[:-1])
+        return any(self.standing(one)[0] > self.standing(account)[0] + ROUNDING for one in playing)
 
     def _is_blocked_step(self, queue: Queue, victim: Account) -> bool:
         """Return whether a loop's own work holds its share, and makes no room for its step within a warm-up."""

@@ -25,6 +25,8 @@ OPEN_CLAIM_MS: Final = 65_000
 """A claim that got nothing shows for this long that its worker wants work. That is longer than any long poll."""
 SILENT_ENGINE_MS: Final = 600_000
 """An engine that has not reported for this long, and for two of its warm-ups, would not hear of a stop."""
+UPLOAD_WAIT_MS: Final = 30_000
+"""At a quota, a freed place waits this long for the lease of the item that has left it and uploads its files."""
 
 
 class OpenClaim(NamedTuple):
@@ -53,8 +55,16 @@ class Contacts:
     """Of the workers that have registered none: by their first claim, or by the report of an engine."""
     absent: set[str] = field(default_factory=set)
     """The workers that left a reservation unclaimed, until their next claim."""
+    exits: dict[str, int] = field(default_factory=dict)
+    """When each worker has last reported the exit of a program."""
     engines: dict[int, EngineReport] = field(default_factory=dict)
     """By the token of the item that each one fills."""
+
+    def note_exit(self, name: str, log_ms: int) -> None:
+        self.exits.pop(name, None)
+        self.exits[name] = log_ms
+        while log_ms - self.exits[oldest := next(iter(self.exits))] > UPLOAD_WAIT_MS:
+            del self.exits[oldest]
 
 
 class Hold(NamedTuple):
@@ -242,9 +252,28 @@ class Worker:
             room, _ = self.future(hold)
             if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand):
                 return False
+            if reservation is not None and self._would_overtake(Hold(queue, reservation), hold):
+                return False
         if reservation is not None and self.name in reservation.workers:
             return self.gang_before(queue, reservation) is None
         return self.admits(queue) and not self.is_kept_from(queue)
+
+    def _would_overtake(self, own: Hold, other: Hold) -> bool:
+        """Return whether an item would take the room that earlier stops have made, while its own are under way."""
+        if own.queue is other.queue or other.reservation.first_log_ms > own.reservation.first_log_ms:
+            return False
+        if not other.reservation.is_stopping or not any(one.token in own.reservation.stops for one in self.running):
+            return False
+        return self.room.would_delay(own.queue.kind.demand, other.queue.kind.demand)
+
+    def frees_lease_for(self, queue: Queue) -> bool:
+        """Return whether the queue's first item lacks only the lease of an item that has just exited here."""
+        exited_ms = self._fleet.contacts.exits.get(self.name)
+        if exited_ms is None or self._fleet.log_ms - exited_ms > UPLOAD_WAIT_MS or not queue.lacks_leases:
+            return False
+        leased = (self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(self.name, ()))
+        is_uploading = any(item.has_exited and item.spec.submitter == queue.key.shape.submitter for item in leased)
+        return is_uploading and queue.members == 1 and self.can_start(queue)
 
     def is_kept_from(self, queue: Queue) -> bool:
         """Return whether the queue's first item would take the room of a loop's next stage."""

@@ -235,6 +235,12 @@ def may_take_rarer_gpu(requirements: bytes, other: bytes, capabilities: bytes, v
     return bool(own & others and own & ~others)
 
 
+def need_other_gpus(requirements: bytes, other: bytes, capabilities: bytes, version: int) -> bool:
+    """Whether both items can use some of the node's GPUs, but no GPU suits both."""
+    own, others = _gpus_for(requirements, capabilities, version), _gpus_for(other, capabilities, version)
+    return bool(own and others and not own & others)
+
+
 class Load:
     """The resources used by all leases of one node."""
 

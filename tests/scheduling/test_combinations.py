@@ -12,6 +12,7 @@ from ringraft.pools.waiting import Activity, survey
 from ringraft.scheduling.engines import Engine
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.state import commands as ops
+from ringraft.state.model import NewItem
 from ringraft.state.records import CampaignOrder, Reservation
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.waiting.stuck import why_waits
@@ -433,3 +434,61 @@ def test_a_newcomer_stops_only_one_of_two_large_engines_although_their_loop_is_f
 
 def test_a_loops_first_engine_waits_for_no_long_turn():
     assert played([ONE], [Jobs("alice", MINUTE_MS)], [QUICK_ENGINES], hours=0.05).history.gpu_ms[QUICK_ENGINES]
+
+
+def test_jobs_take_engines_evenly_from_their_rivals_loops():
+    loops = [Loop("quick", warm_up_ms=5 * MINUTE_MS), *ENGINES]
+    stops = played([Machine(8)], [job("bob", count=9)], loops, hours=1.7).history.stops
+    assert sorted(stop.engine.work.name for stop in stops) == ["game", "game", "quick", "quick"]
+
+
+def test_two_newcomers_leave_the_old_loop_its_share():
+    new = replace(ENGINES[0], name="new", from_ms=HOUR_MS + 1)
+    run = played([FOUR, FOUR], [job("bob", count=9, from_ms=HOUR_MS + 2)], [*ENGINES, new], hours=1.7)
+    assert len(run.history.stops) == 6
+
+
+def test_a_cpu_job_starts_although_only_a_mix_of_gpu_jobs_leaves_it_no_room():
+    jobs = [replace(BACKLOG, cpus=10), replace(BACKLOG, owner="bob", cpus=4), job("eve", 0, cpus=6)]
+    assert has_started(played([Machine(2, cpus=16)], jobs))
+
+
+@pytest.mark.parametrize(("upload_ms", "is_kept"), [(1000, True), (MINUTE_MS, False)])
+def test_at_a_quota_a_freed_gpu_waits_for_a_short_upload(upload_ms, is_kept):
+    leader = played([FOUR], [BACKLOG], ENGINES, quota("alice", 1), hours=0.5, report_ms=3 * MINUTE_MS).leader
+    [ended] = (item for item in map(leader.tables.item, leader.tables.indexes.leases["w1"]) if item.spec.submitter)
+    leader.do(ops.Renew("w1", (ops.LeaseRef(ended.spec.id, ended.grant.token, has_exited=True),)))
+    leader.now_ms += upload_ms
+    assert (leader.claim(ops.Claim("w1", None, 1, None, None)) is None) == is_kept
+
+
+def stopping_for(leader, work_id, owner, gpus):
+    """Add a job, and return the engines that are told to stop for it."""
+    leader.now_ms += 1000
+    leader.do(ops.Add(NewItem("job", b"\x80", work_id, requirements=requirements(gpus)), by=owner))
+    leader.keep_up()
+    engine = Engine(1, False, True, True, 10 * MINUTE_MS, 10)
+    names = [name for name in leader.tables.indexes.leases["w1"] if leader.report(name, engine)[1].endswith(work_id)]
+    return list(map(leader.tables.item, names))
+
+
+def test_a_later_job_does_not_take_the_gpu_of_an_earlier_stop():
+    leader = played([FOUR], [], ENGINES, hours=0.5).leader
+    first, _ = stopping_for(leader, "two", "alice", 2)
+    assert stopping_for(leader, "one", "bob", 1)
+    leader.do(ops.Complete(first.spec.id, first.grant.token))
+    assert leader.claim(ops.Claim("w1", None, 1, None, None)) is None
+
+
+def test_the_reason_names_the_engines_that_still_exit_for_a_cancelled_job():
+    leader = played([TWO], [], ENGINES, hours=0.5).leader
+    assert stopping_for(leader, "two", "alice", 2)
+    leader.do(ops.Cancel("two"))
+    assert not stopping_for(leader, "one", "bob", 1) and "to exit" in leader.why("one")
+
+
+def test_the_reason_names_no_rival_that_wants_another_model():
+    jobs = [replace(BACKLOG, model="A100"), long_job("bob", model="H100"), job("bob", model="H100")]
+    run = played([Machine(2, "A100,H100")], jobs, hours=2)
+    [reason] = (run.leader.why(name) for name, work in run.waiting.items() if work == jobs[-1])
+    assert "alice" not in reason
