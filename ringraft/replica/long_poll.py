@@ -78,10 +78,12 @@ class Ready(Protocol):
 class WaitingClaim:
     """A worker's request for work that found none and is long polling."""
 
-    __slots__ = ("_wake", "op")
+    __slots__ = ("_wake", "is_stale", "op")
 
     def __init__(self, op: Claim) -> None:
         self.op = op
+        self.is_stale = False
+        """Whether its worker has gone down since. It then returns empty, and a worker that lives claims again."""
         self._wake: asyncio.Future[None] | None = asyncio.get_running_loop().create_future()
 
     @property
@@ -174,6 +176,10 @@ class WaitingClaims:
             elif event.type == "GANG_FORMED":
                 for node_id in event.data["nodes"]:
                     self._wake_node(node_id)
+            elif event.type == "HOST_OFFLINE":
+                for claim in self._of_node.get(event.data["node_id"].lower(), ()):
+                    claim.is_stale = True
+                    claim.wake()
             elif event.type == DRAINED_EVENT:
                 self._wake_node(event.data["node_id"])
         if credits > CREDITS_MAX:

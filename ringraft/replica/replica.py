@@ -326,12 +326,14 @@ class Replica:
             pause_s = 0.0
             while may_wait(outcome):
                 remaining_s = until_s - loop.time()
-                if remaining_s <= 0:
+                if remaining_s <= 0 or waiting.is_stale:
                     return outcome
                 # Work may have become ready while this claim was in flight, when it could not be woken.
                 if self.could_claim(op):
                     await waiting.woken(min(remaining_s, pause_s))
                 elif not await self._has_work_by(waiting, until_s):
+                    return outcome
+                if waiting.is_stale:
                     return outcome
                 waiting.claiming()
                 outcome = await self.submit(command, deadline_s=deadline_s)

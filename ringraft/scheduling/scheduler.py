@@ -17,7 +17,7 @@ from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
 from ringraft.scheduling.workers import OPEN_CLAIM_MS, EngineReport, OpenClaim
-from ringraft.state.commands import Claim, GrantSuccessor, Op, Renew, SetReservations, SetUsage
+from ringraft.state.commands import Claim, GrantSuccessor, NodeStatus, Op, Renew, SetReservations, SetUsage
 from ringraft.state.model import Applied, Done, Entry, Epoch
 from ringraft.state.queue.decide.claim import could_claim, is_valid
 from ringraft.state.queue.decide.claimant import has_gang_to_collect
@@ -142,6 +142,8 @@ class Scheduler:
                 memory.contacts.absent.discard(name)
                 if isinstance(outcome, Done) and outcome.value["claimed"]:
                     memory.contacts.claims.pop(name, None)
+            elif type(op) is NodeStatus and not op.up:
+                memory.contacts.claims.pop(op.node_id.lower(), None)
             elif type(op) is Renew and any(lease.has_exited for lease in op.leases):
                 memory.contacts.note_exit(op.node_id.lower(), entry.log_ms)
             elif type(op) is GrantSuccessor and isinstance(outcome, Done) and op.token in memory.contacts.engines:

@@ -3,6 +3,7 @@
 import json
 from collections import Counter
 
+import psutil
 import pytest
 import yaml
 
@@ -87,6 +88,23 @@ def test_jobs_on_one_model_are_not_in_the_way_of_those_for_another(go):  # noqa:
     runs(go, "later")
     end(go, "first")
     runs(go, "second")
+
+
+@pytest.mark.long
+def test_no_engine_is_stopped_for_a_gang_whose_other_worker_is_down_with_an_open_claim(go):  # noqa: F811
+    for name in ("w1", "w2"):
+        machine(go, name, 1, slots=2)
+    play(go, 2)
+    frozen = psutil.Process(go.nodes["w2"].popen.pid)
+    frozen.suspend()
+    try:
+        eventually(lambda: "down" in go.cli("node", "list").stdout)
+        job(go, "gang", "--gpus", "1", "--nodes", "2")
+        go.await_reports(4)
+        assert "only 1 of the workers" in why(go, "gang") and not go.events("end")
+    finally:
+        frozen.resume()
+    runs(go, "gang")
 
 
 @pytest.mark.long
