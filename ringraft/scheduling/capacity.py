@@ -82,9 +82,9 @@ class Capacity:
         if not _fits_beside_mixes(tables.nodes[name].capabilities, self._slots_of(tables, name), mix, demand):
             most = 1
         for other in suited:
-            count, room = self._fill_worker(tables, name, other)
+            count, room = self.fill_worker(tables, name, other)
             if not room.fits(demand):
-                count_beside, _ = self._fill_worker(tables, name, other, demand)
+                count_beside, _ = self.fill_worker(tables, name, other, demand)
                 most = max(most, 1, (count - count_beside) * gpus_of(tables.requirements_of(other)))
         return most
 
@@ -92,7 +92,7 @@ class Capacity:
         """Return whether an item fits on a registered worker that runs as many as it can of any of the ``others``."""
         demand = demand_of(tables, shape)
         suited = (other for other in others if worker_refused_because(tables, other, tables.nodes[name]) is None)
-        return all(self._fill_worker(tables, name, other)[1].fits(demand) for other in suited)
+        return all(self.fill_worker(tables, name, other)[1].fits(demand) for other in suited)
 
     def _find_places(self, tables: Tables, shape: ShapeKey) -> Places:
         able = (name for name in able_workers(tables, shape) if limit_of(tables, name, shape.work_type) != 0)
@@ -100,7 +100,7 @@ class Capacity:
         fraction_min = self._fraction_min(tables, workers)
         if len(workers) >= WORKERS_MAX:
             return Places(workers, math.inf, fraction_min)
-        return Places(workers, sum(self._fill_worker(tables, name, shape)[0] for name in workers), fraction_min)
+        return Places(workers, sum(self.fill_worker(tables, name, shape)[0] for name in workers), fraction_min)
 
     def _fraction_min(self, tables: Tables, workers: Collection[str]) -> float:
         """Return the smallest fraction whose items can fill half of the GPUs, and leave a slot for each other GPU."""
@@ -108,9 +108,7 @@ class Capacity:
         fractions = [half / max(half, self._slots_of(tables, name) - half) for name, half in halves.items()]
         return fmean(fractions, list(halves.values())) if any(halves.values()) else 0.0
 
-    def _fill_worker(
-        self, tables: Tables, name: str, shape: ShapeKey, beside: Demand | None = None
-    ) -> tuple[int, Room]:
+    def fill_worker(self, tables: Tables, name: str, shape: ShapeKey, beside: Demand | None = None) -> tuple[int, Room]:
         limit = limit_of(tables, name, shape.work_type)
         return _fill(
             tables.nodes[name].capabilities, self._slots_of(tables, name), limit, demand_of(tables, shape), beside

@@ -65,7 +65,7 @@ class Kinds:
     """
 
     def __init__(self, tables: Tables, capacity: Capacity, shapes: Iterable[ShapeKey]) -> None:
-        self._tables, self._capacity = tables, capacity
+        self._tables, self.capacity = tables, capacity
         with_gpu = (shape for shape in dict.fromkeys(shapes) if need_of(tables.requirements_of(shape)).gpus)
         self._gpu_shapes = frozenset(islice(with_gpu, GPU_SHAPES_MAX))
         self._known: dict[tuple[ShapeKey, str], Kind] = {}
@@ -76,11 +76,11 @@ class Kinds:
             tables, demand = self._tables, demand_of(self._tables, shape)
             gpus = gpus_of(demand.requirements)
             if self._gpu_shapes and not gpus:
-                gpus = self._capacity.displaced_gpus(tables, shape, self._gpu_shapes)
+                gpus = self.capacity.displaced_gpus(tables, shape, self._gpu_shapes)
             is_engine = plays_continuously(tables, shape.work_type, shape.variant)
             kind = _kind(shape, source, demand, gpus, is_engine)
             if need_of(demand.requirements).fraction:
-                kind = kind._replace(size=max(kind.size, self._capacity.places(tables, shape).fraction_min))
+                kind = kind._replace(size=max(kind.size, self.capacity.places(tables, shape).fraction_min))
             self._known[shape, source] = kind
         return kind
 

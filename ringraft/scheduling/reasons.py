@@ -120,6 +120,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             message += f", whose next lease is kept for {holder.first_name(snapshot.tables)}"
         return f"{message}; ringraft work shares sets the leases"
     for worker in workers:
+        if worker.would_crowd_engines(queue):
+            return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
         if worker.is_kept_from(queue):
             loop_id, _ = snapshot.fleet.kept[worker.name]
             name = _names(snapshot, [worker.name])

@@ -87,6 +87,8 @@ class Snapshot:
         self._mark_restricted(shapes)
         for queue in self.queues.values():
             self.shares.note_waiting(queue)
+            if queue.kind.length is Length.ENGINE and queue.kind.demand.has_gpu and not queue.lacks_leases:
+                self.fleet.engine_queues.append(queue)
         self.first_in_quota = self._find_first_in_quota() if tables.shares else {}
         for queue in self.first_in_quota.values():
             queue.may_take_leases = queue.lacks_leases and self._may_free_leases(queue)

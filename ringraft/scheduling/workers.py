@@ -84,6 +84,7 @@ class Fleet:
         """What the claims that are on their way through the log will start."""
         self.kept: dict[str, tuple[str, Demand]] = {}
         """The loop for whose next stage each worker keeps room, and that room (``affinity``)."""
+        self.engine_queues: list[Queue] = []
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
         self._workers: dict[str, Worker] = {}
 
@@ -276,13 +277,28 @@ class Worker:
         return is_uploading and queue.members == 1 and self.can_start(queue)
 
     def is_kept_from(self, queue: Queue) -> bool:
-        """Return whether the queue's first item would take the room of a loop's next stage."""
+        """Return whether the queue's first item would take the room of a loop's next stage, or of its engines."""
+        if self.would_crowd_engines(queue):
+            return True
         if self.name not in self._fleet.kept:
             return False
         (loop_id, kept), demand = self._fleet.kept[self.name], queue.kind.demand
         if queue.key.source == loop_id:
             return False
         return self.room.fits(kept) and self.room.fits(demand) and self.room.would_delay(demand, kept)
+
+    def would_crowd_engines(self, queue: Queue) -> bool:
+        """Return whether a job without GPUs fits only because larger items have the engines' GPUs for now."""
+        if queue.kind.account[0] != CPU or queue.key.source or self._node is None:
+            return False
+        demand = queue.kind.demand
+        for engines in filter(self.suits, self._fleet.engine_queues) if self.room.fits(demand) else ():
+            room = self._fleet.kinds.capacity.fill_worker(self._tables, self.name, engines.key.shape)[1].without()
+            for occupant in (one for one in (*self.running, *self._started) if one.account[0] == CPU):
+                room.add(occupant.demand)
+            if not room.fits(demand):
+                return True
+        return False
 
     def admits(self, queue: Queue) -> bool:
         return not self.holds or not self.blocking_holds(queue)

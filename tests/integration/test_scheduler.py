@@ -1,9 +1,9 @@
 """Who gets a GPU, on real workers. Each job runs until the test creates its file."""
 
 import json
+import signal
 from collections import Counter
 
-import psutil
 import pytest
 import yaml
 
@@ -95,15 +95,14 @@ def test_no_engine_is_stopped_for_a_gang_whose_other_worker_is_down_with_an_open
     for name in ("w1", "w2"):
         machine(go, name, 1, slots=2)
     play(go, 2)
-    frozen = psutil.Process(go.nodes["w2"].popen.pid)
-    frozen.suspend()
+    go.nodes["w2"].signal(signal.SIGSTOP)
     try:
         eventually(lambda: "down" in go.cli("node", "list").stdout)
         job(go, "gang", "--gpus", "1", "--nodes", "2")
         go.await_reports(4)
         assert "only 1 of the workers" in why(go, "gang") and not go.events("end")
     finally:
-        frozen.resume()
+        go.nodes["w2"].signal(signal.SIGCONT)
     runs(go, "gang")
 
 

@@ -492,3 +492,11 @@ def test_the_reason_names_no_rival_that_wants_another_model():
     run = played([Machine(2, "A100,H100")], jobs, hours=2)
     [reason] = (run.leader.why(name) for name, work in run.waiting.items() if work == jobs[-1])
     assert "alice" not in reason
+
+
+def test_cpu_jobs_leave_the_slots_that_engines_need_after_a_large_job():
+    run = played(
+        [Machine(4, slots=6, cpus=16)], [Jobs("alice", DAY_MS, 0, from_ms=1), job("bob", 4)], ENGINES, hours=1.6
+    )
+    assert has_started(run) and sum(lease.gpus == 0 for lease in run.history.starts) == 2
+    assert "room that no engine needs" in why(run)
