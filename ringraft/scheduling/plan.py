@@ -220,9 +220,9 @@ class _Planner:
 
     def _serve_claim(self, queue: Queue, claimer: Worker, passed: list[Queue]) -> bool:
         """Return whether anything was decided."""
-        for earlier in filter(claimer.frees_lease_for, passed):
-            if claimer.room.would_delay(queue.kind.demand, earlier.kind.demand):
-                return False
+        others = (one for one in passed if one.key.shape.submitter != queue.key.shape.submitter)
+        if any(claimer.awaits_uploads(one, queue) and self._snapshot.quota_left(one) < 1 for one in others):
+            return False
         if self._protect(passed, queue, claimer):
             return True
         if self._plan.starts and not _may_share_claim(self._plan.starts[0], queue):

@@ -267,14 +267,21 @@ class Worker:
             return False
         return self.room.would_delay(own.queue.kind.demand, other.queue.kind.demand)
 
-    def frees_lease_for(self, queue: Queue) -> bool:
-        """Return whether the queue's first item lacks only the lease of an item that has just exited here."""
+    def awaits_uploads(self, earlier: Queue, later: Queue) -> bool:
+        """Return whether a later item would take the room of those that lack the leases of items that upload here."""
         exited_ms = self._fleet.contacts.exits.get(self.name)
-        if exited_ms is None or self._fleet.log_ms - exited_ms > UPLOAD_WAIT_MS or not queue.lacks_leases:
+        if exited_ms is None or self._fleet.log_ms - exited_ms > UPLOAD_WAIT_MS:
+            return False
+        if earlier.members > 1 or not self.can_start(earlier):
             return False
         leased = (self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(self.name, ()))
-        is_uploading = any(item.has_exited and item.spec.submitter == queue.key.shape.submitter for item in leased)
-        return is_uploading and queue.members == 1 and self.can_start(queue)
+        uploads = sum(item.has_exited and item.spec.submitter == earlier.key.shape.submitter for item in leased)
+        room, demand = self.room.without(), earlier.kind.demand
+        for _ in range(int(min(uploads, earlier.count))):
+            if room.fits(demand) and room.would_delay(later.kind.demand, demand):
+                return True
+            room.add(demand)
+        return False
 
     def is_kept_from(self, queue: Queue) -> bool:
         """Return whether the queue's first item would take the room of a loop's next stage, or of its engines."""

@@ -455,9 +455,9 @@ def test_a_cpu_job_starts_although_only_a_mix_of_gpu_jobs_leaves_it_no_room():
 
 @pytest.mark.parametrize(("upload_ms", "is_kept"), [(1000, True), (MINUTE_MS, False)])
 def test_at_a_quota_a_freed_gpu_waits_for_a_short_upload(upload_ms, is_kept):
-    leader = played([FOUR], [BACKLOG], ENGINES, quota("alice", 1), hours=0.5, report_ms=3 * MINUTE_MS).leader
-    [ended] = (item for item in map(leader.tables.item, leader.tables.indexes.leases["w1"]) if item.spec.submitter)
-    leader.do(ops.Renew("w1", (ops.LeaseRef(ended.spec.id, ended.grant.token, has_exited=True),)))
+    leader = played([FOUR], [BACKLOG], ENGINES, quota("alice", 2), hours=0.5, report_ms=3 * MINUTE_MS).leader
+    ended = (item for item in map(leader.tables.item, leader.tables.indexes.leases["w1"]) if item.spec.submitter)
+    leader.do(ops.Renew("w1", tuple(ops.LeaseRef(one.spec.id, one.grant.token, has_exited=True) for one in ended)))
     leader.now_ms += upload_ms
     assert (leader.claim(ops.Claim("w1", None, 1, None, None)) is None) == is_kept
 
