@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from ringraft.scheduling.plan import QUEUES_MAX
-from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, RoomSearch
+from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import account_beside, rivals_of
@@ -134,6 +134,12 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         if not worker.admits(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
             hold = worker.blocking_holds(queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
+    return _why_no_room(snapshot, queue, work_id, openings)
+
+
+def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Iterable[Opening]) -> str:
+    """Explain the wait of an item from which no quota or reservation keeps a worker."""
+    workers = snapshot.workers_for(queue)
     for other in _rival_queues(snapshot, queue):
         is_alike = other.kind.account[:KIND] == queue.kind.account[:KIND] and other.key.source != queue.key.source
         if (
