@@ -144,8 +144,10 @@ class Scheduler:
                     memory.contacts.claims.pop(name, None)
             elif type(op) is NodeStatus and not op.up:
                 memory.contacts.claims.pop(op.node_id.lower(), None)
-            elif type(op) is Renew and any(lease.has_exited for lease in op.leases):
-                memory.contacts.note_exit(op.node_id.lower(), entry.log_ms)
+            elif type(op) is Renew:
+                for lease in op.leases:
+                    if lease.has_exited:
+                        memory.contacts.note_exit(lease.token, entry.log_ms)
             elif type(op) is GrantSuccessor and isinstance(outcome, Done) and op.token in memory.contacts.engines:
                 for token in outcome.value["tokens"][:1]:
                     memory.contacts.engines[token] = memory.contacts.engines.pop(op.token)

@@ -55,16 +55,18 @@ class Contacts:
     """Of the workers that have registered none: by their first claim, or by the report of an engine."""
     absent: set[str] = field(default_factory=set)
     """The workers that left a reservation unclaimed, until their next claim."""
-    exits: dict[str, int] = field(default_factory=dict)
-    """When each worker has last reported the exit of a program."""
+    exits: dict[int, int] = field(default_factory=dict)
+    """When programs have recently exited, by the tokens of their leases."""
     engines: dict[int, EngineReport] = field(default_factory=dict)
     """By the token of the item that each one fills."""
 
-    def note_exit(self, name: str, log_ms: int) -> None:
-        self.exits.pop(name, None)
-        self.exits[name] = log_ms
-        while log_ms - self.exits[oldest := next(iter(self.exits))] > UPLOAD_WAIT_MS:
+    def note_exit(self, token: int, log_ms: int) -> None:
+        while self.exits and not self.has_just_exited(oldest := next(iter(self.exits)), log_ms):
             del self.exits[oldest]
+        self.exits.setdefault(token, log_ms)
+
+    def has_just_exited(self, token: int | None, log_ms: int) -> bool:
+        return token is not None and token in self.exits and log_ms - self.exits[token] <= UPLOAD_WAIT_MS
 
 
 class Hold(NamedTuple):
@@ -269,13 +271,12 @@ class Worker:
 
     def awaits_uploads(self, earlier: Queue, later: Queue) -> bool:
         """Return whether a later item would take the room of those that lack the leases of items that upload here."""
-        exited_ms = self._fleet.contacts.exits.get(self.name)
-        if exited_ms is None or self._fleet.log_ms - exited_ms > UPLOAD_WAIT_MS:
-            return False
-        if earlier.members > 1 or not self.can_start(earlier):
+        contacts = self._fleet.contacts
+        if not contacts.exits or earlier.members > 1 or not self.can_start(earlier):
             return False
         leased = (self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(self.name, ()))
-        uploads = sum(item.has_exited and item.spec.submitter == earlier.key.shape.submitter for item in leased)
+        own = (item for item in leased if item.spec.submitter == earlier.key.shape.submitter)
+        uploads = sum(contacts.has_just_exited(item.exited_token, self._fleet.log_ms) for item in own)
         room, demand = self.room.without(), earlier.kind.demand
         for _ in range(int(min(uploads, earlier.count))):
             if room.fits(demand) and room.would_delay(later.kind.demand, demand):

@@ -459,6 +459,7 @@ def test_at_a_quota_a_freed_gpu_waits_for_a_short_upload(upload_ms, is_kept):
     ended = (item for item in map(leader.tables.item, leader.tables.indexes.leases["w1"]) if item.spec.submitter)
     leader.do(ops.Renew("w1", tuple(ops.LeaseRef(one.spec.id, one.grant.token, has_exited=True) for one in ended)))
     leader.now_ms += upload_ms
+    leader.do(ops.Renew("w1", (ops.LeaseRef("another-item", 1, has_exited=True),)))
     assert (leader.claim(ops.Claim("w1", None, 1, None, None)) is None) == is_kept
 
 
