@@ -22,7 +22,7 @@ from chaos.sim.batch import SeedSpec, SeedSummary, Totals, quiet, run_many, simu
 from chaos.sim.plan import KINDS, MODES, OPS_PER_S, Plan
 from chaos.sim.results import FULL_S, RESULTS, SEEDS_GOAL, Recorder, clean_seeds, recorded, seeds_left
 from chaos.sim.scheduling.promises import Checker
-from chaos.sim.scheduling.worlds import draw
+from chaos.sim.scheduling.worlds import draw, draw_combined
 from chaos.sim.shrink import ShrunkPlan
 from chaos.sim.shrink import shrink as find_shortest
 from chaos.sim.svg import html
@@ -128,12 +128,16 @@ def run(
 @click.option("--seeds", type=click.IntRange(1), default=100, show_default=True, help="Number of seeds to run.")
 @click.option("--from", "first", type=int, default=0, show_default=True, help="The first seed.")
 @click.option("--machines", type=click.IntRange(1), default=50, show_default=True, help="The largest fleet.")
+@click.option(
+    "--combined", is_flag=True, help="Add quotas, limits, CPUs, preemption and slow exits, on up to 3 machines."
+)
 @JSON
-def fleet(seeds: int, first: int, machines: int, as_json: bool) -> None:
+def fleet(seeds: int, first: int, machines: int, combined: bool, as_json: bool) -> None:
     """Check the scheduler's six promises on drawn fleets; exit with 1 on a violation."""
     violations = {}
     for seed in track(range(first, first + seeds), "simulating", console=console):
-        if broken := Checker(draw(seed, machines_max=machines), seed).check():
+        world = draw_combined(seed, machines_max=min(3, machines)) if combined else draw(seed, machines_max=machines)
+        if broken := Checker(world, seed).check():
             violations[seed] = "; ".join(f"{promise}: {how}" for promise, how in broken.items())
             console.print(f"seed {seed}: {violations[seed]}")
     totals = {"seeds": seeds, "violations": violations}

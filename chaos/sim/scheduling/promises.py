@@ -9,14 +9,16 @@ from enum import StrEnum
 from itertools import permutations
 from typing import Final
 
-from chaos.sim.scheduling.run import STEP_MS, TIME_SPREAD, Lease, Run, Stop
-from chaos.sim.scheduling.worlds import HOUR_MS, LOOPS_OWNER, MINUTE_MS, Jobs, Loop, World
+from chaos.sim.scheduling.run import TIME_SPREAD, Lease, Run, Stop
+from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, LOOPS_OWNER, MINUTE_MS, Jobs, Loop, World
 
 SHARE_TOLERANCE: Final = 0.1
 """Two owners' GPU times may differ by this part of their sum, which is 45 to 55%, and by what cannot be divided."""
 TURN_WARM_UPS: Final = 12
 WAIT_RUNS_MAX: Final = 8
 """An urgent job starts within this many of the longest run times, and one turn of the engines."""
+GAP_RUNS_MAX: Final = 11
+"""The same for work that has had its turns, and may first have to make up for them."""
 ENGINE_LOSS_MAX: Final = 0.1
 FOR_OTHER_WORK: Final = "its slot goes to "
 
@@ -36,6 +38,8 @@ class Checker:
         self._violations: dict[Promise, str] = {}
         self._idle_since_ms: dict[str, int] = {}
         self._announced_ms: dict[str, int] = {}
+        self._first_since_ms: dict[str, int] = {}
+        self._reasons_due_ms = self._starts_seen = 0
         self._endless = [loop for loop in world.loops if not loop.has_end]
         lengths_ms = [
             *(jobs.run_ms for jobs in world.jobs),
@@ -43,18 +47,23 @@ class Checker:
         ]
         self._longest_ms = (1 + TIME_SPREAD) * max(lengths_ms)
         self._turn_ms = TURN_WARM_UPS * max((loop.warm_up_ms for loop in world.loops), default=0)
+        self._wait_ms_max = WAIT_RUNS_MAX * self._longest_ms + self._turn_ms
+        self._gap_ms_max = GAP_RUNS_MAX * self._longest_ms + self._turn_ms
 
     def check(self) -> dict[Promise, str]:
         """Play the world, and return the first violation of each promise."""
         self.run.play(self._watch)
         self._note(Promise.SHARES, self._unequal_shares())
         self._note(Promise.STARTS, self._late_starts())
+        self._note(Promise.STARTS, self._stalled_loops())
         self._note(Promise.STOPS, self._vain_stops())
         self._note(Promise.PAYS, self._unpaid_stops())
         return self._violations
 
     def _watch(self) -> None:
         self._note(Promise.NO_IDLE_GPU, self._idle_gpus())
+        self._note(Promise.STARTS, self._starved_jobs())
+        self._note(Promise.STOPS, self._vain_starts())
         self._note(Promise.REASON, self._wrong_reasons())
 
     def _note(self, promise: Promise, violations: Iterator[str]) -> None:
@@ -84,7 +93,7 @@ class Checker:
         """Beside larger items, small ones also get the GPUs that are left over, which is no unfairness."""
         world, weights, charged = self._world, self._weights(), self._charged_ms()
         steady: list[Jobs | Loop] = [*(jobs for jobs in world.jobs if jobs.is_backlog), *world.loops]
-        if len(set(world.machines)) > 1 or any(work.from_ms for work in steady):
+        if len(set(world.machines)) > 1 or any(work.from_ms for work in steady) or not self._is_unrestricted():
             return
         sizes = [*(jobs.gpus * jobs.members for jobs in world.jobs), *(loop.training_gpus for loop in world.loops)]
         undivided_ms = max(sizes) * max(self._longest_ms, self._turn_ms)
@@ -97,6 +106,14 @@ class Checker:
             for more, less in permutations(used, 2):
                 if used[more] - used[less] > SHARE_TOLERANCE * (used[more] + used[less]) + undivided_ms:
                     yield f"for its weight, {less} got {used[less] / used[more]:.0%} of the GPU time of {more}"
+
+    def _is_unrestricted(self) -> bool:
+        """Return whether only the shares keep anybody from using all GPUs all the time."""
+        world = self._world
+        if world.commands or world.preempt_margin or any(loop.max_lag == 0 for loop in world.loops):
+            return False
+        has_one_model = len({model for machine in world.machines for model in machine.models}) == 1
+        return has_one_model and not any(jobs.cpus for jobs in world.jobs if jobs.is_backlog)
 
     def _unpaid_stops(self) -> Iterator[str]:
         charged, weights = self._charged_ms(), self._weights()
@@ -113,21 +130,42 @@ class Checker:
         first_ms = {lease.work: lease.start_ms for lease in reversed(history.starts)}
         for jobs in world.jobs:
             waited_ms = first_ms.get(jobs, world.span_ms) - jobs.from_ms
-            if waited_ms > WAIT_RUNS_MAX * self._longest_ms + self._turn_ms:
+            if waited_ms > self._wait_ms_max and not (self._is_behind_own_work(jobs) or self._is_preempted(jobs)):
                 yield f"{jobs} waited {waited_ms // MINUTE_MS} minutes"
+        is_long = world.span_ms > DAY_MS
         trainings = Counter(lease.work for lease in history.starts if lease.work_type == "training")
         for loop in world.loops:
             if loop.generation_ms and history.gpu_ms[loop] > 4 * loop.generation_ms * (trainings[loop] + 1):
                 yield f"{loop.name} has had only {trainings[loop]} trainings"
-            if loop.has_end and not trainings[loop]:
+            if loop.has_end and not trainings[loop] and (history.gpu_ms[loop] > 1.5 * loop.generation_ms or is_long):
                 yield f"{loop.name} has not finished its first round"
 
+    def _stalled_loops(self) -> Iterator[str]:
+        for loop in self._world.loops:
+            until_ms, gap_ms = loop.from_ms, 0
+            for lease in (one for one in self.run.history.starts if one.work == loop):
+                gap_ms, until_ms = max(gap_ms, lease.start_ms - until_ms), max(until_ms, lease.end_ms or 0)
+            if (gap_ms := max(gap_ms, self._world.span_ms - until_ms)) > self._gap_ms_max:
+                yield f"{loop.name} ran nothing for {gap_ms // MINUTE_MS} minutes"
+
+    def _is_preempted(self, jobs: Jobs) -> bool:
+        """A backlog, or a loop with an end, may preempt a job for ever."""
+        margin = self._world.preempt_margin if jobs.has_checkpoints else 0
+        priorities = [other.priority for other in self._world.jobs if other.is_backlog]
+        priorities += [Jobs("", 0).priority for loop in self._world.loops if loop.has_end]
+        return any(0 < margin <= priority - jobs.priority for priority in priorities)
+
+    def _is_behind_own_work(self, jobs: Jobs) -> bool:
+        others = (one for one in self._world.jobs if one.owner == jobs.owner and one != jobs)
+        return any(one.priority >= jobs.priority and (one.is_backlog or one.count > 1) for one in others)
+
     def _taker_of(self, stop: Stop) -> Lease | None:
-        """Return the work that the stop names, or an item like it, if that has started in the engine's place."""
+        """Return the work that the stop names, or an item like it, if that has got the engine's place or its lease."""
         named = stop.why.removeprefix(FOR_OTHER_WORK)
         jobs, until_ms = self.run.history.added.get(named), stop.at_ms + 2 * self._world.report_ms
         for lease in self.run.history.starts:
-            if lease.worker == stop.engine.worker and stop.at_ms <= lease.start_ms <= until_ms:
+            is_in_place = lease.worker == stop.engine.worker or lease.owner == LOOPS_OWNER in self._world.quotas
+            if is_in_place and stop.at_ms <= lease.start_ms <= until_ms:
                 if isinstance(lease.work, Jobs):
                     is_named = jobs is not None and lease.owner == jobs.owner and lease.gpus == jobs.gpus
                 elif named.startswith("the next "):
@@ -141,6 +179,7 @@ class Checker:
     def _vain_stops(self) -> Iterator[str]:
         world = self._world
         has_room_for_cpus = any(not machine.slots or machine.slots > machine.gpus for machine in world.machines)
+        is_scarce = LOOPS_OWNER in world.quotas or world.limits or any(jobs.cpus for jobs in world.jobs)
         played_ms = sum(self.run.history.gpu_ms[loop] for loop in world.loops)
         lost_ms = sum(stop.lost_ms for stop in self.run.history.stops if "the next selfplay" in stop.why)
         if lost_ms > ENGINE_LOSS_MAX * played_ms + self._turn_ms / 4:
@@ -154,48 +193,119 @@ class Checker:
                 yield f"{when}, {stop.why}, which did not start there"
             elif taker.is_engine and taker.work == stop.engine.work:
                 yield f"{when}, an engine was stopped for one like it"
-            elif not taker.gpus and has_room_for_cpus:
+            elif not taker.gpus and has_room_for_cpus and not is_scarce:
                 yield f"{when}, an engine was stopped for work without a GPU"
 
     # -- at any moment -----------------------------------------------------------------------------------------
+
+    def _vain_starts(self) -> Iterator[str]:
+        """Nothing starts only to be stopped for work that was already waiting."""
+        run, started = self.run, self.run.history.starts[self._starts_seen :]
+        self._starts_seen += len(started)
+        for lease in started:
+            self._announced_ms.pop(lease.work_id, None)
+        for_jobs = (
+            one for one in run.leader.tables.logged_reservations if one.item in run.waiting and len(one.workers) == 1
+        )
+        stops = {one.stops: one.item for one in for_jobs}
+        has_stopped = any(run.now_ms - stop.at_ms <= self._world.exit_ms for stop in run.history.stops[-1:])
+        for lease in started if len(started) == 1 and not has_stopped and not self._is_disturbed(run.now_ms) else ():
+            if (work_id := stops.get((lease.token,))) is not None and not self._is_new(work_id):
+                yield f"{lease.work_id} started on {lease.worker}, and is at once to stop for {work_id}"
+            elif lease.end_ms == lease.start_ms and lease.is_resumed:
+                yield f"{lease.work_id} resumed on {lease.worker}, and was preempted at once"
+
+    def _is_new(self, work_id: str) -> bool:
+        return self.run.leader.tables.items[work_id].spec.created_wall_ms == self.run.now_ms
 
     def _idle_gpus(self) -> Iterator[str]:
         run, reserved = self.run, self.run.leader.reserved_workers()
         if run.history.empty_claims:
             yield "a worker was woken, and got nothing"
-        has_loop_work = any(not loop.has_end for loop in run.loops.values()) or run.has_ready_games()
-        for worker, machine in run.machines.items():
-            free = machine.gpus - sum(math.ceil(lease.gpus) for lease in run.running[worker])
+        for worker in run.machines:
+            free = len(run.free_cards(worker))
             if worker in run.restricted or len(run.running[worker]) >= run.slots_of(worker):
                 free = 0
-            has_engines = any(loop.warm_up_ms for loop in run.loops.values())
             if not reserved.get(worker) or free < 1:
                 self._idle_since_ms.pop(worker, None)
-            is_between_stages = run.now_ms < run.stage_end_ms.get(worker, -STEP_MS) + STEP_MS
-            if free < 1 or is_between_stages:
+            if free < 1 or run.now_ms < run.busy_until_ms.get(worker, 0):
                 continue
+            playing = [loop for loop in run.playing_loops() if self._has_room(worker, loop)]
             if reserved.get(worker):
                 since_ms = self._idle_since_ms.setdefault(worker, run.now_ms)
                 if run.now_ms - since_ms > 2 * MINUTE_MS + 4 * self._world.report_ms:
                     yield f"{worker} has been about to start its reserved item since minute {since_ms // MINUTE_MS}"
-            elif has_engines or (has_loop_work and worker not in reserved):
+            elif any(loop.warm_up_ms or worker not in reserved for loop in playing):
                 yield f"{worker} has {free} free GPUs beside a loop"
             elif worker not in reserved:
                 for work_id, jobs in run.waiting.items():
-                    fits = jobs.members == 1 and 0 < jobs.gpus <= free and jobs.model in ("", machine.model)
-                    if fits and (jobs.is_backlog or not reserved):
-                        yield f"{worker} has {free} free GPUs beside {work_id}"
+                    if jobs.members == 1 and jobs.gpus and self._has_room(worker, jobs):
+                        if jobs.is_backlog or not reserved:
+                            yield f"{worker} has {free} free GPUs beside {work_id}"
+
+    def _has_room(self, worker: str, work: Jobs | Loop) -> bool:
+        """A submitter with a quota has none while it runs or uploads all that it may, or has other work waiting."""
+        run, world = self.run, self._world
+        owner, work_type, gpus, cpus = LOOPS_OWNER, "selfplay", 0.0, 0
+        if isinstance(work, Jobs):
+            owner, work_type, gpus, cpus = work.owner, "job", work.gpus, work.cpus
+        if owner in world.quotas:
+            leases = run.leader.tables.indexes.leased_of.get("" if owner == LOOPS_OWNER else owner, 0)
+            kept = [jobs.members for jobs in set(run.waiting.values()) if jobs.owner == owner and jobs != work]
+            kept += [1 for loop in run.loops.values() if owner == LOOPS_OWNER and (loop != work or loop.generation_ms)]
+            if leases + sum(kept) >= world.quotas[owner]:
+                return False
+        if run.leader.tables.indexes.held_types.get((worker, work_type), 0) >= world.limits.get(work_type, math.inf):
+            return False
+        if cpus and cpus + sum(lease.cpus for lease in run.running[worker]) > run.machines[worker].cpus:
+            return False
+        models = run.machines[worker].models
+        if work.model and len(set(models)) > 1 and any(not lease.has_known_model for lease in run.running[worker]):
+            return False
+        return len(run.free_cards(worker, work.model)) >= (work.play_gpus if isinstance(work, Loop) else gpus)
+
+    def _first_jobs(self) -> dict[Jobs, str]:
+        """Return the oldest waiting job of each kind."""
+        return {
+            jobs: work_id for work_id, jobs in sorted(self.run.waiting.items(), key=lambda one: -_number_of(one[0]))
+        }
+
+    def _starved_jobs(self) -> Iterator[str]:
+        """An owner's first job must start, however long its backlog is."""
+        first: dict[str, str] = {}
+        for jobs, work_id in sorted(self._first_jobs().items(), key=lambda one: (-one[0].priority, _number_of(one[1]))):
+            first.setdefault(jobs.owner, work_id)
+        now_ms = self.run.now_ms
+        self._first_since_ms = {work_id: self._first_since_ms.get(work_id, now_ms) for work_id in first.values()}
+        for work_id, since_ms in self._first_since_ms.items():
+            if now_ms - since_ms > self._gap_ms_max and not self._is_preempted(self.run.waiting[work_id]):
+                yield f"{work_id} has been its owner's first job since minute {since_ms // MINUTE_MS}"
 
     def _wrong_reasons(self) -> Iterator[str]:
-        run = self.run
-        waiting = [work_id for work_id, jobs in run.waiting.items() if jobs.count == 1]
-        self._announced_ms = {work_id: at_ms for work_id, at_ms in self._announced_ms.items() if work_id in waiting}
-        for work_id in waiting:
+        """A backlog's reasons are checked once in a while, because each takes as long as a pass."""
+        run, is_due = self.run, self.run.now_ms >= self._reasons_due_ms
+        self._announced_ms = {name: at_ms for name, at_ms in self._announced_ms.items() if name in run.waiting}
+        if is_due:
+            self._reasons_due_ms = run.now_ms + 2 * self._world.report_ms
+        for jobs, work_id in self._first_jobs().items():
+            if jobs.count != 1 and not is_due:
+                continue
             why = run.leader.why(work_id)
-            if "is next" in why or "next claim" in why or "for it: it takes the place" in why:
+            if "next claim" in why or "for it: it takes the place" in why:
                 self._announced_ms.setdefault(work_id, run.now_ms)
             since_ms = self._announced_ms.get(work_id, run.now_ms)
-            if run.now_ms - since_ms > 3 * self._world.report_ms and not run.history.disturbances_ms:
-                yield f"{work_id} was to start soon in minute {since_ms // MINUTE_MS}, and now: {why}"
+            if not run.history.disturbances_ms:
+                if run.now_ms - since_ms > 3 * self._world.report_ms:
+                    yield f"{work_id} was to start soon in minute {since_ms // MINUTE_MS}, and now: {why}"
+                if "is next" in why and any(self._has_free_slot(worker, jobs) for worker in run.machines):
+                    yield f"no claim gets {work_id}, but {why}"
             if "reserved for" in why and not any(worker in why for worker in run.leader.reserved_workers()):
                 yield f"the log has no such reservation: {why}"
+
+    def _has_free_slot(self, worker: str, jobs: Jobs) -> bool:
+        run = self.run
+        return run.machines[worker].suits(jobs.gpus, jobs.model) and len(run.running[worker]) < run.slots_of(worker)
+
+
+def _number_of(work_id: str) -> int:
+    return int(work_id.removeprefix("job-"))

@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import count, cycle, islice
+from itertools import count
 from typing import Final, NamedTuple
 
 import msgpack
@@ -23,8 +23,9 @@ from ringraft import __version__
 from ringraft.scheduling.engines import Engine
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits, NewItem, Origin, Purpose
+from ringraft.state.queue.decide.reservations import has_checkpoint
 from ringraft.state.records import CampaignOrder, EndlessOrder
-from ringraft.state.training import declaration, loops
+from ringraft.state.training import campaigns, declaration, loops
 
 LEASE_MS: Final = 1000 * DAY_MS
 """Leases outlast the run, so that no renewal has to be simulated."""
@@ -35,6 +36,8 @@ ENGINE_ITEM_MS: Final = HOUR_MS
 """An engine's item lasts for many reports, which saves the simulation entries."""
 REPORT_PHASES: Final = 3
 """Engines report at this many different moments, so the stops for a large item do not all begin at once."""
+ROUNDS_MAX: Final = 200
+"""The claims and passes at one moment must come to rest within this many rounds."""
 MATCHES: Final = 2
 STEP_MS: Final = 2000
 """A loop with an end has no work for this long between two stages."""
@@ -53,10 +56,25 @@ class Lease:
     start_ms: int
     item_start_ms: int
     """Later than ``start_ms`` for an engine's further items."""
+    cards: tuple[int, ...] = ()
+    shared_gpu: int | None = None
+    end_ms: int | None = None
+    is_resumed: bool = False
+    is_copy: bool = False
+    has_known_model: bool = True
+    """A gang's GPUs, and those of two models, count against all models of their machine."""
 
     @property
     def owner(self) -> str:
         return self.work.owner if isinstance(self.work, Jobs) else LOOPS_OWNER
+
+    @property
+    def cpus(self) -> int:
+        return self.work.cpus or int(not self.gpus) if isinstance(self.work, Jobs) else 0
+
+    @property
+    def is_gang(self) -> bool:
+        return isinstance(self.work, Jobs) and self.work.members > 1
 
     @property
     def is_engine(self) -> bool:
@@ -105,8 +123,8 @@ class Run:
         """The workers that are drained, or have a limit."""
         self.loops: dict[str, Loop] = {}
         """Those that have started, by variant."""
-        self.stage_end_ms: dict[str, int] = {}
-        """When each worker has last ended a stage of a loop with an end."""
+        self.busy_until_ms: dict[str, int] = {}
+        """Until when each worker uploads, or waits for a loop's next stage."""
         self._rng, self._numbers = random.Random(seed), count(1)
         self._events: list[tuple[int, int, Callable[[], object]]] = []
         self._backlogs: list[Jobs] = []
@@ -161,7 +179,7 @@ class Run:
     def _add_machine(self, machine: Machine) -> None:
         name = f"w{next(self._numbers)}"
         self.machines[name], self.running[name] = machine, []
-        gpus = [{"name": model, "vram_gb": 80} for model in islice(cycle(machine.model.split(",")), machine.gpus)]
+        gpus = [{"name": model, "vram_gb": 80} for model in machine.models]
         capabilities = msgpack.packb({"gpus": gpus, "cpus": machine.cpus})
         slots = self.slots_of(name)
         self.leader.do(ops.RegisterNode(name, 1, ("worker",), None, capabilities, (), __version__, OFFER, slots=slots))
@@ -237,9 +255,8 @@ class Run:
         order = partial(CampaignOrder, config=config, class_key=variant, loop=loop_id, item_units=item_games)
         games = loop.generation_ms // GAME_MS or 10**9
         train = order("training", games=games, window=1, priority=60, requirements=requirements(loop.training_gpus))
-        endless = EndlessOrder(
-            order("selfplay", requirements=requirements(loop.play_gpus, loop.model)), train, b"\x80", b"\x80"
-        )
+        play = order("selfplay", requirements=requirements(loop.play_gpus, loop.model))
+        endless = EndlessOrder(play, train, b"\x80", b"\x80", max_lag=loop.max_lag)
         self.leader.do(ops.StartLoop(loop_id, b"\x80", endless))
 
     def _add_stage(self, loop: Loop, work_type: str) -> None:
@@ -257,9 +274,14 @@ class Run:
             then = _step_of(loop, f"{loop_id}.g{next(self._numbers)}")
             self.leader.do(ops.TakeStep(step.spec.id, revision, b"\x80", (new,) * items, then))
 
-    def has_ready_games(self) -> bool:
-        shapes = self.leader.tables.indexes.shapes
-        return any(shape.ready.size for key, shape in shapes.items() if key.work_type in ("selfplay", "evaluation"))
+    def playing_loops(self) -> list[Loop]:
+        """Return the loops that have games to play."""
+        tables = self.leader.tables
+        orders = (campaign.order for campaign in campaigns.productive_campaigns(tables))
+        variants = {order.class_key for order in orders if order.work_type == "selfplay"}
+        ready = (key for key, shape in tables.indexes.shapes.items() if shape.ready.size)
+        variants |= {key.variant for key in ready if key.work_type in ("selfplay", "evaluation")}
+        return [loop for variant, loop in self.loops.items() if variant in variants]
 
     def _judge(self, loop: Loop) -> None:
         """End the gate's step in place of the controller, with a fixed number of matches."""
@@ -273,8 +295,7 @@ class Run:
     # -- workers -----------------------------------------------------------------------------------------------
 
     def _claim_everywhere(self) -> None:
-        has_changed = True
-        while has_changed:
+        for _ in range(ROUNDS_MAX):
             self._refill()
             before = self._decisions()
             for worker in self._rng.sample(list(self.machines), len(self.machines)):
@@ -282,7 +303,11 @@ class Run:
             self.leader.keep_up()
             if self.world.preempt_margin:
                 self._save_checkpoints()
-            has_changed = before != self._decisions()
+            if before == self._decisions():
+                return
+        raise AssertionError(
+            f"the decisions keep changing at {self.now_ms} ms: {self.leader.tables.logged_reservations}"
+        )
 
     def _decisions(self) -> object:
         reserved = Counter((one.workers, not one.awaits) for one in self.leader.tables.logged_reservations)
@@ -317,6 +342,8 @@ class Run:
         else:
             gpus, run_ms = (work.training_gpus, work.training_ms) if new.work_type == "training" else (1, work.item_ms)
         lease = Lease(work_id, token, worker, work, new.work_type, gpus, self.now_ms, self.now_ms)
+        self._give_cards(lease, work.model if isinstance(work, Jobs) or new.work_type == "selfplay" else "")
+        lease.is_resumed = has_checkpoint(self.leader.tables.items[work_id])
         self.running[worker].append(lease)
         self.history.starts.append(lease)
         if lease.is_engine:
@@ -325,21 +352,57 @@ class Run:
                 step_ms * self._rng.randint(1, REPORT_PHASES) - self.now_ms % step_ms, partial(self._report, lease)
             )
         elif isinstance(work, Loop) or self.waiting.pop(work_id, None) is not None:
-            self._after(run_ms * self._rng.uniform(1 - TIME_SPREAD, 1 + TIME_SPREAD), partial(self._finish, lease))
+            self._after(run_ms * self._rng.uniform(1 - TIME_SPREAD, 1 + TIME_SPREAD), partial(self._exit, lease))
+
+    def free_cards(self, worker: str, model: str = "") -> list[int]:
+        taken = {card for lease in self.running[worker] for card in lease.cards}
+        return [
+            card for card, own in enumerate(self.machines[worker].models) if card not in taken and model in ("", own)
+        ]
+
+    def _give_cards(self, lease: Lease, model: str) -> None:
+        copy = self.leader.tables.copies.get(lease.work_id)
+        lease.is_copy = copy is not None and copy.grant.token == lease.token
+        if not lease.is_copy:
+            lease.shared_gpu = self.leader.tables.items[lease.work_id].shared_gpu_on(lease.worker)
+        running = self.running[lease.worker]
+        sharers = [one for one in running if one.shared_gpu is not None and one.shared_gpu == lease.shared_gpu]
+        free = self.free_cards(lease.worker, model)
+        lease.cards = sharers[0].cards if sharers else tuple(free[: math.ceil(lease.gpus)])
+        self._report_model(lease)
+
+    def _report_model(self, lease: Lease) -> None:
+        models = self.machines[lease.worker].models
+        own = {models[card] for card in lease.cards}
+        lease.has_known_model = not own or (len(own) == 1 and not lease.is_gang and not lease.is_copy)
+        if own and lease.has_known_model and len(set(models)) > 1:
+            self.leader.do(ops.Renew(lease.worker, (ops.LeaseRef(lease.work_id, lease.token, gpu_name=own.pop()),)))
+
+    def _exit(self, lease: Lease) -> None:
+        if lease not in self.running.get(lease.worker, ()):
+            return
+        self._vacate_all(lease.work_id)
+        if self.world.upload_ms and not lease.is_gang and lease.work_id not in self.leader.tables.copies:
+            self.leader.do(ops.Renew(lease.worker, (ops.LeaseRef(lease.work_id, lease.token, has_exited=True),)))
+            self.busy_until_ms[lease.worker] = self.now_ms + self.world.upload_ms
+            self._after(self.world.upload_ms, partial(self._finish, lease))
+        else:
+            self._finish(lease)
 
     def _finish(self, lease: Lease) -> None:
-        if lease in self.running.get(lease.worker, ()):
-            self._complete(lease)
-            self._vacate_all(lease.work_id)
-            if (copy := self.leader.tables.copies.get(lease.work_id)) is not None:
-                self.leader.do(ops.EndCopy(copy.work_id, copy.grant.token, "the other run was first"))
-            if not isinstance(lease.work, Loop):
-                return
-            if not lease.work.has_end:
-                self._judge(lease.work)
-            elif loops.due_steps(self.leader.tables, f"{lease.work.name}_2p", self.now_ms):
-                self.stage_end_ms[lease.worker] = self.now_ms
-                self._after(STEP_MS, partial(self._add_stage, lease.work, NEXT_STAGES[lease.work_type]))
+        self._complete(lease)
+        self._vacate_all(lease.work_id)
+        if (copy := self.leader.tables.copies.get(lease.work_id)) is not None:
+            self.leader.do(ops.EndCopy(copy.work_id, copy.grant.token, "the other run was first"))
+        if not isinstance(lease.work, Loop):
+            return
+        if not lease.work.has_end:
+            if lease.work.max_lag == 0:
+                self.busy_until_ms[lease.worker] = self.now_ms + MINUTE_MS
+            self._judge(lease.work)
+        elif loops.due_steps(self.leader.tables, f"{lease.work.name}_2p", self.now_ms):
+            self.busy_until_ms[lease.worker] = self.now_ms + STEP_MS
+            self._after(STEP_MS, partial(self._add_stage, lease.work, NEXT_STAGES[lease.work_type]))
 
     def _complete(self, lease: Lease) -> None:
         grant, sha256 = self.leader.tables.items[lease.work_id].grant, f"{next(self._numbers):064x}"
@@ -352,17 +415,22 @@ class Run:
             return
         assert isinstance(lease.work, Loop)
         lost_ms, item_ms = min(lease.work.warm_up_ms, self.now_ms - lease.start_ms), self.now_ms - lease.item_start_ms
-        engine = Engine(item_ms // GAME_MS, item_ms >= ENGINE_ITEM_MS, True, True, lost_ms, self.slots_of(lease.worker))
+        is_due = item_ms >= ENGINE_ITEM_MS or lease.work.max_lag == 0
+        engine = Engine(item_ms // GAME_MS, is_due, True, True, lost_ms, self.slots_of(lease.worker))
         action, why = self.leader.report(lease.work_id, engine)
         if action == "stop":
             self.history.stops.append(Stop(self.now_ms, lease, why, lost_ms))
-            self._finish(lease)
+            if self.world.exit_ms:
+                self._after(self.world.exit_ms, partial(self._exit, lease))
+            else:
+                self._exit(lease)
             return
         if action == "next":
             granted = self.leader.do(ops.GrantSuccessor(lease.work_id, lease.token))
             self._complete(lease)
             lease.work_id, lease.token, lease.item_start_ms = granted["claimed"][0], granted["tokens"][0], self.now_ms
             self.leader.do(ops.Start(lease.work_id, lease.token))
+            self._report_model(lease)
         self._after(self.world.report_ms, partial(self._report, lease))
 
     def _vacate_all(self, work_id: str) -> None:
@@ -371,4 +439,5 @@ class Run:
 
     def _vacate(self, lease: Lease) -> None:
         self.running[lease.worker].remove(lease)
+        lease.end_ms = self.now_ms
         self.history.gpu_ms[lease.work] += lease.gpus * (self.now_ms - lease.start_ms)

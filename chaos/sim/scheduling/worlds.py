@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass, replace
+from itertools import cycle, islice
 from typing import Final
 
-from ringraft.state.commands import Op
+from ringraft.state.commands import Op, SetNodeLimits, SetShares
 
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
@@ -23,6 +24,14 @@ class Machine:
     slots: int = 0
     """By default enough for halves of all GPUs, and two more."""
     cpus: int = 2
+
+    @property
+    def models(self) -> list[str]:
+        """The model of each GPU."""
+        return list(islice(cycle(self.model.split(",")), self.gpus))
+
+    def suits(self, gpus: float, model: str = "", cpus: int = 0) -> bool:
+        return gpus <= (self.models.count(model) if model else self.gpus) and cpus <= self.cpus
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +74,7 @@ class Loop:
     model: str = ""
     play_gpus: int = 1
     """The GPUs that an endless loop's self-play asks for."""
+    max_lag: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,10 +90,25 @@ class World:
     commands: tuple[Op, ...] = ()
     """Quotas and limits, which are set at the start."""
     later_commands: tuple[tuple[int, Op], ...] = ()
+    exit_ms: int = 0
+    """From an engine's stop until its exit."""
+    upload_ms: int = 0
+    """From the exit of a program, unless it is a gang's, until its item is complete."""
 
     @property
     def gpus(self) -> int:
         return sum(machine.gpus for machine in self.machines)
+
+    @property
+    def quotas(self) -> dict[str, int]:
+        shares = (one for op in self.commands if isinstance(op, SetShares) for one in op.changes)
+        return {owner or LOOPS_OWNER: most for owner, name, most in shares if name == "leases" and most is not None}
+
+    @property
+    def limits(self) -> dict[str, int]:
+        """By work type, for every worker."""
+        limits = (one for op in self.commands if isinstance(op, SetNodeLimits) for one in op.limits)
+        return {work_type: most for name, work_type, most in limits if name == "*" and most is not None}
 
 
 def draw(seed: int, *, machines_max: int = 50) -> World:
@@ -135,3 +160,52 @@ def with_rounds(world: World) -> World:
     """Return the world with a loop that has an end in place of its last loop. Worlds without loops are unchanged."""
     last = (replace(loop, has_end=True, warm_up_ms=0) for loop in world.loops[-1:])
     return replace(world, loops=(*world.loops[:-1], *last))
+
+
+def draw_combined(seed: int, *, machines_max: int = 3) -> World:
+    """A small fleet on which many features meet. All of its work could run, and owners have several kinds of it."""
+    rng = random.Random(f"{seed} combined")
+
+    def draw_machine() -> Machine:
+        gpus = rng.choice((1, 1, 2, 2, 4))
+        model = rng.choice(("A100", "A100", "A100", "H100", "A100,H100"))
+        return Machine(gpus, model, rng.choice((0, 0, gpus, gpus + 1)), cpus=16)
+
+    machines = [draw_machine() for _ in range(rng.randint(1, machines_max))]
+    owners, span_ms = ("alice", "bob", "carol", LOOPS_OWNER), 12 * HOUR_MS
+    quota_owner, leases = rng.choice((*owners, *[None] * 8)), rng.randint(1, 3)
+
+    def draw_gpus(*sizes: float) -> tuple[float, str]:
+        machine = rng.choice(machines)
+        model = rng.choice(machine.models) if rng.random() < 0.3 else ""
+        gpus = rng.choice([size for size in sizes if machine.suits(size, model)])
+        return gpus, model if gpus else ""
+
+    def draw_jobs(count: int) -> Jobs:
+        owner, cpus = rng.choice(owners), rng.choice((0, 0, 0, 4, 8, 16))
+        gpus, model = draw_gpus(0, 0.5, 1, 1, 1, 2, 4)
+        able = sum(machine.suits(gpus, model) for machine in machines)
+        members = min(able, rng.choice((1, 1, 1, 2)), leases if owner == quota_owner else able)
+        jobs = Jobs(owner, rng.choice((10, 20, 30)) * MINUTE_MS, gpus, members, model, count=count, cpus=cpus)
+        from_ms = rng.randrange(span_ms // 4) if count or rng.random() < 0.5 else 0
+        return replace(jobs, priority=rng.choice((30, 50, 50, 80)), from_ms=from_ms, has_checkpoints=rng.random() < 0.5)
+
+    def draw_loop(name: str) -> Loop:
+        loop = Loop(name, 10 * MINUTE_MS, rng.choice((0, 5, 5)) * MINUTE_MS, training_ms=15 * MINUTE_MS)
+        loop = replace(loop, generation_ms=rng.choice((2, 3)) * HOUR_MS, from_ms=rng.choice((0, HOUR_MS)))
+        loop = replace(loop, training_gpus=rng.choice((1, 1, max(machine.gpus for machine in machines))))
+        if rng.random() < 0.2:
+            return replace(loop, has_end=True, warm_up_ms=0)
+        return replace(loop, model=draw_gpus(1)[1], max_lag=rng.choice((None, None, None, 0)))
+
+    jobs = [draw_jobs(count) for count in (*[0] * rng.randint(1, 3), 1, 1, rng.randint(2, 4))]
+    loops = [draw_loop(f"game{number}") for number in range(rng.choice((0, 1, 1, 2)))]
+    commands: list[Op] = []
+    if quota_owner is not None:
+        commands.append(SetShares((("" if quota_owner == LOOPS_OWNER else quota_owner, "leases", leases),)))
+    if rng.random() < 0.15:
+        commands.append(SetNodeLimits((("*", rng.choice(("job", "selfplay")), rng.randint(1, 2)),)))
+    faults = [(rng.randrange(span_ms // 2), rng.choice(FAULTS)) for _ in range(rng.choice((0, 0, 1, 2)))]
+    world = World(tuple(machines), tuple(jobs), tuple(loops), span_ms, 5 * MINUTE_MS, tuple(faults))
+    world = replace(world, preempt_margin=rng.choice((0, 0, 20)), commands=tuple(commands))
+    return replace(world, exit_ms=rng.choice((0, 20_000)), upload_ms=rng.choice((0, 0, 10_000)))
