@@ -10,7 +10,7 @@ from statistics import fmean
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.room import Demand, Room, gpu_count, gpus_of
-from ringraft.state.matching import Load
+from ringraft.state.matching import Load, count_suitable_gpus
 from ringraft.state.queue.scheduling.policy import able_workers, limit_of, worker_refused_because
 from ringraft.state.records import ShapeKey
 from ringraft.state.tables import Tables
@@ -30,6 +30,8 @@ class Places(NamedTuple):
     """How many such items they could run at once."""
     fraction_min: float = 0.0
     """A smaller fraction of a GPU counts as this much, because its items use up the slots and leave GPUs idle."""
+    gpus: int = 0
+    """The GPUs of those workers that suit such an item."""
 
 
 class Capacity:
@@ -98,9 +100,11 @@ class Capacity:
         able = (name for name in able_workers(tables, shape) if limit_of(tables, name, shape.work_type) != 0)
         workers = tuple(islice(able, WORKERS_MAX + shape.gang_size))
         fraction_min = self._fraction_min(tables, workers)
+        wanted = tables.requirements_of(shape)
+        gpus = sum(count_suitable_gpus(wanted, tables.nodes[name].capabilities, tables.version) for name in workers)
         if len(workers) >= WORKERS_MAX:
-            return Places(workers, math.inf, fraction_min)
-        return Places(workers, sum(self.fill_worker(tables, name, shape)[0] for name in workers), fraction_min)
+            return Places(workers, math.inf, fraction_min, gpus)
+        return Places(workers, sum(self.fill_worker(tables, name, shape)[0] for name in workers), fraction_min, gpus)
 
     def _fraction_min(self, tables: Tables, workers: Collection[str]) -> float:
         """Return the smallest fraction whose items can fill half of the GPUs, and leave a slot for each other GPU."""

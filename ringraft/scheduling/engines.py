@@ -12,11 +12,13 @@ from typing import Final, Literal, NamedTuple
 
 from ringraft.scheduling.queues import leases_over_quota
 from ringraft.scheduling.scheduler import Scheduler
-from ringraft.state.model import NewItem
+from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import unpacked_map
+from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import FreeCapacity, is_drained, is_quarantined, limit_of
 from ringraft.state.records import ACTIVE, Item, source_of
 from ringraft.state.tables import Tables
+from ringraft.state.training import loops
 from ringraft.state.training.campaign_items import next_item
 from ringraft.state.training.campaigns import units_wanted
 from ringraft.state.training.continuous import SELFPLAY, is_continuous, why_other_engine
@@ -37,6 +39,8 @@ class Engine(NamedTuple):
     warm_up_ms: int
     """The time from its start to its first games, or until now. A stop loses about as much. At least ``report_s``."""
     worker_slots: int
+    is_early: bool = False
+    """Whether its item is of a round, and does not have its games yet. It then stops only for other work."""
 
 
 class EngineDecision(NamedTuple):
@@ -53,6 +57,9 @@ class _Unwanted(Exception):
 
 def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log_ms: int) -> EngineDecision:
     """Return what the worker should do with the engine of a running item."""
+    if engine.is_early:
+        may_stop = loops.purpose_of(item) is Purpose.PLAY and (engine.games > 0 or may_restart(item))
+        return _give_way(tables, scheduler, item, engine, log_ms, may_stop=may_stop) or EngineDecision("keep")
     try:
         _check_worker(tables, item)
         _check_quota(tables, item)
@@ -62,13 +69,21 @@ def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log
             raise _Unwanted("its run has another model, and its command has no {models_dir}")
     except _Unwanted as why:
         return EngineDecision("stop", str(why))
-    if not engine.has_room:
-        return EngineDecision("keep")  # Its worker could not claim for a free slot either.
-    if (taker := scheduler.taker_of(tables, item, engine.warm_up_ms, engine.worker_slots, log_ms)) is not None:
-        return EngineDecision("stop", f"its slot goes to {taker}")
+    if (decision := _give_way(tables, scheduler, item, engine, log_ms)) is not None:
+        return decision
     if engine.is_due or is_other_model:
         return EngineDecision("next", queued=queued)
     return EngineDecision("keep")
+
+
+def _give_way(
+    tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log_ms: int, *, may_stop: bool = True
+) -> EngineDecision | None:
+    """Return None if no other work gets the engine's place."""
+    if not engine.has_room:
+        return EngineDecision("keep")  # Its worker could not claim for a free slot either.
+    taker = scheduler.taker_of(tables, item, engine.warm_up_ms, engine.worker_slots, log_ms, may_stop=may_stop)
+    return None if taker is None else EngineDecision("stop", f"its slot goes to {taker}")
 
 
 def _check_worker(tables: Tables, item: Item) -> None:

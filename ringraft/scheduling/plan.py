@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -81,28 +81,23 @@ class _Planner:
         snapshot, claimer = self._snapshot, self._claimer
         settled: set[Queue] = set()
 
-        def order(hold: Hold) -> tuple[bool, bool, int]:
-            reservation = hold.reservation
-            return self._asking not in reservation.workers, not reservation.is_stopping, reservation.first_log_ms
-
+        asked = [hold for hold in snapshot.holds if self._concerns_asking(hold.reservation)]
+        others = [hold for hold in snapshot.holds if hold not in asked]
         groups = math.ceil(len(snapshot.holds) / REVIEWS_MAX)
-        for position, hold in enumerate(sorted(snapshot.holds, key=order)):
+        for position, hold in enumerate((*asked, *others)):
             queue, before = hold
             if claimer is None:
                 is_due = (position + snapshot.memory.rounds) % groups == 0
             else:
                 is_due = not before.is_stopping and self._fits_claim(queue, before)
-            if not is_due and self._asking not in before.workers:
+            if not is_due and position >= len(asked):
                 continue
-            if hold not in snapshot.holds:
-                continue
-            workers = (snapshot.fleet[name] for name in before.workers)
-            behind = [other for one in workers for other in one.holds if one.gang_before(*other) is hold]
             snapshot.release(hold)
-            if self._fits_claim(queue, before) and not self._is_outranked(hold) and self._start(queue, before):
-                for other in behind:
-                    snapshot.release(other)  # It has not had its turn against the next gang.
-                continue
+            if self._fits_claim(queue, before) and not self._yields_claimer(hold):
+                if not before.is_stopping and self._stoppers_of(queue, snapshot.queues.values()):
+                    continue
+                if not self._is_outranked(hold) and self._start(queue, before):
+                    continue
             if self._has_lost_turn(hold):
                 continue
             after = self._renewed(queue, before, may_search=claimer is None and queue not in settled)
@@ -111,19 +106,37 @@ class _Planner:
                 if before.awaits and (after.workers == before.workers or self._searched >= SEARCHED_MAX):
                     settled.add(queue)
 
+    def _concerns_asking(self, reservation: Reservation) -> bool:
+        if self._asking is None or self._asking in reservation.workers:
+            return self._asking is not None
+        if not reservation.stops or not self._snapshot.tables.shares:
+            return False
+        return any(one.token in reservation.stops for one in self._snapshot.fleet[self._asking].running)
+
+    def _yields_claimer(self, hold: Hold) -> bool:
+        """Return whether work that needs the claiming worker gets or reserves it, instead of an item from elsewhere."""
+        claimer, (queue, reservation) = self._claimer, hold
+        if claimer is None or claimer.name in reservation.workers or reservation.is_stopping:
+            return False
+        earlier = self._earlier_on(claimer, queue, reservation)
+        return any(map(self._fits_claim, earlier)) or self._protect(earlier, queue, claimer)
+
+    def _earlier_on(self, worker: Worker, queue: Queue, reservation: Reservation) -> list[Queue]:
+        """Return the queues that go before a reserved item on another worker, because its own are of no use to them."""
+        snapshot, own = self._snapshot, [self._snapshot.fleet[name] for name in reservation.workers]
+        waiting = (one for one in snapshot.queues.values() if one.count > 0 and one is not queue)
+        bound = (one for one in islice(waiting, QUEUES_MAX) if not any(other.suits(one) for other in own))
+        delayed = (one for one in bound if worker.suits(one) and worker.would_delay(queue, one))
+        return [one for one in delayed if snapshot.quota_left(one) > 0 and snapshot.shares.first([queue, one]) is one]
+
     def _is_outranked(self, hold: Hold) -> bool:
-        """Return whether a more urgent item starts instead: one of the same owner, or one that would preempt it."""
+        """Return whether a more urgent item of the same owner starts instead."""
         own = hold.queue
         if hold.reservation.is_stopping or own.key.source:
             return False
-
-        def outranks(queue: Queue) -> bool:
-            if queue.kind.account == own.kind.account:
-                return queue.priority > own.priority
-            return self._would_preempt(queue, own)
-
-        for queue in sorted(filter(outranks, self._snapshot.queues.values()), key=lambda one: one.place):
-            while queue.count > 0 and outranks(queue) and self._fits_claim(queue):
+        siblings = (queue for queue in self._snapshot.queues.values() if queue.kind.account == own.kind.account)
+        for queue in sorted(siblings, key=lambda one: one.place):
+            while queue.count > 0 and queue.priority > own.priority and self._fits_claim(queue):
                 if self._asking not in hold.reservation.workers and queue.members == 1:
                     return True  # On other workers, that one needs a turn of its own.
                 if not self._start(queue):
@@ -138,11 +151,6 @@ class _Planner:
         urgent = (one for one in self._snapshot.queues.values() if one.outranks_own(own) and one.count > 0)
         passing = (one for one in urgent if one in self._plan.starts or (one.count > 1 and self._fits_claim(one)))
         return any(self._claimer.would_delay(one, own) for one in passing)
-
-    def _would_preempt(self, urgent: Queue, queue: Queue) -> bool:
-        """A job does not resume in a place that a waiting item would take from it at once."""
-        snapshot = self._snapshot
-        return snapshot.tables.limits.preempt_margin > 0 and RoomSearch(snapshot, urgent).would_preempt(queue)
 
     def _renewed(self, queue: Queue, before: Reservation, *, may_search: bool) -> Reservation | None:
         """Return the reservation on the best workers that it may have now; None if there are too few."""
@@ -160,6 +168,9 @@ class _Planner:
         elif may_search and any(one.awaits for one in own):
             others = [one for one in snapshot.candidates_for(queue, self._asking) if search.is_promising(one, young_ms)]
         new = self._search(search, [worker for worker in others if worker.name not in before.workers])
+        if len(own) == queue.members:
+            new = [one for one in new if not self._earlier_on(one.worker, queue, before)]
+            new = [one for one in new if not one.awaits or all(hold.reservation.awaits for hold in one.worker.holds)]
 
         def preference(opening: Opening) -> tuple[object, ...]:
             is_own = opening.worker.name in before.workers
@@ -169,7 +180,7 @@ class _Planner:
                 return (3 if opening.age_ms >= stay_ms else 1), opening.age_ms
             return (2 if opening.age_ms < young_ms else 4), opening.awaits, opening.age_ms
 
-        return self._reservation(queue, sorted((*own, *new), key=preference), before)
+        return self._reservation(search, sorted((*own, *new), key=preference))
 
     def _absent_from(self, queue: Queue, reservation: Reservation) -> set[str]:
         """Return the reserved workers that have had room for too long without claiming the item."""
@@ -199,11 +210,14 @@ class _Planner:
             while (queue := snapshot.shares.first(queues, hopeful if claimer else ())) not in hopeful:
                 queues.remove(queue)
                 passed.append(queue)
-            if claimer is not None:
-                urgent = [one for one in queues if one in hopeful and self._would_preempt(one, queue)]
-                queue = snapshot.shares.first(urgent or [queue], hopeful)
-                if self._yields_to_gate(queue):
-                    return
+            stoppers = self._stoppers_of(queue, queues)
+            if hopeful.intersection(stoppers):
+                hopeful.remove(queue)
+                queues.remove(queue)
+                continue
+            passed += stoppers
+            if claimer is not None and self._yields_to_gate(queue):
+                return
             if self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed):
                 hopeful = set(filter(self._has_chance, queues))
             else:
@@ -211,64 +225,86 @@ class _Planner:
                 queues.remove(queue)
                 passed.append(queue)
 
+    def _stoppers_of(self, engine: Queue, queues: Iterable[Queue]) -> list[Queue]:
+        """Return the queues that would stop the engine on the claiming worker as soon as it had started."""
+        snapshot, claimer = self._snapshot, self._claimer
+        if engine.kind.length is not Length.ENGINE or claimer is None:
+            return []
+        rivals = [one for one in queues if one.count > 0 and one.kind.length is not Length.ENGINE]
+        snapshot.shares.add(engine.kind, 1)
+        rivals = [one for one in rivals if RoomSearch(snapshot, one).would_stop(engine, claimer)]
+        snapshot.shares.add(engine.kind, -1)
+        return rivals
+
     def _has_chance(self, queue: Queue) -> bool:
         if queue.count <= 0:
             return False
         if self._claimer is not None:
-            return self._fits_claim(queue)
+            # An item whose lease comes with the end of an upload reserves its room.
+            is_about_to_fit = self._snapshot.quota_left(queue) < 1 and not self._snapshot.leases_lacking(queue, None)
+            return self._has_room(queue) if is_about_to_fit else self._fits_claim(queue)
         return not self._is_over and RoomSearch(self._snapshot, queue).may_stop_any
 
     def _serve_claim(self, queue: Queue, claimer: Worker, passed: list[Queue]) -> bool:
         """Return whether anything was decided."""
-        others = (one for one in passed if one.key.shape.submitter != queue.key.shape.submitter)
-        if any(claimer.awaits_uploads(one, queue) and self._snapshot.quota_left(one) < 1 for one in others):
-            return False
         if self._protect(passed, queue, claimer):
             return True
         if self._plan.starts and not _may_share_claim(self._plan.starts[0], queue):
             self._wanted = 0
             return True
-        return self._start(queue) or self._reserve(queue, claimer)
+        if self._fits_claim(queue) and (members := self._ready_members(queue)) is not None:
+            return any(self._protect(passed, queue, one) for one in members) or self._start(queue)
+        reservation = self._reservation_on(claimer, queue)
+        if reservation is not None:
+            self._hold_in_turn(queue, reservation, passed)
+        return reservation is not None
 
     def _make_room(self, queue: Queue, passed: list[Queue]) -> bool:
         """Return whether anything was decided."""
-        reservation = self._reservation(queue, self._ready_openings(queue))
+        search = RoomSearch(self._snapshot, queue)
+        reservation = self._reservation(search, self._ready_openings(search))
         if reservation is None or reservation.awaits:
             return False
-        if not any(self._protect(passed, queue, self._snapshot.fleet[name]) for name in reservation.workers):
-            self._snapshot.hold(queue, reservation)
+        self._hold_in_turn(queue, reservation, passed)
         self._is_over = self._searched >= SEARCHED_MAX
+        return True
+
+    def _hold_in_turn(self, queue: Queue, reservation: Reservation, passed: list[Queue]) -> bool:
+        """Make a reservation, or else that of a passed queue which it would delay. Return whether it was this one."""
+        if any(self._protect(passed, queue, self._snapshot.fleet[name]) for name in reservation.workers):
+            return False
+        self._snapshot.hold(queue, reservation)
         return True
 
     def _protect(self, passed: list[Queue], later: Queue, worker: Worker) -> bool:
         """Reserve for the first passed queue that a later one would delay on this worker. Return whether one did."""
-        for queue in list(passed):
+        for position, queue in enumerate(passed):
             if queue.count > 0 and worker.suits(queue) and worker.would_delay(later, queue):
                 is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
                 is_own = is_own and not (later.key.source or queue.key.source)
-                if self._reserve(queue, worker, has_turn=is_own and not self._snapshot.shares.is_running(queue)):
-                    passed.remove(queue)
+                has_turn = is_own and not self._snapshot.shares.is_running(queue)
+                if (reservation := self._reservation_on(worker, queue, has_turn=has_turn)) is not None:
+                    earlier = passed[:position]
+                    rest = passed[position + self._hold_in_turn(queue, reservation, earlier) :]
+                    passed[:] = *earlier, *rest
                     return True
         return False
 
-    def _reserve(self, queue: Queue, worker: Worker, *, has_turn: bool = False) -> bool:
-        """Reserve this worker and a gang's others, unless the item can have room by cheaper stops elsewhere."""
+    def _reservation_on(self, worker: Worker, queue: Queue, *, has_turn: bool = False) -> Reservation | None:
+        """Choose this worker and a gang's others, unless the item can have room by cheaper stops elsewhere."""
         search = RoomSearch(self._snapshot, queue, has_turn=has_turn)
-        if self._snapshot.quota_left(queue) < 1 and (queue.awaiting or not queue.may_take_leases):
-            return False
-        if (here := search.on(worker) or search.behind_gangs(worker)) is None:
-            return False
+        if search.lacking_leases >= queue.members and (queue.awaiting or not queue.may_take_leases):
+            return None
+        if (here := search.on(worker)) is None:
+            return None
         openings = [here]
         if queue.members > 1:
             others = (search.on(other) for other in self._members_for(queue) if other is not worker)
             openings += islice(filter(None, others), GANG_CHOICE * queue.members)
         elif here.stops:
-            openings += self._ready_openings(queue)
+            openings += self._ready_openings(RoomSearch(self._snapshot, queue))
         openings.sort(key=lambda one: (one.awaits, one.age_ms, _by_cost(one)))
-        reservation = self._reservation(queue, openings)
-        if reservation is not None:
-            self._snapshot.hold(queue, reservation)
-        return reservation is not None
+        return self._reservation(search, openings)
 
     def _members_for(self, gang: Queue) -> Iterator[Worker]:
         """A gang has had its turn only against the work for the claiming worker. Other work may go before it."""
@@ -303,12 +339,14 @@ class _Planner:
     # -- starting and reserving --------------------------------------------------------------------------------
 
     def _fits_claim(self, queue: Queue, reservation: Reservation | None = None) -> bool:
+        has_lease = self._snapshot.quota_left(queue, is_reserved=reservation is not None) > 0
+        return (has_lease or bool(queue.key.copy_of)) and self._has_room(queue, reservation)
+
+    def _has_room(self, queue: Queue, reservation: Reservation | None = None) -> bool:
         claimer = self._claimer
         if claimer is None or self._wanted <= 0 or not claimer.asks_for(queue):
             return False
-        if not queue.key.copy_of and self._snapshot.quota_left(queue, is_reserved=reservation is not None) < 1:
-            return False
-        return claimer.can_start(queue, reservation)
+        return RoomSearch(self._snapshot, queue, reservation).can_start(claimer)
 
     def _start(self, queue: Queue, reservation: Reservation | None = None) -> bool:
         """Give the claiming worker an item that fits there. Return False if a gang's other members are not ready."""
@@ -316,61 +354,65 @@ class _Planner:
         snapshot, starts = self._snapshot, self._plan.starts
         if starts and not _may_share_claim(starts[0], queue):
             return False
-        if queue.key.shape.gang_size:
-            held = () if reservation is None else reservation.workers
-            names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
-            ready = [
-                worker
-                for worker in (snapshot.fleet[name] for name in names if name != self._claimer.name)
-                if _has_asked_since(worker, queue) and worker.can_start(queue, reservation)
-            ]
-            if len(ready) + 1 < queue.members or snapshot.quota_left(queue, is_reserved=bool(held)) < queue.members:
-                return False
-            self._plan.members = ready[: queue.members - 1]
+        if (members := self._ready_members(queue, reservation)) is None:
+            return False
+        self._plan.members = members
         snapshot.start(queue, [self._claimer, *self._plan.members])
         starts.append(queue)
         self._wanted = 0 if queue.key.shape.gang_size else self._wanted - 1
         return True
 
+    def _ready_members(self, queue: Queue, reservation: Reservation | None = None) -> list[Worker] | None:
+        """Return a gang's workers besides the claiming one; None if too few could start it now."""
+        snapshot, held = self._snapshot, () if reservation is None else reservation.workers
+        if not queue.key.shape.gang_size:
+            return []
+        if snapshot.quota_left(queue, is_reserved=bool(held)) < queue.members:
+            return None
+        names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
+        others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)
+        ready = [one for one in others if _has_asked_since(one, queue) and one.can_start(queue, reservation)]
+        return ready[: queue.members - 1] if len(ready) + 1 >= queue.members else None
+
     def _search(self, search: RoomSearch, workers: Sequence[Worker]) -> list[Opening]:
         self._searched += len(workers)
         return [one for worker in workers if worker.name not in self._plan.absent and (one := search.on(worker))]
 
-    def _ready_openings(self, queue: Queue) -> list[Opening]:
+    def _ready_openings(self, search: RoomSearch) -> list[Opening]:
         """Return the openings that need no waiting, the cheapest first."""
-        search = RoomSearch(self._snapshot, queue)
-        workers = list(filter(search.is_promising, self._snapshot.candidates_for(queue, self._asking)))
+        workers = list(filter(search.is_promising, self._snapshot.candidates_for(search.queue, self._asking)))
         return sorted((one for one in self._search(search, workers) if not one.awaits), key=_by_cost)
 
-    def _reservation(
-        self, queue: Queue, openings: Sequence[Opening], before: Reservation | None = None
-    ) -> Reservation | None:
-        """Return a reservation of the first openings. It has stops only if they make room for the whole item."""
-        snapshot, log_ms, chosen = self._snapshot, self._snapshot.log_ms, openings[: queue.members]
+    def _reservation(self, search: RoomSearch, openings: Sequence[Opening]) -> Reservation | None:
+        """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""
+        snapshot, queue, before = self._snapshot, search.queue, search.reservation
+        log_ms, chosen = snapshot.log_ms, openings[: queue.members]
         if len(chosen) < queue.members or len(snapshot.holds) >= RESERVATIONS_MAX:
             return None
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
-        gang_size = queue.key.shape.gang_size
-        if gang_size and before is None and snapshot.quota_left(queue) < gang_size and snapshot.earlier_in_quota(queue):
-            return None
-        if chosen[0].lacks_lease or (gang_size and snapshot.quota_left(queue, is_reserved=True) < gang_size):
+        victims = [one for opening in chosen for one in opening.stops]
+        if (for_leases := search.lease_stops(victims)) is None:
+            if before is None and queue.members > 1 and snapshot.earlier_in_quota(queue):
+                return None
             awaits = int(Length.JOB)
-        before = before or Reservation(queue.key, "", workers, log_ms, log_ms)
+        if before is None:
+            # Its time is its place in the order of reservations, so no two have the same.
+            first_log_ms = max([log_ms, *(hold.reservation.first_log_ms + 1 for hold in snapshot.holds)])
+            before = Reservation(queue.key, "", workers, first_log_ms, first_log_ms)
         has_moved = any(one.awaits and one.worker.name not in before.workers for one in chosen)
         after = Reservation(queue.key, "", workers, before.first_log_ms, log_ms if has_moved else before.since_log_ms)
         if awaits:
             return after._replace(awaits=awaits)
 
-        stops = {one.token for opening in chosen for one in opening.stops}
-        for opening in chosen if before.stops else ():
-            told = (one.token for one in opening.worker.running if opening.worker.is_told_to_stop(one))
-            stops.update(token for token in told if token in before.stops)
+        stops = {one.token for one in (*victims, *(for_leases or ()))}
+        stops |= {item.grant.token for item in snapshot.victims_of(before) if item.grant and snapshot.is_exiting(item)}
         is_stopping = before.is_stopping and not set(workers).isdisjoint(before.workers)
-        # Nothing is stopped for a gang while one of its free workers may be gone.
+        # Nothing is stopped while a free worker that the item needs may be gone.
         free = (one.worker for one in chosen if not one.stops)
-        is_in_doubt = queue.members > 1 and not is_stopping and any(_is_silent(worker, queue) for worker in free)
+        is_in_doubt = not is_stopping and any(_is_silent(worker, queue) for worker in free)
         after = after._replace(stops=() if is_in_doubt else tuple(sorted(stops)), is_stopping=is_stopping)
-        if not is_in_doubt and (stops or not all(one.worker.room.fits(queue.kind.demand) for one in chosen)):
+        has_room = all(one.worker.room.fits(queue.kind.demand) for one in chosen)
+        if not is_in_doubt and (stops or not has_room or snapshot.quota_left(queue, is_reserved=True) < queue.members):
             return after
         is_timed = before.free_log_ms is not None and workers == before.workers
         return after._replace(free_log_ms=before.free_log_ms if is_timed else log_ms)
@@ -386,7 +428,11 @@ class _Planner:
 
 
 def _by_cost(opening: Opening) -> tuple[object, ...]:
-    return opening.lacks_lease, opening.cost, opening.worker.open_claim is None and not opening.stops
+    return (
+        opening.lacks_lease and bool(opening.stops),
+        opening.cost,
+        opening.worker.open_claim is None and not opening.stops,
+    )
 
 
 def _by_progress(hold: Hold) -> tuple[object, ...]:
@@ -399,9 +445,11 @@ def _is_silent(worker: Worker, queue: Queue) -> bool:
 
 
 def _has_asked_since(worker: Worker, queue: Queue) -> bool:
-    """Return whether the worker has claimed since a gang was added. An earlier claim's worker may be gone."""
-    if not queue.key.shape.gang_size or worker.open_claim is None or not worker.asks_for(queue):
+    """Return whether the worker asks for such work, and for a gang since that was added. It may otherwise be gone."""
+    if worker.open_claim is None or not worker.asks_for(queue):
         return False
+    if not queue.key.shape.gang_size:
+        return True
     return worker.open_claim.entry_index >= seq_at(queue.place) // SEQS_PER_ENTRY
 
 

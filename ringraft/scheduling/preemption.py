@@ -21,8 +21,7 @@ from ringraft.state.matching import need_of
 from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.reservations import has_checkpoint, is_preemptible
 from ringraft.state.queue.decide.restarts import may_restart
-from ringraft.state.queue.scheduling.policy import share_of
-from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation
+from ringraft.state.records import SCHEDULER_SINCE, Reservation
 
 PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
@@ -38,6 +37,8 @@ class Cost(NamedTuple):
 
 class Opening(NamedTuple):
     worker: Worker
+    room: Room
+    """What is free there when the item starts."""
     stops: Sequence[Occupant] = ()
     cost: Cost = Cost()
     awaits: int = 0
@@ -45,7 +46,9 @@ class Opening(NamedTuple):
     age_ms: int = 0
     """How long the oldest of that work has run."""
     lacks_lease: bool = False
-    """Whether an engine on another worker must first give up its lease (``taker_of_lease``)."""
+    """Whether a further engine must be stopped for its lease (``RoomSearch.lease_stops``)."""
+    is_behind: bool = False
+    """Whether it waits for earlier holds."""
 
 
 class RoomSearch:
@@ -56,14 +59,16 @@ class RoomSearch:
     ) -> None:
         """An item ``has_turn`` if its owner's later work would get room now. Smaller engines then give way."""
         self._has_turn = has_turn
-        self._snapshot, self._queue, self._reservation = snapshot, queue, reservation
+        self._snapshot, self.queue, self.reservation = snapshot, queue, reservation
         self._harms: dict[Account, Harm | None] = {}
 
     @property
     def may_stop_any(self) -> bool:
         engines = self._snapshot.shares.engines
         victims = [account for account, count in engines.items() if count > 0 and len(account) == SOURCE]
-        return self._preempts_up_to >= 0 or any(self._harm(account) is not None for account in victims)
+        if self._preempts_up_to >= 0 or self.queue.may_take_leases:
+            return True
+        return any(self.harm_to(account) is not None for account in victims)
 
     def would_preempt(self, other: Queue) -> bool:
         """Return whether the other queue's first item could be stopped for this one as soon as it had started."""
@@ -72,123 +77,184 @@ class RoomSearch:
             return False
         return item.is_ready and has_checkpoint(item) and may_restart(item)
 
-    def preemptor_on(self, worker: Worker) -> Queue | None:
-        """Return a queue that would take any room which stops make for this job there. So nothing is stopped."""
-        return next((queue for queue in self._preemptors if worker.suits(queue)), None)
+    def would_stop(self, engine: Queue, worker: Worker) -> bool:
+        """Return whether the item would take the place of an engine that is about to start there, and is counted."""
+        queue, snapshot = self.queue, self._snapshot
+        if self.harm_to(engine.kind.account) is None or not worker.suits(queue):
+            return False
+        is_at_quota = engine.key.shape.submitter == queue.key.shape.submitter and snapshot.quota_left(queue) <= 1
+        if not (is_at_quota or worker.would_delay(engine, queue)):
+            return False
+        opening = self.on(worker)
+        return opening is not None and not opening.awaits and self._has_other_members(queue, worker)
+
+    def preemptor_on(self, worker: Worker, room: Room) -> Queue | None:
+        """Return a queue that would at once take this room from the job. So the job neither starts nor reserves."""
+        demand = self.queue.kind.demand
+        for urgent in self._preemptors:
+            if worker.suits(urgent) and room.fits(urgent.kind.demand) and room.would_delay(demand, urgent.kind.demand):
+                if not worker.is_kept_from(urgent) and self._has_other_members(urgent, worker):
+                    return urgent
+        return None
+
+    def _has_other_members(self, gang: Queue, worker: Worker) -> bool:
+        if gang.members == 1:
+            return True
+        search = RoomSearch(self._snapshot, gang)
+        openings = (search.on(other) for other in self._snapshot.workers_for(gang) if other is not worker)
+        return sum(one is not None and not one.awaits for one in openings) >= gang.members - 1
 
     @cached_property
     def _preemptors(self) -> list[Queue]:
-        snapshot, own = self._snapshot, self._queue
-        if not snapshot.tables.limits.preempt_margin or (self._reservation and self._reservation.is_stopping):
+        snapshot, own = self._snapshot, self.queue
+        if not snapshot.tables.limits.preempt_margin or (self.reservation and self.reservation.is_stopping):
             return []
         higher = (one for one in snapshot.queues.values() if one.count > 0 and one.priority > own.priority)
-        urgent = (one for one in higher if RoomSearch(snapshot, one).would_preempt(own))
-        fitting = (one for one in urgent if one.size <= own.size or one.kind.length is Length.ENGINE)
-        return [one for one in fitting if snapshot.quota_left(one) >= one.members]
+        searches = (RoomSearch(snapshot, one) for one in higher)
+        return [one.queue for one in searches if one.would_preempt(own) and one.lease_stops(()) is not None]
+
+    def can_start(self, worker: Worker) -> bool:
+        """Return whether the item could start there now, if it had its leases."""
+        return worker.can_start(self.queue, self.reservation) and self.preemptor_on(worker, worker.room) is None
 
     def may_stop(self, worker: Worker, occupant: Occupant) -> bool:
         return self._cost(worker, occupant, None) is not None
 
     def is_promising(self, worker: Worker, young_ms: int = 0) -> bool:
         """Return False if surely neither stops nor the end of work younger than ``young_ms`` would make room."""
-        needed = gpus_of(self._queue.kind.demand.requirements)
+        needed = gpus_of(self.queue.kind.demand.requirements)
         return self._preempts_up_to >= 0 or worker.gpus_within_reach(young_ms) + ROUNDING >= needed
 
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
-        if self._reservation is None or worker.name not in self._reservation.workers:
-            if worker.is_kept_from(self._queue):
-                return None
-            if not worker.admits(self._queue):
-                return self._by_preemption(worker)
-            return self._opening(worker, None) or (self._opening(worker, 0) if self._has_turn else None)
-        if (gang := worker.gang_before(self._queue, self._reservation)) is not None:
-            return self._by_preemption(worker) or self._behind(gang, worker)
-        # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
-        return self._opening(worker, self._reservation.first_log_ms) or self._opening(worker, 0)
+        opening = self.if_not_preempted(worker)
+        return None if opening and self._preemptors and self.preemptor_on(worker, opening.room) else opening
 
-    def behind_gangs(self, worker: Worker) -> Opening | None:
-        """Return an opening for a job on a worker that only waiting gangs keep from it.
+    def if_not_preempted(self, worker: Worker) -> Opening | None:
+        own = self.reservation if self.reservation and worker.name in self.reservation.workers else None
+        if own is None and worker.is_kept_from(self.queue):
+            return None
+        if holds := worker.blocking_holds(self.queue, own):
+            return self._by_preemption(worker, holds) or self._behind(worker, holds)
+        if own is None:
+            return self._opening(worker, None) or (self._opening(worker, 0) if self._has_turn else None)
+        # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
+        return self._opening(worker, own.first_log_ms) or self._opening(worker, 0)
+
+    def _behind(self, worker: Worker, holds: Sequence[Hold]) -> Opening | None:
+        """An item stays behind earlier holds on its own worker. Only a job goes there anew, and only behind gangs.
 
         Gangs can have reserved all workers, and smaller jobs would otherwise always get the room that they leave.
         """
-        holds = worker.blocking_holds(self._queue)
-        if self._queue.is_single_job and holds and all(hold.queue.members > 1 for hold in holds):
-            return self._behind(holds[0], worker)
-        return None
-
-    def _behind(self, gang: Hold, worker: Worker) -> Opening | None:
-        if self._opening(worker, None) is None:
+        if self.reservation is None:
+            if not self.queue.is_single_job or any(hold.queue.members == 1 for hold in holds):
+                return None
+        elif worker.name not in self.reservation.workers or any(hold.queue is self.queue for hold in holds):
             return None
-        return Opening(worker, awaits=int(Length.JOB), age_ms=self._snapshot.log_ms - gang.reservation.first_log_ms)
+        if (opening := self._opening(worker, None)) is None:
+            return None
+        age_ms = self._snapshot.log_ms - holds[0].reservation.first_log_ms
+        return Opening(worker, opening.room, awaits=int(Length.JOB), age_ms=age_ms, is_behind=True)
 
-    def _by_preemption(self, worker: Worker) -> Opening | None:
+    def _by_preemption(self, worker: Worker, holds: Sequence[Hold]) -> Opening | None:
         """Return an opening on a worker that is reserved for less urgent work, which may not preempt the jobs there.
 
-        That work still starts, because the preempted jobs cannot come back before it.
+        That work still starts, because it waits for a preempted job, which cannot come back before it.
         """
-        waiting = (hold.queue for hold in worker.holds if hold.reservation.awaits and not hold.queue.key.campaign)
-        if self._preempts_up_to < 0 or any(queue.priority >= self._queue.priority for queue in waiting):
+        waiting = (hold.queue for hold in holds if not hold.queue.key.campaign)
+        if self._preempts_up_to < 0 or any(queue.priority >= self.queue.priority for queue in waiting):
             return None
         opening = self._opening(worker, None)
-        return opening if opening is not None and opening.cost.priority >= 0 else None
+        jobs = [one for one in (opening.stops if opening else ()) if one.length is not Length.ENGINE]
+        is_awaited = any(one.demand.has_gpu for one in jobs) or not any(one.queue.kind.demand.has_gpu for one in holds)
+        return opening if jobs and is_awaited else None
 
     def _opening(self, worker: Worker, backfill_since_ms: int | None) -> Opening | None:
         """``backfill_since_ms`` is set on a held worker: engines that have started since may be stopped in any case."""
-        queue, demand, is_held = self._queue, self._queue.kind.demand, backfill_since_ms is not None
-        if not worker.suits(queue):
+        queue, demand, is_held = self.queue, self.queue.kind.demand, backfill_since_ms is not None
+        if not worker.suits(queue) or (self.lacking_leases and queue.members == 1 and not self._may_wait_for_lease):
             return None
-        room, occupants = worker.future()
-        lacks_quota = not queue.key.shape.gang_size and self._snapshot.quota_left(queue, is_reserved=is_held) < 1
-        lacks_quota = lacks_quota and not (self._reservation and self._reservation.is_stopping)
-        if room.fits(demand) and not lacks_quota:
-            return Opening(worker)
+        room, occupants = worker.future(self.reservation)
+        if room.fits(demand):
+            return Opening(worker, room, lacks_lease=self.lacking_leases > 0)
         costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
-        needed = []
-        if lacks_quota:
-            own = [one for one in costs if one.account[1] == queue.key.shape.submitter]
-            if leases_over_quota(self._snapshot.tables, queue.key.shape.submitter) > 0:
-                return None
-            if queue.kind.length is Length.ENGINE and not queue.lacks_leases:
-                return None  # It would start at once, with the lease that is kept for other work.
-            if not own and (not queue.may_take_leases or self._snapshot.shares.is_running(queue)):
-                return None
-            needed = sorted(own, key=costs.__getitem__)[:1]
         cleared = room.without(costs)
         if cleared.fits(demand):
-            others = {one: cost for one, cost in costs.items() if one not in needed}
-            stops = [*needed, *_cheapest(room.without(needed), demand, others)]
-            return Opening(worker, stops, _total(stops, costs), lacks_lease=lacks_quota and not needed)
+            own = {one: cost for one, cost in costs.items() if self.lacking_leases and one in self._lease_costs}
+            stops = _cheapest(room, demand, own if own and room.without(own).fits(demand) else costs)
+            lacks_lease = self.lacking_leases > 0 and own.keys().isdisjoint(stops)
+            return Opening(worker, room.without(stops), stops, _total(stops, costs), lacks_lease=lacks_lease)
         # An engine that is only about to start on a held worker can be stopped in a moment.
         ending = [one for one in occupants if one.length > Length.ENGINE or (is_held and one.item is None)]
         ending = [one for one in ending if one not in costs and self._competes(one)]
         for occupant in sorted(ending, key=lambda one: (one.length, one.age_ms)):
             cleared.remove(occupant)
             if cleared.fits(demand):
-                return Opening(worker, awaits=int(max(Length.SHORT, occupant.length)), age_ms=occupant.age_ms)
+                return Opening(worker, cleared, awaits=int(max(Length.SHORT, occupant.length)), age_ms=occupant.age_ms)
         return None
+
+    # -- leases of a quota -------------------------------------------------------------------------------------
+
+    def lease_stops(self, stops: Sequence[Occupant]) -> list[Occupant] | None:
+        """Return the submitter's engines that must give up their leases besides these stops; None if too few may."""
+        submitter = self.queue.key.shape.submitter
+        lacking = self.lacking_leases and self.lacking_leases - sum(one.account[1] == submitter for one in stops)
+        if lacking <= 0:
+            return []
+        costs = {one: cost for one, cost in self._lease_costs.items() if one not in stops}
+        return _by_cost(costs)[:lacking] if len(costs) >= lacking else None
+
+    @cached_property
+    def lacking_leases(self) -> int:
+        return self._snapshot.leases_lacking(self.queue, self.reservation)
+
+    @cached_property
+    def _may_wait_for_lease(self) -> bool:
+        if self.queue.may_take_leases and not self._snapshot.shares.is_running(self.queue):
+            return True
+        return len(self._lease_costs) >= self.lacking_leases
+
+    @cached_property
+    def _lease_costs(self) -> dict[Occupant, Cost]:
+        """The engines that may be stopped for their leases, on any worker."""
+        snapshot, queue, submitter = self._snapshot, self.queue, self.queue.key.shape.submitter
+        if leases_over_quota(snapshot.tables, submitter) > 0:
+            return {}
+        if queue.kind.length is Length.ENGINE and not queue.lacks_leases:
+            return {}  # It would start at once, with the lease that is kept for other work.
+        is_due, costs = queue.may_take_leases and not snapshot.shares.is_running(queue), {}
+        for worker, engine in snapshot.engines_of(submitter):
+            if snapshot.is_stopped(worker, engine):
+                continue
+            if (cost := self._cost(worker, engine, None)) is not None:
+                costs[engine] = cost
+            elif is_due and snapshot.log_ms - queue.since_log_ms >= self._lost_ms(engine):
+                costs[engine] = Cost(Harm.BELOW_SHARE, -1, engine.size * self._lost_ms(engine))
+        return costs
+
+    # -- what a stop costs -------------------------------------------------------------------------------------
 
     def _competes(self, occupant: Occupant) -> bool:
         """Work that has room beside the GPUs' work does not take that work's place."""
-        return not (self._queue.kind.account[0] == CPU and occupant.account[0] == GPU)
+        return not (self.queue.kind.account[0] == CPU and occupant.account[0] == GPU)
 
     def _cost(self, worker: Worker, occupant: Occupant, backfill_since_ms: int | None) -> Cost | None:
         """Return what it costs to stop the occupant; None if it may not be stopped."""
         item, snapshot = occupant.item, self._snapshot
-        if item is None or (self._preemptors and self.preemptor_on(worker)):
+        if item is None:
             return None
-        is_decided = self._reservation is not None and occupant.token in self._reservation.stops
+        is_decided = self.reservation is not None and occupant.token in self.reservation.stops
         if occupant.length is not Length.ENGINE:
             if item.priority > self._preempts_up_to or not is_preemptible(item):
                 return None
             saved_ms = occupant.age_ms if item.checkpoint is None else snapshot.wall_ms - item.checkpoint.wall_ms
             harm = Harm.DECIDED if is_decided else max(Harm)
             return Cost(harm, item.priority, occupant.size * max(1, min(occupant.age_ms, saved_ms)))
-        if is_decided and self._queue.kind.length is Length.ENGINE:
+        if is_decided and self.queue.kind.length is Length.ENGINE:
             # Stops for other work may since have taken the victim's surplus.
-            assert self._reservation is not None
-            is_decided = self._reservation.is_stopping or self._harm(occupant.account) is not None
-        engine_harm = Harm.DECIDED if is_decided else self._harm(occupant.account)
+            assert self.reservation is not None
+            is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
+        engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
         if backfill_since_ms is None and (engine_harm is None or self._spares_own_engine(worker, occupant)):
             return None
         report = snapshot.memory.contacts.engines.get(occupant.token)
@@ -199,26 +265,28 @@ class RoomSearch:
             ):
                 return None
             engine_harm = Harm.BELOW_SHARE
-        if report is not None:
-            lost_ms = report.warm_up_ms
-        elif snapshot.log_ms - occupant.age_ms < snapshot.memory.since_log_ms:
-            lost_ms = snapshot.shares.warm_up_ms(occupant.account)  # It has reported only to earlier leaders.
-        else:
-            lost_ms = max(1, occupant.age_ms)
-        return Cost(engine_harm, -1, occupant.size * lost_ms)
+        return Cost(engine_harm, -1, occupant.size * self._lost_ms(occupant))
+
+    def _lost_ms(self, engine: Occupant) -> int:
+        snapshot = self._snapshot
+        if (report := snapshot.memory.contacts.engines.get(engine.token)) is not None:
+            return report.warm_up_ms
+        if snapshot.log_ms - engine.age_ms < snapshot.memory.since_log_ms:
+            return snapshot.shares.warm_up_ms(engine.account)  # It has reported only to earlier leaders.
+        return max(1, engine.age_ms)
 
     def _is_larger_than(self, engine: Occupant) -> bool:
         """Only then can the engine have taken room that was freed for the item."""
-        own, other = need_of(self._queue.kind.demand.requirements), need_of(engine.demand.requirements)
-        if self._queue.members > 1 or self._queue.kind.size > engine.size:
+        own, other = need_of(self.queue.kind.demand.requirements), need_of(engine.demand.requirements)
+        if self.queue.members > 1 or self.queue.kind.size > engine.size:
             return True
         return own.cpus > other.cpus > 0 or own.memory > other.memory > 0
 
-    def _harm(self, victim: Account) -> Harm | None:
+    def harm_to(self, victim: Account) -> Harm | None:
         if victim not in self._harms:
             shares = self._snapshot.shares
             is_worth_it = self._match_wait_ms is None or self._match_wait_ms >= shares.warm_up_ms(victim)
-            self._harms[victim] = shares.harm_of_stop(self._queue, victim) if is_worth_it else None
+            self._harms[victim] = shares.harm_of_stop(self.queue, victim) if is_worth_it else None
         return self._harms[victim]
 
     @cached_property
@@ -227,7 +295,7 @@ class RoomSearch:
 
         They take a further place only when that wait is longer than what a stop loses. Rating games hold nothing up.
         """
-        queue, tables = self._queue, self._snapshot.tables
+        queue, tables = self.queue, self._snapshot.tables
         if not queue.is_loop_step or not self._snapshot.shares.is_running(queue):
             return None
         for _, work_id in islice(tables.indexes.ready_of(queue.key.shape, queue.key.source), MATCHES_READ_MAX):
@@ -239,7 +307,7 @@ class RoomSearch:
     def _spares_own_engine(self, worker: Worker, engine: Occupant) -> bool:
         """A loop stops no engine of a round that ends by itself, and none for matches that run beside it."""
         assert engine.item is not None
-        queue, tables, spec = self._queue, self._snapshot.tables, engine.item.spec
+        queue, tables, spec = self.queue, self._snapshot.tables, engine.item.spec
         if engine.account[1:] != queue.kind.account[1:]:
             return False
         if spec.minted is None:
@@ -252,13 +320,13 @@ class RoomSearch:
     @cached_property
     def _preempts_up_to(self) -> int:
         """The highest priority of a job that may be stopped; negative if none may."""
-        queue, tables = self._queue, self._snapshot.tables
+        queue, tables = self.queue, self._snapshot.tables
         if not tables.limits.preempt_margin or not queue.first_id or tables.version < SCHEDULER_SINCE:
             return -1
-        if self._match_wait_ms is not None and self._reservation is None:
+        if self._match_wait_ms is not None and self.reservation is None:
             return -1
         position = queue.served
-        if self._reservation is not None and self._reservation.is_stopping:
+        if self.reservation is not None and self.reservation.is_stopping:
             # Stops that have begun are for the very first items.
             position = sum(hold.queue is queue and hold.reservation.is_stopping for hold in self._snapshot.holds)
         item = tables.items[queue.peek(position)[1]]
@@ -269,34 +337,9 @@ class RoomSearch:
         return item.priority - tables.limits.preempt_margin
 
 
-def taker_of_lease(snapshot: Snapshot, engine: Item, warm_up_ms: int) -> Queue | None:
-    """Return the queue that has room, and has for a warm-up lacked leases which its submitter's engines hold."""
-    tables, submitter = snapshot.tables, engine.spec.submitter
-    queue = snapshot.first_in_quota.get(submitter)
-    if queue is None or queue.served or not queue.lacks_leases or queue.kind.length is Length.ENGINE:
-        return None
-    if snapshot.log_ms - queue.since_log_ms < warm_up_ms:
-        return None
-    if not (queue.may_take_leases or queue.priority > engine.priority) or not _has_room(snapshot, queue):
-        return None
-    are_stopping = [
-        worker.is_told_to_stop(one)
-        for worker in (snapshot.fleet[name] for name in tables.indexes.leases)
-        for one in worker.running
-        if one.length is Length.ENGINE and one.account[1] == submitter
-    ]
-    running = sum(count for (shape, _), count in tables.indexes.running.items() if shape.submitter == submitter)
-    lacking = running + queue.members - (share_of(tables, submitter, "leases") or 0)
-    return queue if sum(are_stopping) < lacking <= len(are_stopping) else None
-
-
-def _has_room(snapshot: Snapshot, queue: Queue) -> bool:
-    """It takes the queue's reservation out of the snapshot, as a review does."""
-    if (hold := next((one for one in snapshot.holds if one.queue is queue), None)) is not None:
-        snapshot.release(hold)
-    search, workers = RoomSearch(snapshot, queue, hold.reservation if hold else None), snapshot.workers_for(queue)
-    ready = (one for one in workers if one.can_start(queue) or ((opening := search.on(one)) and not opening.awaits))
-    return len(list(islice(ready, queue.members))) == queue.members
+def _by_cost(costs: Mapping[Occupant, Cost]) -> list[Occupant]:
+    # Of equal engines, the one with the oldest item reports next. A later report might not come before the choice ends.
+    return sorted(costs, key=lambda one: (costs[one], one.token if one.length is Length.ENGINE else -one.token))
 
 
 def _total(stops: Sequence[Occupant], costs: Mapping[Occupant, Cost]) -> Cost:
@@ -308,8 +351,7 @@ def _total(stops: Sequence[Occupant], costs: Mapping[Occupant, Cost]) -> Cost:
 
 def _cheapest(room: Room, demand: Demand, costs: Mapping[Occupant, Cost]) -> list[Occupant]:
     """Return the cheapest stops that make room. A large victim may beat two small ones, so each sort leads once."""
-    # Of equal engines, the one with the oldest item reports next. A later report might not come before the choice ends.
-    by_cost = sorted(costs, key=lambda one: (costs[one], one.token if one.length is Length.ENGINE else -one.token))
+    by_cost = _by_cost(costs)
     orders = [by_cost]
     sorts = dict.fromkeys((one.demand, one.shared_gpu) for one in by_cost)
     if len(sorts) <= 1:

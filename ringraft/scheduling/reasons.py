@@ -18,7 +18,6 @@ from ringraft.state.matching import is_suspect, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
-from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
 
@@ -33,11 +32,11 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     only_worker, queue.only_worker = queue.only_worker, None
     suitable = snapshot.workers_for(queue)
     queue.only_worker = only_worker
-    rejections = {worker.name: code for worker in suitable if (code := _rejection(queue, worker))}
+    rejections = {worker.name: code for worker in suitable if (code := _rejection(snapshot, queue, worker))}
     if not queue.lacks_leases and _lease_holder(snapshot, queue) is not None:
         rejections = {worker.name: RESERVED for worker in suitable} | rejections
-    if RESERVED in rejections.values():
-        # The room that is kept from it needs a reason, also if the other workers lack only a slot.
+    if any(worker.room.slots > 0 and worker.name in rejections for worker in suitable):
+        # A free slot that it does not get needs a reason, also if the other workers lack only a slot.
         rejections = {worker.name: BUSY for worker in suitable if worker.room.slots <= 0} | rejections
     own = class_of_shape(queue.key.shape)
     earlier = (class_of_shape(other.key.shape) for other in _earlier_queues(snapshot, queue))
@@ -63,15 +62,15 @@ def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
     return "its submitter's engines give up theirs for its share, for a higher priority, or after an hour; wait"
 
 
-def _rejection(queue: Queue, worker: Worker) -> str | None:
+def _rejection(snapshot: Snapshot, queue: Queue, worker: Worker) -> str | None:
     if not worker.suits(queue):
         return KEPT
-    is_next = any(worker.gang_before(*hold) is None for hold in _holds_of(queue, worker.holds))
-    if worker.can_start(queue) or (worker.room.fits(queue.kind.demand) and is_next):
+    own = (hold.reservation for hold in _holds_of(queue, worker.holds))
+    if any(RoomSearch(snapshot, queue, reservation).can_start(worker) for reservation in (None, *own)):
         return None
     if worker.room.fits(queue.kind.demand):
         return GANG if worker.holds and worker.holds[0].queue.members > 1 else RESERVED
-    if _lacks_slot_for_gpu(queue, worker):
+    if worker.room.slots > 0 or _lacks_slot_for_gpu(queue, worker):
         return BUSY
     # A slot that other work frees by itself is only a matter of turns.
     return BUSY if queue.only_worker or any(one.length is Length.ENGINE for one in worker.running) else None
@@ -107,13 +106,15 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     if is_suspect(queue.kind.demand.requirements) and all(worker.room.load.suspects for worker in workers):
         return "it died with its machine beside other items, which are retried apart: wait, or start another worker"
     search = RoomSearch(snapshot, queue)
-    openings = [opening for opening in map(search.on, workers) if opening is not None]
+    openings = [opening for opening in map(search.on, workers) if opening is not None and not opening.is_behind]
     ready, lacks_quota = [one for one in openings if not one.awaits], snapshot.quota_left(queue) < queue.members
     slow = {one: hold for one in workers for hold in one.holds if _slow_victims(snapshot, hold)}
     ready = [one for one in ready if one.worker not in slow or one.worker.can_start(queue)]
     if len(ready) >= queue.members and not (lacks_quota and queue.members > 1):
         names = _names(snapshot, (one.worker.name for one in ready))
-        return f"it gets room when one of these workers next claims or reports: {names}"
+        if work_id in ("", queue.first_id):
+            return f"it gets room when one of these workers next claims or reports: {names}"
+        return f"the next room on {names} goes to {queue.first_name(snapshot.tables)}, which goes first"
     if lacks_quota:
         message = f"no room is made for it beyond the quota of {_name(queue.kind.account[:SUBMITTER])}"
         if (holder := _lease_holder(snapshot, queue)) is not None:
@@ -126,12 +127,13 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             loop_id, _ = snapshot.fleet.kept[worker.name]
             name = _names(snapshot, [worker.name])
             return f"{name} keeps its room while {loop_id} is between two stages: wait, or pause that loop"
-        if (urgent := search.preemptor_on(worker)) is not None:
+        opening = search.if_not_preempted(worker)
+        if opening is not None and (urgent := search.preemptor_on(worker, opening.room)) is not None:
             name = urgent.first_name(snapshot.tables)
             return f"{name} has a higher priority, and would preempt it at once: wait, or start another worker"
         if worker in slow:
             return about_reservation(snapshot, slow[worker], f"{slow[worker].reservation.item}, whose turn it is")
-        if not worker.admits(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
+        if worker.blocking_holds(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
             hold = worker.blocking_holds(queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
     return _why_no_room(snapshot, queue, work_id, openings)
@@ -172,11 +174,16 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
                 continue  # That step only takes the place of its own self-play, so no weight would help.
             until = " until the engines are owed a long turn" if queue.kind.length is Length.ENGINE else ""
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
-    # Who goes first can change with each item that ends, so the next room is promised only without a rival.
+    # Who goes first can change with each item that ends. That matters for a rival whose items are in the way.
+    in_the_way = {one.account for worker in workers for one in worker.running if one.length is not Length.ENGINE}
     for other in _rival_queues(snapshot, queue):
-        if other.kind.account != queue.kind.account and not snapshot.shares.priority_over(queue, other.kind.account):
-            own, rival = rivals_of(queue.kind.account, other.kind.account)
-            return f"{message}, and it takes turns with {_name(rival)} as items end: {_compare(snapshot, own, rival)}"
+        if other.kind.account in in_the_way - {queue.kind.account}:
+            if not snapshot.shares.priority_over(queue, other.kind.account):
+                own, rival = rivals_of(queue.kind.account, other.kind.account)
+                comparison = _compare(snapshot, own, rival)
+                return f"{message}, and it takes turns with {_name(rival)} as items end: {comparison}"
+    if awaited:
+        return f"{message}: wait for that to end, cancel it, or start another worker"
     return f"{message}: it gets or reserves the next room that running work frees, or start another worker"
 
 
@@ -197,18 +204,19 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     message = f"{_names(snapshot, reservation.workers)} {'are' if queue.members > 1 else 'is'} reserved for {whom}"
     if victims := snapshot.victims_of(reservation):
         names = listed(sorted({victim.spec.work_id for victim in victims}))
-        if all(_is_told_to_stop(snapshot, victim) for victim in victims):
+        if all(snapshot.is_exiting(victim) for victim in victims):
             return f"{message}: it waits for {names} to exit, which can take the stage's grace_s"
         if slow := _slow_victims(snapshot, hold):
             message += f": it takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
             return f"{message}: wait, or start another worker; a smaller games_per_item shortens such waits"
         return f"{message}: it takes the place of {names} at the next report or renewal"
-    if (gang := snapshot.fleet[reservation.workers[0]].gang_before(queue, reservation)) is not None:
-        return f"{message}, but first {about_reservation(snapshot, gang, gang.reservation.item)}"
+    for name in reservation.workers if reservation.awaits else ():
+        for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):
+            return f"{message}, but first {about_reservation(snapshot, earlier, earlier.reservation.item)}"
     if not reservation.awaits:
         workers = (snapshot.fleet[name] for name in reservation.workers)
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
-        if exiting := sorted(item.spec.work_id for item in items if _is_told_to_stop(snapshot, item)):
+        if exiting := sorted(item.spec.work_id for item in items if snapshot.is_exiting(item)):
             return f"{message}: it waits for {listed(exiting)} to exit, which can take the stage's grace_s"
         return f"{message}, and it starts at the next claim"
     message += ", and wait" if queue.members > 1 else ", and waits"
@@ -230,16 +238,7 @@ def _is_any_enough(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> bool:
 
 
 def _slow_victims(snapshot: Snapshot, hold: Hold) -> list[str]:
-    """Return the queued items among its stops whose engines report only when they have their games."""
-    queued = (one for one in snapshot.victims_of(hold.reservation) if one.spec.campaign is None)
-    engines = (one for one in queued if is_continuous(snapshot.tables, one) and not _is_told_to_stop(snapshot, one))
-    return sorted(one.spec.work_id for one in engines)
-
-
-def _is_told_to_stop(snapshot: Snapshot, engine: Item) -> bool:
-    assert engine.grant is not None
-    report = snapshot.memory.contacts.engines.get(engine.grant.token)
-    return report is not None and bool(report.stops_for)
+    return sorted(item.spec.work_id for item in snapshot.slow_victims_of(hold.reservation))
 
 
 def awaited_ids(snapshot: Snapshot, hold: Hold) -> list[str]:

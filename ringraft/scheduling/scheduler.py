@@ -10,9 +10,7 @@ from typing import Final
 from ringraft.scheduling import affinity, claims, copies, upgrade
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.plan import Plan, plan
-from ringraft.scheduling.preemption import taker_of_lease
 from ringraft.scheduling.queues import Queue
-from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
@@ -157,7 +155,9 @@ class Scheduler:
 
     # -- engines -----------------------------------------------------------------------------------------------
 
-    def taker_of(self, tables: Tables, item: Item, warm_up_ms: int, worker_slots: int, log_ms: int) -> str | None:
+    def taker_of(
+        self, tables: Tables, item: Item, warm_up_ms: int, worker_slots: int, log_ms: int, *, may_stop: bool = True
+    ) -> str | None:
         """Take an engine's report. Return the item for which it must stop now, or None if it goes on."""
         assert item.grant is not None
         self._follow_epoch(tables, log_ms)
@@ -178,14 +178,11 @@ class Scheduler:
             usage, is_warm = memory.ledger.accounts[level], before is not None and before.warm_up_ms == warm_up_ms
             usage.warm_up_ms = max(warm_up_ms, int(0.99 * usage.warm_up_ms) if is_warm else usage.warm_up_ms)
         self._adopt(snapshot, plan(snapshot, reporting=name))
-        if _waits_for_slower_stops(snapshot, item):
+        if not may_stop or _waits_for_slower_stops(snapshot, item):
             return None
-        if (reservation := self._begin_stop(token)) is not None:
-            taker, taker_name = snapshot.queues[reservation.queue], reservation.item
-        elif snapshot.first_in_quota and (queue := taker_of_lease(self._snapshot(tables, log_ms), item, warm_up_ms)):
-            taker, taker_name = queue, queue.first_name(tables)
-        else:
+        if (reservation := self._begin_stop(token)) is None:
             return None
+        taker, taker_name = snapshot.queues[reservation.queue], reservation.item
         memory.contacts.engines[token] = report._replace(stops_for=taker_name)
         account = account_beside(taker.kind.account, victim.account)
         memory.ledger.note_stop(account, victim.account, victim.size * warm_up_ms)
@@ -281,21 +278,10 @@ class Scheduler:
 
 
 def _waits_for_slower_stops(snapshot: Snapshot, item: Item) -> bool:
-    """Return whether an engine plays on, because its GPU would idle until another one hears of the same stop.
-
-    An engine that fills a queued item reports only when that has its games.
-    """
+    """Return whether an engine plays on, because its GPU would idle until another one hears of the same stop."""
     assert item.grant is not None
-    if item.spec.campaign is None:
-        return False
-    return any(
-        one.token in reservation.stops and one.length is Length.ENGINE and not worker.is_told_to_stop(one)
-        for _, reservation in snapshot.holds
-        if item.grant.token in reservation.stops
-        for worker in (snapshot.fleet[name] for name in reservation.workers)
-        for one in worker.running
-        if one.item is not None and one.item.spec.campaign is None
-    )
+    own = (reservation for _, reservation in snapshot.holds if item.grant.token in reservation.stops)
+    return any(slow and item not in slow for slow in map(snapshot.slow_victims_of, own))
 
 
 def _is_trainer(tables: Tables, name: str) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -9,14 +10,19 @@ from typing import NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
-from ringraft.scheduling.room import Demand, Length
+from ringraft.scheduling.room import Demand, Length, Occupant
 from ringraft.scheduling.shares import FIRST_PATIENCE_MS, PATIENCE_MS, Shares
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
 from ringraft.state.matching import Need, need_of
+from ringraft.state.model import Purpose
+from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import leases_left, share_of
 from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
+from ringraft.state.training import loops
+from ringraft.state.training.continuous import is_continuous
+from ringraft.state.training.releases import FIRST_THAT_ASKS_EARLY, release_of
 
 
 class Proposal(NamedTuple):
@@ -67,6 +73,7 @@ class Snapshot:
         self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy)}
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
+        self._leases_of: dict[str, list[tuple[Worker, Item]]] = {}
 
         memory.capacity.begin_pass(tables, memory.contacts.slots)
         shapes = [*(shape for shape, _ in tables.indexes.running), *(key.shape for key in self.queues)]
@@ -83,7 +90,7 @@ class Snapshot:
             is_served = self.shares.is_running(queue)
             queue.since_log_ms = log_ms if is_served else memory.waiting_since_ms.get(key, log_ms)
             queue.is_restricted = queue.members > 1
-            queue.lacks_leases = leases_left(tables, key.shape.submitter) < queue.members
+            queue.lacks_leases = self._lacks_leases(queue)
         self._mark_restricted(shapes)
         for queue in self.queues.values():
             self.shares.note_waiting(queue)
@@ -98,6 +105,11 @@ class Snapshot:
             if (waiting := self.queues.get(reservation.queue)) is not None and waiting.count > 0:
                 self.hold(waiting, reservation)
 
+    def _lacks_leases(self, queue: Queue) -> bool:
+        submitter = queue.key.shape.submitter
+        lacking = queue.members - leases_left(self.tables, submitter)
+        return lacking > 0 and lacking > self._count_uploads(submitter)
+
     def _mark_restricted(self, shapes: list[ShapeKey]) -> None:
         queues = [
             queue
@@ -107,18 +119,23 @@ class Snapshot:
         submitters = {queue.key.shape.submitter for queue in queues}
         workers: defaultdict[tuple[str, bool], set[str]] = defaultdict(set)
         least: dict[str, Need] = {}
+        most_gpus = Counter[str]()
         for shape in dict.fromkeys(one for one in shapes if one.submitter in submitters):
             need = need_of(self.tables.requirements_of(shape))
-            workers[shape.submitter, need.gpus > 0].update(self.memory.capacity.places(self.tables, shape).workers)
+            places = self.memory.capacity.places(self.tables, shape)
+            workers[shape.submitter, need.gpus > 0].update(places.workers)
+            most_gpus[shape.submitter] = max(most_gpus[shape.submitter], places.gpus)
             least[shape.submitter] = Need(*map(min, need, least.get(shape.submitter, need)))
         for queue in queues:
             shape = queue.key.shape
             own, other = need_of(queue.kind.demand.requirements), least[shape.submitter]
             needs_more = own.cpus > other.cpus or own.memory > other.memory or own.gpus > other.gpus == 0
-            suitable = self.memory.capacity.places(self.tables, shape).workers
-            queue.is_confined = len(suitable) < len(workers[shape.submitter, own.gpus > 0])
+            needs_more |= shape.work_type in self.fleet.limited_types
+            places = self.memory.capacity.places(self.tables, shape)
+            queue.is_confined = len(places.workers) < len(workers[shape.submitter, own.gpus > 0])
+            queue.is_confined |= 0 < places.gpus < most_gpus[shape.submitter]
             queue.is_confined |= needs_more and not queue.key.source
-            queue.is_restricted |= queue.is_confined or (needs_more and self.is_late(queue))
+            queue.is_restricted |= queue.is_confined or ((needs_more or own.gpus > other.gpus) and self.is_late(queue))
 
     def _find_first_in_quota(self) -> dict[str, Queue]:
         """Return, for each submitter with a quota, its most urgent queue that could run and has nothing running."""
@@ -138,7 +155,7 @@ class Snapshot:
         submitter = queue.key.shape.submitter
         own = (one for one in self.queues.values() if one.key.shape.submitter == submitter)
         is_urgent = all(queue.priority > one.priority for one in own if one.kind.length is Length.ENGINE)
-        if not self.is_late(queue) and (queue.key.source or not is_urgent):
+        if not self.is_late(queue) and not is_urgent:
             return False
         engines = sum(self.shares.engines[resource, submitter] for resource in (GPU, CPU))
         return queue.kind.length is not Length.ENGINE and leases_left(self.tables, submitter) + engines >= queue.members
@@ -207,6 +224,49 @@ class Snapshot:
                 earlier.append(first)
         return earlier
 
+    def leases_lacking(self, queue: Queue, own: Reservation | None) -> int:
+        """Return how many leases the queue's first item lacks once the decided stops and short uploads are over."""
+        submitter = queue.key.shape.submitter
+        if not self.tables.shares or share_of(self.tables, submitter, "leases") is None:
+            return 0
+        left = self.quota_left(queue)
+        if own is not None:
+            others = (hold for hold in self.holds if hold.queue.key.shape.submitter == submitter)
+            ready = (hold for hold in others if not hold.reservation.awaits)
+            left = leases_left(self.tables, submitter) - self._leases_taken[submitter]
+            left -= sum(hold.queue.members for hold in ready)
+        if left >= queue.members:
+            return 0
+        stopping = sum(self.is_stopped(*engine) for engine in self.engines_of(submitter))
+        return max(0, queue.members - left - stopping - self._count_uploads(submitter))
+
+    def is_stopped(self, worker: Worker, engine: Occupant) -> bool:
+        return worker.is_told_to_stop(engine) or any(engine.token in hold.reservation.stops for hold in self.holds)
+
+    def is_exiting(self, engine: Item) -> bool:
+        """Return whether an item's engine has been told to stop."""
+        report = None if engine.grant is None else self.memory.contacts.engines.get(engine.grant.token)
+        return report is not None and bool(report.stops_for)
+
+    def engines_of(self, submitter: str) -> list[tuple[Worker, Occupant]]:
+        workers = dict.fromkeys(worker for worker, _ in self._find_leases_of(submitter))
+        running = ((worker, one) for worker in workers for one in worker.running)
+        return [(worker, one) for worker, one in running if one.length is Length.ENGINE and one.account[1] == submitter]
+
+    def _count_uploads(self, submitter: str) -> int:
+        contacts = self.memory.contacts
+        leases = self._find_leases_of(submitter) if contacts.exits else ()
+        return sum(contacts.has_just_exited(item.exited_token, self.log_ms) for _, item in leases)
+
+    def _find_leases_of(self, submitter: str) -> list[tuple[Worker, Item]]:
+        """It reads all leases, so it is only for a submitter that is at its quota."""
+        if submitter not in self._leases_of:
+            items = self.tables.items
+            leased = ((name, items[work_id]) for name, ids in self.tables.indexes.leases.items() for work_id in ids)
+            own = [(self.fleet[name], item) for name, item in leased if item.spec.submitter == submitter]
+            self._leases_of[submitter] = own
+        return self._leases_of[submitter]
+
     def is_late(self, queue: Queue) -> bool:
         return self.log_ms - queue.since_log_ms > PATIENCE_MS
 
@@ -220,9 +280,9 @@ class Snapshot:
     def hold(self, queue: Queue, reservation: Reservation) -> None:
         """Count a reservation as held by its account, and its stops as over."""
         hold = Hold(queue, reservation)
-        self.holds.append(hold)
+        insort(self.holds, hold, key=Hold.rank)
         for name in reservation.workers:
-            self.fleet.holds[name].append(hold)
+            insort(self.fleet.holds[name], hold, key=Hold.rank)
         self._count_hold(hold, 1)
 
     def release(self, hold: Hold) -> None:
@@ -244,8 +304,24 @@ class Snapshot:
         """Return those of its stops that still run."""
         if not reservation.stops:
             return []
-        running = (item for name in reservation.workers for item in self.fleet[name].items)
+        running = [item for name in reservation.workers for item in self.fleet[name].items]
+        submitter = reservation.queue.shape.submitter
+        if self.tables.shares and share_of(self.tables, submitter, "leases") is not None:
+            leases = self._find_leases_of(submitter)
+            running += (item for one, item in leases if one.name not in reservation.workers and not item.has_exited)
         return [item for item in running if item.grant is not None and item.grant.token in reservation.stops]
+
+    def slow_victims_of(self, reservation: Reservation) -> list[Item]:
+        """Return those of its stops whose engines hear of that only when their items have their games."""
+        queued = (item for item in self.victims_of(reservation) if item.spec.campaign is None)
+        engines = (item for item in queued if is_continuous(self.tables, item) and not self.is_exiting(item))
+        return [item for item in engines if not self._asks_early(item)]
+
+    def _asks_early(self, engine: Item) -> bool:
+        assert engine.grant is not None
+        node = self.tables.nodes.get(engine.grant.node_id.lower())
+        is_able = node is not None and (release_of(node.version) or 0) >= FIRST_THAT_ASKS_EARLY
+        return is_able and loops.purpose_of(engine) is Purpose.PLAY and may_restart(engine)
 
     def recent_shares(self, level: int) -> dict[Account, float]:
         """Return each account's part of its resource's recent usage. What it holds now counts for a moment."""

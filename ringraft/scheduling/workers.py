@@ -26,7 +26,7 @@ OPEN_CLAIM_MS: Final = 65_000
 SILENT_ENGINE_MS: Final = 600_000
 """An engine that has not reported for this long, and for two of its warm-ups, would not hear of a stop."""
 UPLOAD_WAIT_MS: Final = 30_000
-"""At a quota, a freed place waits this long for the lease of the item that has left it and uploads its files."""
+"""At a quota or a limit, a freed place waits this long for the item that has left it to upload its files."""
 
 
 class OpenClaim(NamedTuple):
@@ -74,6 +74,10 @@ class Hold(NamedTuple):
 
     queue: Queue
     reservation: Reservation
+
+    def rank(self) -> tuple[bool, int]:
+        """Those whose stops have begun go first, and then the oldest."""
+        return not self.reservation.is_stopping, self.reservation.first_log_ms
 
 
 class Fleet:
@@ -225,11 +229,12 @@ class Worker:
         report = self._fleet.contacts.engines.get(occupant.token)
         return report is not None and bool(report.stops_for) and occupant.length is Length.ENGINE
 
-    def future(self, apart_from: Hold | None = None) -> tuple[Room, list[Occupant]]:
-        """Return its room and its occupants once the decided stops are over, and their takers have started."""
-        asked = (*self.holds, apart_from, len(self._started))
+    def future(self, own: Reservation | None = None, apart_from: Hold | None = None) -> tuple[Room, list[Occupant]]:
+        """Return its room and its occupants once the earlier holds have made their stops, and have started."""
+        holds = self.holds_before(own)
+        asked = (*holds, apart_from, len(self._started))
         if self._future is None or self._future[0] != asked:
-            self._future = asked, self._find_future(self.holds, apart_from)
+            self._future = asked, self._find_future(holds, apart_from)
         return self._future[1]
 
     def _find_future(self, holds: list[Hold], apart_from: Hold | None) -> tuple[Room, list[Occupant]]:
@@ -237,6 +242,9 @@ class Worker:
         leaving = [one for one in self.running if one.token in stops or self.is_told_to_stop(one)]
         staying = [one for one in self.running if one not in leaving]
         room, arriving = self.room.without(leaving), []
+        for item in self._uploads() if room.limits else ():
+            if item.spec.new.work_type in room.limits:
+                room.limits[item.spec.new.work_type] += 1
         for hold in (hold for hold in holds if not hold.reservation.awaits and hold is not apart_from):
             if not room.fits(hold.queue.kind.demand):
                 # It has counted on another's stops. Its own review will find it new room, and may give up its stops.
@@ -244,22 +252,36 @@ class Worker:
             arriving.append(_add(room, hold.queue.kind))
         return room, [*staying, *self._started, *arriving]
 
+    def _uploads(self) -> Iterator[Item]:
+        """Yield the items whose programs have just exited. They count against limits until their files are stored."""
+        leased = (self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(self.name, ()))
+        return (item for item in leased if self._fleet.contacts.has_just_exited(item.exited_token, self._fleet.log_ms))
+
     # -- its reservations --------------------------------------------------------------------------------------
 
-    def can_start(self, queue: Queue, reservation: Reservation | None = None) -> bool:
-        """Return whether the queue's first item fits now, and takes nothing that is reserved for another."""
+    def holds_before(self, own: Reservation | None) -> list[Hold]:
+        """Return the holds that an item must respect: all, or on its own worker those of an earlier rank."""
+        if own is None or self.name not in own.workers:
+            return self.holds
+        older_than_ms = -1 if own.is_stopping else own.first_log_ms
+        return [
+            one for one in self.holds if one.reservation.is_stopping or one.reservation.first_log_ms < older_than_ms
+        ]
+
+    def can_start(self, queue: Queue, own: Reservation | None = None) -> bool:
+        """Return whether the queue's first item fits now, and takes nothing that is reserved for an earlier one."""
         demand = queue.kind.demand
         if not self.room.fits(demand):
             return False
-        for hold in (hold for hold in self.holds if not hold.reservation.awaits):
-            room, _ = self.future(hold)
+        for hold in (hold for hold in self.holds_before(own) if not hold.reservation.awaits):
+            room, _ = self.future(own, apart_from=hold)
             if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand):
                 return False
-            if reservation is not None and self._would_overtake(Hold(queue, reservation), hold):
+            if own is not None and self._would_overtake(Hold(queue, own), hold):
                 return False
-        if reservation is not None and self.name in reservation.workers:
-            return self.gang_before(queue, reservation) is None
-        return self.admits(queue) and not self.is_kept_from(queue)
+        if self.blocking_holds(queue, own):
+            return False
+        return (own is not None and self.name in own.workers) or not self.is_kept_from(queue)
 
     def _would_overtake(self, own: Hold, other: Hold) -> bool:
         """Return whether an item would take the room that earlier stops have made, while its own are under way."""
@@ -268,21 +290,6 @@ class Worker:
         if not other.reservation.is_stopping or not any(one.token in own.reservation.stops for one in self.running):
             return False
         return self.room.would_delay(own.queue.kind.demand, other.queue.kind.demand)
-
-    def awaits_uploads(self, earlier: Queue, later: Queue) -> bool:
-        """Return whether a later item would take the room of those that lack the leases of items that upload here."""
-        contacts = self._fleet.contacts
-        if not contacts.exits or earlier.members > 1 or not self.can_start(earlier):
-            return False
-        leased = (self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(self.name, ()))
-        own = (item for item in leased if item.spec.submitter == earlier.key.shape.submitter)
-        uploads = sum(contacts.has_just_exited(item.exited_token, self._fleet.log_ms) for item in own)
-        room, demand = self.room.without(), earlier.kind.demand
-        for _ in range(int(min(uploads, earlier.count))):
-            if room.fits(demand) and room.would_delay(later.kind.demand, demand):
-                return True
-            room.add(demand)
-        return False
 
     def is_kept_from(self, queue: Queue) -> bool:
         """Return whether the queue's first item would take the room of a loop's next stage, or of its engines."""
@@ -308,12 +315,9 @@ class Worker:
                 return True
         return False
 
-    def admits(self, queue: Queue) -> bool:
-        return not self.holds or not self.blocking_holds(queue)
-
-    def blocking_holds(self, queue: Queue) -> list[Hold]:
-        """Return the reservations that still wait here, and do not let the queue's first item pass."""
-        return [hold for hold in self.holds if hold.reservation.awaits and not self._may_pass(queue, hold)]
+    def blocking_holds(self, queue: Queue, own: Reservation | None = None) -> list[Hold]:
+        """Return the earlier holds that still wait here, and do not let the queue's first item pass."""
+        return [hold for hold in self.holds_before(own) if hold.reservation.awaits and not self._may_pass(queue, hold)]
 
     def _may_pass(self, queue: Queue, hold: Hold) -> bool:
         """It may if it should end before the awaited work (*backfill*), or has the same owner and a higher priority."""
@@ -323,16 +327,6 @@ class Worker:
         if queue.outranks_own(large):
             return True
         return queue.kind.length < reservation.awaits or not self.would_delay(queue, large)
-
-    def gang_before(self, queue: Queue, reservation: Reservation) -> Hold | None:
-        """Return the earlier gang behind which a job has reserved this worker."""
-        if not reservation.awaits or not queue.is_single_job:
-            return None
-        for hold in self.holds:
-            if hold.queue.members > 1 and hold.reservation.first_log_ms <= reservation.first_log_ms:
-                if not hold.reservation.awaits or not self._may_pass(queue, hold):
-                    return hold
-        return None
 
     def would_delay(self, small: Queue, large: Queue) -> bool:
         """Return whether one queue's first item would make that of another start later here."""

@@ -215,6 +215,10 @@ def _gpus_for(requirements: bytes, capabilities: bytes, version: int) -> int:
     return sum(1 << place for place, owned in enumerate(gpus) if gpu is not None and fits_gpu(gpu, owned, version))
 
 
+def count_suitable_gpus(requirements: bytes, capabilities: bytes, version: int) -> int:
+    return _gpus_for(requirements, capabilities, version).bit_count()
+
+
 def _gpus_for_all(sharers: Iterable[bytes], capabilities: bytes, version: int) -> int:
     """A bit mask of the node's GPUs that meet all of these requirements."""
     return reduce(and_, (_gpus_for(requirements, capabilities, version) for requirements in sharers))

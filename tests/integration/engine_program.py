@@ -21,6 +21,10 @@ def selfplay(models, out, tag):
     signals, model = [], 0
     signal.signal(signal.SIGTERM, lambda *_: signals.append(1))
     note("start", tag=tag)
+    while journal.with_name("warming").exists():
+        if signals:
+            return note("end")
+        time.sleep(0.1)
     has_directory = bool(models) and Path(models).is_dir()
     for number in itertools.count():
         is_last = bool(signals)

@@ -107,6 +107,25 @@ def test_no_engine_is_stopped_for_a_gang_whose_other_worker_is_down_with_an_open
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("has_games", [True, False])
+def test_an_engine_of_a_round_gives_way_within_its_item_and_the_rest_is_played(go, has_games):  # noqa: F811
+    machine(go, "w1", 1)
+    (hold := go.directory / "warming").touch()
+    play(go, 1, "generations=1", "num_games=150", "games_per_item=150", "judge_games=2", "final_games=2")
+    if has_games:
+        hold.unlink()
+        eventually(lambda: go.events("file"))
+    job(go, "job", "--gpus", "1")
+    runs(go, "job")
+    assert len(go.events("file")) < 75 and not go.events("train")
+    hold.unlink(missing_ok=True)
+    end(go, "job")
+    eventually(lambda: go.events("train"))
+    assert go.games() == 2 * len(go.events("file")) >= 150
+    assert all(item["attempt"] == 0 for item in go.items("COMPLETED")) and not go.items("FAILED")
+
+
+@pytest.mark.long
 def test_a_sweep_without_gpus_stops_no_engine(go):  # noqa: F811
     machine(go, "w1", 2)
     machine(go, "w2", 0, slots=1)

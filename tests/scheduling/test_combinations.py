@@ -273,8 +273,9 @@ def test_no_engine_takes_back_a_lease_that_was_freed_for_a_gang(minutes):
 
 
 @pytest.mark.parametrize("jobs", [[], [job("bob", 2, from_ms=1), job("eve", from_ms=2)]])
-def test_the_reason_names_the_engine_that_must_first_reach_its_items_games(jobs):
+def test_the_reason_names_the_engine_that_must_first_reach_its_items_games(jobs, monkeypatch):
     rounds = replace(ENGINES[0], name="rounds", has_end=True, generation_ms=HOUR_MS)
+    monkeypatch.setattr("chaos.sim.scheduling.run.__version__", "0.8.0")
     run = played([TWO], jobs, [rounds, replace(ENGINES[0], from_ms=3)], hours=1, report_ms=DAY_MS)
     snapshot = run.leader.scheduler.view(run.leader.tables, run.leader.tables.log_ms)
     assert "to its last game first" in why_loop_waits(snapshot, "loop-game")
@@ -323,7 +324,7 @@ def test_a_gang_that_can_never_start_is_not_told_to_wait_for_others():
 
 
 def test_the_reason_says_when_engines_give_up_their_leases():
-    run = played([TWO, TWO], [job("admin", members=2, priority=50)], ENGINES, quota("", 2), hours=1.5)
+    run = played([TWO, TWO], [job("admin", 0, priority=50)], ENGINES, quota("", 2), hours=1.5)
     assert "or after an hour" in why(run)
 
 
@@ -391,7 +392,7 @@ def test_a_job_behind_a_gang_does_not_take_the_worker_that_came_free_first(await
     first = Reservation(gang, "", ("w1", "w2"), 1, 1)._replace(awaits=awaits)
     leader.scheduler.memory.reservations = first, Reservation(single, "", ("w1",), 2, 2)._replace(awaits=3)
     snapshot = leader.scheduler.view(leader.tables, leader.now_ms)
-    assert snapshot.fleet["w1"].gang_before(*snapshot.holds[1]) == snapshot.holds[0]
+    assert snapshot.fleet["w1"].holds_before(snapshot.holds[1].reservation) == snapshot.holds[:1]
     assert not leader.claim(ops.Claim("w1", None, 1, None, None))
 
 

@@ -53,7 +53,7 @@ CASES = {
         world([Machine(4, slots=4), Machine(0, slots=1)], [Jobs("sweep", HOUR_MS, 0, from_ms=HOUR_MS)], [ENGINE]),
         (Capacity, "displaced_gpus", lambda _, tables, shape, __: True),
     ),
-    Promise.NO_IDLE_GPU: (BLOCKED, (Worker, "admits", lambda worker, _: not worker.holds)),
+    Promise.NO_IDLE_GPU: (BLOCKED, (Worker, "_may_pass", lambda *_: False)),
     Promise.PAYS: (
         world([ONE], [Jobs("trickle", 1000, every_ms=30 * MINUTE_MS)], [ENGINE], hours=16),
         (Ledger, "note_stop", lambda *_: None),

@@ -205,7 +205,7 @@ def test_an_item_far_back_in_the_queue_has_a_reason_but_no_position(monkeypatch:
     apply(one, ops.RegisterNode("w1", 1, ("worker",), None, b"\x80", (), "1"), items(4))
     monkeypatch.setattr(explain, "POSITION_SCAN_MAX", 2)
     for name, position, expected in (
-        ("w1-0", 0, ("Ready", "it is next: the first suitable worker that claims work gets it")),
+        ("w1-0", 0, ("Ready", "it is next: the first suitable worker with a free slot gets it")),
         ("w1-2", 2, ("LowerPriority", "2 items of the same work type, variant and submitter go first")),
         ("w1-3", None, ("LowerPriority", "more than 2 items of the same work type, variant and submitter go first")),
     ):

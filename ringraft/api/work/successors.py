@@ -30,6 +30,7 @@ BODY: Final = Object(
         "has_room": Field(Boolean(), "Whether the worker can take another item.", required=True),
         "switches_models": Field(Boolean(), "Whether the program takes new models while it runs.", required=True),
         "warm_up_s": Field(Number(0, WARM_UP_S_MAX), "The time from its start to its first games.", required=True),
+        "is_early": Field(Boolean(), "Whether a loop's item lacks games, and only asks if other work needs its place."),
         "slots": Field(Integer(1), "The worker's slots; 1 if left out."),
     }
 )
@@ -78,6 +79,7 @@ def _decide(call: Call) -> tuple[Item, engines.EngineDecision]:
         raise Problem("wrong_state", f"{body['work_id']} is no RUNNING item of continuous self-play")
     warm_up_ms, slots = round(1000 * body["warm_up_s"]), body.get("slots") or 1
     engine = engines.Engine(body["games"], body["is_due"], body["has_room"], body["switches_models"], warm_up_ms, slots)
+    engine = engine._replace(is_early=bool(body.get("is_early")))
     return item, engines.decide(tables, replica.scheduler, item, engine, replica.log_now_ms())
 
 

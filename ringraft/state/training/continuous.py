@@ -5,7 +5,7 @@ which takes over the slot and the resources in one entry (``decide/successor.py`
 the engine, and its last files count for the item that it still holds. ``ringraft.scheduling.engines`` decides which.
 
 A campaign's item is a *report*: it has the games of ``report_s``, whatever its ``num_games``. Any other item lasts
-until it has its ``num_games``.
+until it has its ``num_games``, unless it is of a loop's round and gives way to other work.
 """
 
 from __future__ import annotations

@@ -10,6 +10,8 @@ FIRST_WITH_STATES: Final = 3
 """It also brought models that are directories."""
 FIRST_WITH_OWN_GAMES: Final = 6
 """Earlier workers fail a training that has no games."""
+FIRST_THAT_ASKS_EARLY: Final = 9
+"""Earlier workers play each item of a round to its last game before they ask whether the engine must stop."""
 _VERSION: Final = re.compile(r"0\.([1-9][0-9]{0,3})\.")
 
 

@@ -195,7 +195,7 @@ def why(
     if not reasons and is_waiting and is_for_leader(one.spec):
         reasons.append(("Ready", one.error or "it is next: the leader computes this step"))
     elif not reasons and is_waiting:
-        reasons.append(("Ready", "it is next: the first suitable worker that claims work gets it"))
+        reasons.append(("Ready", "it is next: the first suitable worker with a free slot gets it"))
     return {
         "work_id": one.spec.work_id,
         "state": one.state.value,

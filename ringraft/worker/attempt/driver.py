@@ -670,6 +670,8 @@ class Attempt:
             self._log.note("a program has changed an input that several shared; the item runs again with its own copy")
             return Exited(RELEASED, was_signalled=self._stopper.has_signalled)
         ending, was_signalled = process.ending(), self._stopper.has_signalled
+        if process.has_given_way:
+            return Exited(RELEASED, was_signalled=was_signalled)
         if not isinstance(ending, Finished):
             self._has_diverged = has_diverged(ending)
             if self._gpus and not was_signalled and await self._is_fault_of_gpu(process, self._gpus):

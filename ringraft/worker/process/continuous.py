@@ -59,6 +59,7 @@ class Question(NamedTuple):
     is_due: bool
     switches_models: bool
     warm_up_s: float
+    is_early: bool = False
 
 
 class Answer(NamedTuple):
@@ -198,6 +199,7 @@ class ContinuousProgram(Program):
             if fault is not None and not keeps_games:
                 return engine.explain(fault)
             if not self._is_report and not result["games"]:
+                self.has_given_way = bool(self._why_stopped) and fault is None
                 raise ProgramFailed("selfplay was stopped before it announced a game")
             return self._conclude(facts | result | self._unplayed(result["games"]))
 
@@ -240,7 +242,9 @@ class ContinuousProgram(Program):
         begun_s, due_since_s = self._loop.time(), math.inf
         limit_s = TIMEOUT_SHARE * (self._item.get("timeout_s") or math.inf)
         report_s = min(report_interval_s(self._item, stream), limit_s / 2) if self._is_report else math.inf
-        ask_at_s = begun_s + report_s
+        # A loop has the rest of an item played later, so its engine can give way before the item has its games.
+        ask_s = stream.report_s if self._is_of_loop and self._succession and not self._is_report else report_s
+        ask_at_s = begun_s + ask_s
         while engine.exit_code is None or self._asking is not None:
             now_s = self._loop.time()
             is_over = now_s - begun_s >= min(report_s, limit_s) or (not self._is_report and self._has_enough(engine))
@@ -254,7 +258,7 @@ class ContinuousProgram(Program):
                 if answer.successor is not None:
                     engine.suspend(False)
                     return answer.successor
-                ask_at_s = now_s + (min(ASK_AGAIN_S, report_s) if is_due else report_s)
+                ask_at_s = now_s + (min(ASK_AGAIN_S, report_s) if is_due else ask_s)
                 if answer.stop is not None:
                     self._stop(engine, answer.stop)
                 continue
@@ -290,7 +294,8 @@ class ContinuousProgram(Program):
             return Answer(stop="the item has its games")
         stream, age_s = self._command.stream, self._loop.time() - engine.started_s
         warm_up_s = round(max(stream.report_s, engine.first_games_s or age_s), 3)
-        return await self._succession.ask(Question(engine.games, is_due, stream.switches_models, warm_up_s))
+        is_early = not is_due and not self._is_report
+        return await self._succession.ask(Question(engine.games, is_due, stream.switches_models, warm_up_s, is_early))
 
     def _stop(self, engine: Engine, why: str) -> None:
         """Stop the engine. ``why`` is empty for a fault."""

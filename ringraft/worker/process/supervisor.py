@@ -74,6 +74,8 @@ class Program:
         """Its ``scratch`` is the working directory, which relative paths in the result refer to."""
         self.may_linger = False
         """Whether a process of the attempt is warm, or has outlived its command."""
+        self.has_given_way = False
+        """Whether it was stopped for other work before it had a result. Its item then uses no attempt."""
         self._executor = executor
         self._item = item
         self._is_training = item["work_type"] == divergence.TRAINING_TYPE
