@@ -168,9 +168,9 @@ class _Planner:
         elif may_search and any(one.awaits for one in own):
             others = [one for one in snapshot.candidates_for(queue, self._asking) if search.is_promising(one, young_ms)]
         new = self._search(search, [worker for worker in others if worker.name not in before.workers])
+        new = [one for one in new if not one.awaits or all(hold.reservation.awaits for hold in one.worker.holds)]
         if len(own) == queue.members:
             new = [one for one in new if not self._earlier_on(one.worker, queue, before)]
-            new = [one for one in new if not one.awaits or all(hold.reservation.awaits for hold in one.worker.holds)]
 
         def preference(opening: Opening) -> tuple[object, ...]:
             is_own = opening.worker.name in before.workers
@@ -211,11 +211,11 @@ class _Planner:
                 queues.remove(queue)
                 passed.append(queue)
             stoppers = self._stoppers_of(queue, queues)
-            if hopeful.intersection(stoppers):
-                hopeful.remove(queue)
-                queues.remove(queue)
-                continue
-            passed += stoppers
+            if hopeful.isdisjoint(stoppers):
+                passed += stoppers
+            else:
+                rivals = (one for one in queues if one in hopeful and one.kind.length is not Length.ENGINE)
+                queue = snapshot.shares.first([one for one in rivals if one in stoppers or one.is_restricted], hopeful)
             if claimer is not None and self._yields_to_gate(queue):
                 return
             if self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed):

@@ -184,8 +184,10 @@ class RoomSearch:
             stops = _cheapest(room, demand, own if own and room.without(own).fits(demand) else costs)
             lacks_lease = self.lacking_leases > 0 and own.keys().isdisjoint(stops)
             return Opening(worker, room.without(stops), stops, _total(stops, costs), lacks_lease=lacks_lease)
-        # An engine that is only about to start on a held worker can be stopped in a moment.
-        ending = [one for one in occupants if one.length > Length.ENGINE or (is_held and one.item is None)]
+        # An engine that is only about to start can be stopped in a moment.
+        starting = (one for one in occupants if one.length is Length.ENGINE and one.item is None)
+        ending = [one for one in starting if is_held or self.harm_to(one.account) is not None]
+        ending += (one for one in occupants if one.length > Length.ENGINE)
         ending = [one for one in ending if one not in costs and self._competes(one)]
         for occupant in sorted(ending, key=lambda one: (one.length, one.age_ms)):
             cleared.remove(occupant)
@@ -271,7 +273,7 @@ class RoomSearch:
         snapshot = self._snapshot
         if (report := snapshot.memory.contacts.engines.get(engine.token)) is not None:
             return report.warm_up_ms
-        if snapshot.log_ms - engine.age_ms < snapshot.memory.since_log_ms:
+        if snapshot.log_ms - engine.age_ms < snapshot.memory.contacts.since_log_ms:
             return snapshot.shares.warm_up_ms(engine.account)  # It has reported only to earlier leaders.
         return max(1, engine.age_ms)
 

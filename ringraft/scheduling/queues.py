@@ -119,6 +119,8 @@ class Queue:
     """Whether it is a gang, or has waited long and cannot use just any room that its submitter's other work gets."""
     is_confined: bool = False
     """Whether its submitter's other work gets room that it cannot use. Known for engines, and after a short wait."""
+    is_behind_own: bool = False
+    """Whether an earlier item of its account waits for the same GPUs. Known after a short wait."""
     only_worker: str | None = None
     """The worker that it waits for (``affinity``)."""
     served: int = 0

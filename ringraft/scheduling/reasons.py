@@ -165,8 +165,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     awaited = {name for one in openings if one.awaits for name in _in_the_way(snapshot, queue, one.worker, one.awaits)}
     if awaited:
         message += f" beside {listed(sorted(awaited))}"
-    if _outranks_running_job(snapshot, work_id, workers):
-        message += f" (it preempts only jobs that have a checkpoint, after {PREEMPT_AFTER_MS // 1000} s)"
+    message += _about_preemption(snapshot, work_id, workers)
     for other in _earlier_queues(snapshot, queue):
         if other.kind.account != queue.kind.account:
             own, rival = rivals_of(queue.kind.account, other.kind.account)
@@ -191,12 +190,13 @@ def _fits_without_engines(queue: Queue, worker: Worker) -> bool:
     return worker.room.without(one for one in worker.running if one.length is Length.ENGINE).fits(queue.kind.demand)
 
 
-def _outranks_running_job(snapshot: Snapshot, work_id: str, workers: Iterable[Worker]) -> bool:
+def _about_preemption(snapshot: Snapshot, work_id: str, workers: Iterable[Worker]) -> str:
     item, margin = snapshot.tables.item(work_id), snapshot.tables.limits.preempt_margin
-    if item is None or not margin:
-        return False
     jobs = (one.item for worker in workers for one in worker.running if one.length is Length.JOB)
-    return any(job is not None and job.priority <= item.priority - margin for job in jobs)
+    if item is None or not margin or all(job is None or job.priority >= item.priority for job in jobs):
+        return ""
+    rule = f"it preempts only jobs that have a checkpoint and a priority at least {margin} below its {item.priority}"
+    return f" ({rule}, after {PREEMPT_AFTER_MS // 1000} s; ringraft work priority changes that)"
 
 
 def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
@@ -221,20 +221,22 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         return f"{message}, and it starts at the next claim"
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited := awaited_ids(snapshot, hold):
-        names = f"one of {listed(awaited)}" if _is_any_enough(snapshot, hold, awaited) else listed(awaited)
-        return f"{message} for the end of {names}: cancel that, or start another worker"
+        return f"{message} for the end of {_how_many(snapshot, hold, awaited)}{listed(awaited)}: cancel that, or start another worker"
     if snapshot.quota_left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
 
 
-def _is_any_enough(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> bool:
+def _how_many(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> str:
+    """Return the words for how many of the awaited items must end; empty if all must."""
     if hold.queue.members > 1 or len(awaited) == 1:
-        return False
-    worker = snapshot.fleet[hold.reservation.workers[0]]
+        return ""
+    worker, demand = snapshot.fleet[hold.reservation.workers[0]], hold.queue.kind.demand
     room = worker.room.without(one for one in worker.running if one.length < hold.reservation.awaits)
-    ending = (one for one in worker.running if one.item is not None and one.item.spec.work_id in awaited)
-    return all(room.without([one]).fits(hold.queue.kind.demand) for one in ending)
+    ending = [one for one in worker.running if one.item is not None and one.item.spec.work_id in awaited]
+    if all(room.without([one]).fits(demand) for one in ending):
+        return "one of "
+    return "some of " if any(room.without(set(ending) - {one}).fits(demand) for one in ending) else ""
 
 
 def _slow_victims(snapshot: Snapshot, hold: Hold) -> list[str]:

@@ -203,7 +203,7 @@ class Shares:
         patience_ms = FIRST_PATIENCE_MS if had_leftovers else PATIENCE_MS
         if head.kind.length is Length.ENGINE:
             patience_ms = max(patience_ms, self._turn_ms([head.kind.account]))
-        return started_log_ms - head.since_log_ms > patience_ms and not self.is_running(head)
+        return started_log_ms - head.since_log_ms > patience_ms and not (self.is_running(head) or head.is_behind_own)
 
     # -- stops -------------------------------------------------------------------------------------------------
 

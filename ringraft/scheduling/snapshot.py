@@ -6,7 +6,8 @@ from bisect import insort
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from itertools import islice
+from typing import Final, NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
@@ -23,6 +24,9 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import loops
 from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.releases import FIRST_THAT_ASKS_EARLY, release_of
+
+SIBLINGS_MAX: Final = 24
+"""The queues among which a pass looks for an earlier item of the same account."""
 
 
 class Proposal(NamedTuple):
@@ -49,7 +53,6 @@ class Memory:
 
     reservations: tuple[Reservation, ...] = ()
     ledger: Ledger = field(default_factory=Ledger)
-    since_log_ms: int = 0
     rounds: int = 0
     contacts: Contacts = field(default_factory=Contacts)
     proposals: list[Proposal] = field(default_factory=list)
@@ -61,7 +64,7 @@ class Memory:
     @classmethod
     def from_log(cls, tables: Tables, log_ms: int) -> Memory:
         recorded = tables.ledgers[""].accounts if tables.ledgers else ()
-        return cls(tables.logged_reservations, Ledger(recorded, log_ms), log_ms)
+        return cls(tables.logged_reservations, Ledger(recorded, log_ms), contacts=Contacts(log_ms))
 
 
 class Snapshot:
@@ -135,7 +138,20 @@ class Snapshot:
             queue.is_confined = len(places.workers) < len(workers[shape.submitter, own.gpus > 0])
             queue.is_confined |= 0 < places.gpus < most_gpus[shape.submitter]
             queue.is_confined |= needs_more and not queue.key.source
+            queue.is_behind_own = self._is_behind_own(queue)
             queue.is_restricted |= queue.is_confined or ((needs_more or own.gpus > other.gpus) and self.is_late(queue))
+
+    def _is_behind_own(self, queue: Queue) -> bool:
+        if queue.key.source:
+            return False
+        own = self.memory.capacity.places(self.tables, queue.key.shape)
+        for other in islice(self.queues.values(), SIBLINGS_MAX):
+            if other.place < queue.place and other.kind.account == queue.kind.account:
+                places = self.memory.capacity.places(self.tables, other.key.shape)
+                if places.gpus >= own.gpus and len(places.workers) >= other.members and not other.lacks_leases:
+                    if set(own.workers) <= set(places.workers):
+                        return True
+        return False
 
     def _find_first_in_quota(self) -> dict[str, Queue]:
         """Return, for each submitter with a quota, its most urgent queue that could run and has nothing running."""

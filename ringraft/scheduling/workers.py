@@ -48,6 +48,8 @@ class EngineReport(NamedTuple):
 class Contacts:
     """What only the leader has heard from workers. A new leader hears it again within a long poll or a report."""
 
+    since_log_ms: int = 0
+    """When this leader began to listen."""
     claims: dict[str, OpenClaim] = field(default_factory=dict)
     unlisted: set[str] = field(default_factory=set)
     """The workers that claim although they are not registered, or seem to be down."""
@@ -209,7 +211,8 @@ class Worker:
         kind, age_ms = fleet.kinds.of(spec.shape, source_of(spec)), speeds.ran_ms(item.grant, fleet.log_ms)
         length = max(kind.length, Length.SHORT)
         if is_continuous(self._tables, item) and not setups.is_in_long_setup(item):
-            report = fleet.contacts.engines.get(token) or EngineReport(self.name, 0, fleet.log_ms - age_ms)
+            unheard = EngineReport(self.name, 0, max(fleet.log_ms - age_ms, fleet.contacts.since_log_ms))
+            report = fleet.contacts.engines.get(token, unheard)
             is_silent = fleet.log_ms - report.log_ms > max(SILENT_ENGINE_MS, 2 * report.warm_up_ms)
             length = Length.JOB if is_silent else Length.ENGINE
         demand = Demand(spec.new.work_type, item.held_requirements)

@@ -496,6 +496,33 @@ def test_the_reason_names_no_rival_that_wants_another_model():
     assert "alice" not in reason
 
 
+def test_a_newcomer_gets_its_model_before_the_fractions_of_those_who_have_had_more():
+    thirds, newcomer = Jobs("alice", 26 * MINUTE_MS, 0.3, from_ms=12 * MINUTE_MS), job("bob", model="A100", priority=50)
+    jobs = [thirds, job("carol", 0.6, model="T4", from_ms=28 * MINUTE_MS), replace(newcomer, from_ms=26 * MINUTE_MS)]
+    loop = Loop("game", warm_up_ms=4 * MINUTE_MS, play_gpus=0.5)
+    starts = played([Machine(2, "A100,T4", 12)], jobs, [loop], hours=1, report_ms=3 * MINUTE_MS).history.starts
+    [own] = [lease for lease in starts if lease.work == jobs[-1]]
+    passing = (lease for lease in starts if lease.work == thirds and lease.cards == own.cards)
+    assert not [lease for lease in passing if 26 * MINUTE_MS < lease.start_ms < own.start_ms]
+
+
+def test_the_reason_names_the_margin_that_keeps_a_job_from_preempting():
+    jobs = [long_job("bob", priority=30, has_checkpoints=True), job("alice", priority=45)]
+    assert "a priority at least 20 below its 45" in why(played([ONE], jobs, hours=2, preempt_margin=20))
+
+
+def test_the_reason_names_no_rival_that_is_not_in_the_way():
+    jobs = [long_job("alice", model="H100"), job("bob", model="H100")]
+    reason = why(played([TWO, H100], jobs, [replace(ENGINES[0], from_ms=1)], hours=2))
+    assert "beside job-" in reason and "admin" not in reason
+
+
+def test_a_new_leader_goes_on_with_the_stops_of_engines_that_it_has_not_yet_heard():
+    faults = [(HOUR_MS - 5 * MINUTE_MS, "leader")]
+    history = played([FOUR], [job("bob", 4, from_ms=54 * MINUTE_MS)], ENGINES, hours=1.2, faults=faults).history
+    assert len(history.stops) == 4 and any(lease.owner == "bob" for lease in history.starts)
+
+
 def test_cpu_jobs_leave_the_slots_that_engines_need_after_a_large_job():
     run = played(
         [Machine(4, slots=6, cpus=16)], [Jobs("alice", DAY_MS, 0, from_ms=1), job("bob", 4)], ENGINES, hours=1.6

@@ -72,7 +72,7 @@ class Loop:
     has_end: bool = False
     """Whether its self-play, its training and its gate take turns. It outlasts the world, and has no engines."""
     model: str = ""
-    play_gpus: int = 1
+    play_gpus: float = 1
     """The GPUs that an endless loop's self-play asks for."""
     max_lag: int | None = None
 
