@@ -31,10 +31,12 @@ from ringraft.state.training.campaign_workers import is_gate_step_due
 
 QUEUES_MAX: Final = 24
 """A pass orders this many queues that can start, and as many that cannot: those of the accounts that hold least."""
-SEARCHED_MAX: Final = 48
+SEARCHED_MAX: Final = 24
 """A pass that has made a reservation, and has looked at this many workers, leaves the rest to the next."""
 REVIEWS_MAX: Final = 4
 """Beyond this many, the reservations take turns in being reviewed, apart from those on the worker that asks."""
+COMPARED_MAX: Final = 12
+"""A review compares a waiting reservation with this many other workers. Later reviews go on with the next."""
 GANG_CHOICE: Final = 4
 """A gang first compares this many of the emptiest workers for each member. Later passes find better ones."""
 RESERVATIONS_MAX: Final = 256
@@ -72,6 +74,7 @@ class _Planner:
         self._wanted = 0
         if self._claimer is not None and self._claimer.open_claim is not None:
             self._wanted = min(self._claimer.open_claim.claim.max_items, snapshot.tables.limits.claim_items_max)
+        self._review_groups = math.ceil(len(snapshot.holds) / REVIEWS_MAX)
         self._searched = 0
         self._is_over = False
 
@@ -81,13 +84,16 @@ class _Planner:
         snapshot, claimer = self._snapshot, self._claimer
         settled: set[Queue] = set()
 
-        asked = [hold for hold in snapshot.holds if self._concerns_asking(hold.reservation)]
-        others = [hold for hold in snapshot.holds if hold not in asked]
-        groups = math.ceil(len(snapshot.holds) / REVIEWS_MAX)
+        asked: list[Hold] = []
+        others: list[Hold] = []
+        for hold in snapshot.holds:
+            (asked if self._asking is not None and self._concerns(self._asking, hold.reservation) else others).append(
+                hold
+            )
         for position, hold in enumerate((*asked, *others)):
             queue, before = hold
             if claimer is None:
-                is_due = (position + snapshot.memory.rounds) % groups == 0
+                is_due = (position + snapshot.memory.rounds) % self._review_groups == 0
             else:
                 is_due = not before.is_stopping and self._fits_claim(queue, before)
             if not is_due and position >= len(asked):
@@ -106,12 +112,12 @@ class _Planner:
                 if before.awaits and (after.workers == before.workers or self._searched >= SEARCHED_MAX):
                     settled.add(queue)
 
-    def _concerns_asking(self, reservation: Reservation) -> bool:
-        if self._asking is None or self._asking in reservation.workers:
-            return self._asking is not None
-        if not reservation.stops or not self._snapshot.tables.shares:
-            return False
-        return any(one.token in reservation.stops for one in self._snapshot.fleet[self._asking].running)
+    def _concerns(self, name: str, reservation: Reservation) -> bool:
+        """A worker that is not reserved may have an engine whose lease the item gets."""
+        if name in reservation.workers:
+            return True
+        has_lease_stops = bool(reservation.stops and self._snapshot.tables.shares)
+        return has_lease_stops and any(one.token in reservation.stops for one in self._snapshot.fleet[name].running)
 
     def _yields_claimer(self, hold: Hold) -> bool:
         """Return whether work that needs the claiming worker gets or reserves it, instead of an item from elsewhere."""
@@ -166,7 +172,7 @@ class _Planner:
         if len(own) < queue.members:
             others = snapshot.candidates_for(queue, self._asking)
         elif may_search and any(one.awaits for one in own):
-            others = [one for one in snapshot.candidates_for(queue, self._asking) if search.is_promising(one, young_ms)]
+            others = [one for one in self._next_candidates(queue) if search.is_promising(one, young_ms)]
         new = self._search(search, [worker for worker in others if worker.name not in before.workers])
         new = [one for one in new if not one.awaits or all(hold.reservation.awaits for hold in one.worker.holds)]
         if len(own) == queue.members:
@@ -181,6 +187,13 @@ class _Planner:
             return (2 if opening.age_ms < young_ms else 4), opening.awaits, opening.age_ms
 
         return self._reservation(search, sorted((*own, *new), key=preference))
+
+    def _next_candidates(self, queue: Queue) -> list[Worker]:
+        names = self._snapshot.candidate_names(queue, self._asking)
+        if len(names) > COMPARED_MAX:
+            first = self._snapshot.memory.rounds // self._review_groups * COMPARED_MAX % len(names)
+            names = [*filter(None, [self._asking]), *(names + names)[first : first + COMPARED_MAX]]
+        return [self._snapshot.fleet[name] for name in dict.fromkeys(names)]
 
     def _absent_from(self, queue: Queue, reservation: Reservation) -> set[str]:
         """Return the reserved workers that have had room for too long without claiming the item."""
@@ -421,7 +434,8 @@ class _Planner:
         """Name the item of each reservation. A queue's first item gets the one that should have room first."""
         reservations = []
         for queue, reservation in sorted(self._snapshot.holds, key=_by_progress):
-            reservations.append(reservation._replace(item=queue.first_name(self._snapshot.tables)))
+            name = queue.first_name(self._snapshot.tables)
+            reservations.append(reservation if reservation.item == name else reservation._replace(item=name))
             queue.skip()
         self._plan.reservations = tuple(reservations)
         return self._plan

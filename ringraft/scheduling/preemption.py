@@ -88,7 +88,12 @@ class RoomSearch:
         opening = self.on(worker)
         return opening is not None and not opening.awaits and self._has_other_members(queue, worker)
 
-    def preemptor_on(self, worker: Worker, room: Room) -> Queue | None:
+    def preemptor_for(self, worker: Worker) -> Queue | None:
+        """Return a queue that would take the room which the job could otherwise get there."""
+        opening = self._find_opening(worker) if self._preemptors else None
+        return None if opening is None else self._preemptor_in(worker, opening.room)
+
+    def _preemptor_in(self, worker: Worker, room: Room) -> Queue | None:
         """Return a queue that would at once take this room from the job. So the job neither starts nor reserves."""
         demand = self.queue.kind.demand
         for urgent in self._preemptors:
@@ -115,7 +120,7 @@ class RoomSearch:
 
     def can_start(self, worker: Worker) -> bool:
         """Return whether the item could start there now, if it had its leases."""
-        return worker.can_start(self.queue, self.reservation) and self.preemptor_on(worker, worker.room) is None
+        return worker.can_start(self.queue, self.reservation) and self._preemptor_in(worker, worker.room) is None
 
     def may_stop(self, worker: Worker, occupant: Occupant) -> bool:
         return self._cost(worker, occupant, None) is not None
@@ -123,14 +128,16 @@ class RoomSearch:
     def is_promising(self, worker: Worker, young_ms: int = 0) -> bool:
         """Return False if surely neither stops nor the end of work younger than ``young_ms`` would make room."""
         needed = gpus_of(self.queue.kind.demand.requirements)
-        return self._preempts_up_to >= 0 or worker.gpus_within_reach(young_ms) + ROUNDING >= needed
+        if self._preempts_up_to >= 0:
+            return True
+        return not worker.blocking_holds(self.queue) and worker.gpus_within_reach(young_ms) + ROUNDING >= needed
 
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
-        opening = self.if_not_preempted(worker)
-        return None if opening and self._preemptors and self.preemptor_on(worker, opening.room) else opening
+        opening = self._find_opening(worker)
+        return None if opening and self._preemptors and self._preemptor_in(worker, opening.room) else opening
 
-    def if_not_preempted(self, worker: Worker) -> Opening | None:
+    def _find_opening(self, worker: Worker) -> Opening | None:
         own = self.reservation if self.reservation and worker.name in self.reservation.workers else None
         if own is None and worker.is_kept_from(self.queue):
             return None

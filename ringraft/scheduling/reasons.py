@@ -127,8 +127,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             loop_id, _ = snapshot.fleet.kept[worker.name]
             name = _names(snapshot, [worker.name])
             return f"{name} keeps its room while {loop_id} is between two stages: wait, or pause that loop"
-        opening = search.if_not_preempted(worker)
-        if opening is not None and (urgent := search.preemptor_on(worker, opening.room)) is not None:
+        if (urgent := search.preemptor_for(worker)) is not None:
             name = urgent.first_name(snapshot.tables)
             return f"{name} has a higher priority, and would preempt it at once: wait, or start another worker"
         if worker in slow:
@@ -221,7 +220,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         return f"{message}, and it starts at the next claim"
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited := awaited_ids(snapshot, hold):
-        return f"{message} for the end of {_how_many(snapshot, hold, awaited)}{listed(awaited)}: cancel that, or start another worker"
+        names = _how_many(snapshot, hold, awaited) + listed(awaited)
+        return f"{message} for the end of {names}: cancel that, or start another worker"
     if snapshot.quota_left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
@@ -305,7 +305,8 @@ def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     others = (one for one in snapshot.queues.values() if one is not queue and one.count > 0)
     for other in islice((one for one in others if one.kind.account[0] == queue.kind.account[0]), QUEUES_MAX):
         has_members = other.members == 1 or len(snapshot.workers_for(other)) >= other.members
-        if has_members and snapshot.quota_left(other) > 0 and any(_compete_on(one, queue, other) for one in workers):
+        search, shared = RoomSearch(snapshot, other), (one for one in workers if _compete_on(one, queue, other))
+        if has_members and snapshot.quota_left(other) > 0 and any(not search.preemptor_for(one) for one in shared):
             yield other
 
 

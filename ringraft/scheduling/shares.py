@@ -41,7 +41,7 @@ class Harm(IntEnum):
     """An earlier pass has chosen this stop."""
     NONE = 0
     UNEVEN = 1
-    """Another of its owner's loops holds more, and would have to give it an engine."""
+    """Another of its owner's loops holds more or is less urgent, and would have to give it an engine."""
     BELOW_SHARE = 2
     """The victim will want another place in return."""
     BELOW_SHARE_AND_UNEVEN = 3
@@ -244,8 +244,17 @@ class Shares:
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
 
     def _has_richer_sibling(self, account: Account) -> bool:
+        """Return whether the account would get another engine from a sibling: by its priority, or by its share."""
+
+        def claim(one: Account) -> tuple[int, float]:
+            return self._play_priority(one, 0) if len(one) == SOURCE else 0, -round(self.standing(one)[0], 6)
+
         playing = (one for one, count in self.engines.items() if count > 0 and one[:-1] == account[:-1])
-        return any(self.standing(one)[0] > self.standing(account)[0] + ROUNDING for one in playing)
+        return any(claim(one) < claim(account) for one in playing)
+
+    def _play_priority(self, source: Account, default: int) -> int:
+        order = _order_of(self._tables, source)
+        return self._play_priorities.get(_ranked_as(source), default if order is None else order.priority)
 
     def _is_blocked_step(self, queue: Queue, victim: Account) -> bool:
         """Return whether a loop's own work holds its share, and makes no room for its step within a warm-up."""
@@ -259,8 +268,7 @@ class Shares:
         if queue.kind.account[1:KIND] != victim[1:KIND]:
             return 0
         priority = self._play_priorities.get(_ranked_as(account_beside(queue.kind.account, victim)), queue.priority)
-        order = _order_of(self._tables, victim)
-        return priority - self._play_priorities.get(_ranked_as(victim), priority if order is None else order.priority)
+        return priority - self._play_priority(victim, priority)
 
     def lead_allowed_ms(self, queue: Queue, victim: Account) -> float:
         """Return the greatest lead over the victim with which the queue's account may stop one of its engines."""

@@ -199,6 +199,9 @@ class Snapshot:
         return [worker for worker in self.candidates_for(queue) if worker.suits(queue)]
 
     def candidates_for(self, queue: Queue, asking: str | None = None) -> list[Worker]:
+        return [self.fleet[name] for name in self.candidate_names(queue, asking)]
+
+    def candidate_names(self, queue: Queue, asking: str | None = None) -> list[str]:
         """Return the workers on which to look for room. The one that asks comes first."""
         if queue.only_worker is not None:
             names = [queue.only_worker]
@@ -209,7 +212,7 @@ class Snapshot:
                 *listed,
                 *sorted(self.memory.contacts.unlisted)[: WORKERS_MAX + queue.members],
             ]
-        return [self.fleet[name] for name in dict.fromkeys(names)]
+        return list(dict.fromkeys(names))
 
     def quota_left(self, queue: Queue, *, is_reserved: bool = False) -> int:
         """Return how many more leases the queue may get of its submitter's quota."""

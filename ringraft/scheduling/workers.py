@@ -157,7 +157,7 @@ class Worker:
 
     @cached_property
     def items(self) -> list[Item]:
-        leased = (self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(self.name, ()))
+        leased = map(self._tables.items.__getitem__, self._tables.indexes.leases.get(self.name, ()))
         return [item for item in leased if not item.has_exited]
 
     @property

@@ -523,6 +523,24 @@ def test_a_new_leader_goes_on_with_the_stops_of_engines_that_it_has_not_yet_hear
     assert len(history.stops) == 4 and any(lease.owner == "bob" for lease in history.starts)
 
 
+def test_a_job_stops_the_engine_of_a_loop_and_not_that_of_the_campaign_which_outranks_it():
+    urgent = campaign(80)
+    one_item = replace(urgent, order=replace(urgent.order, target=10_000, item_units=10_000))
+    later = [(HOUR_MS, one_item)]
+    history = played([TWO], [job("bob", from_ms=90 * MINUTE_MS)], ENGINES, hours=2, later_commands=later).history
+    assert [stop.engine.work_id[:4] for stop in history.stops] == ["loop", "loop"]
+
+
+def test_urgent_jobs_take_no_turn_in_the_name_of_a_job_that_they_would_preempt():
+    low = long_job("alice", priority=40, has_checkpoints=True)
+    urgent = Jobs("carol", 6 * MINUTE_MS, 2, priority=90, from_ms=8 * MINUTE_MS)
+    plain = Jobs("bob", 5 * MINUTE_MS, priority=40, count=1, from_ms=HOUR_MS)
+    loop = Loop("game", warm_up_ms=MINUTE_MS)
+    run = played([TWO], [low, urgent, plain], [loop], hours=3, report_ms=3 * MINUTE_MS, preempt_margin=20)
+    assert has_started(run) and run.history.gpu_ms[loop] > 2 * HOUR_MS
+    assert "alice" not in run.leader.why(next(name for name, work in run.waiting.items() if work == urgent))
+
+
 def test_cpu_jobs_leave_the_slots_that_engines_need_after_a_large_job():
     run = played(
         [Machine(4, slots=6, cpus=16)], [Jobs("alice", DAY_MS, 0, from_ms=1), job("bob", 4)], ENGINES, hours=1.6

@@ -6,7 +6,18 @@ import pytest
 
 from bench.scheduler import ROWS, measure_shares
 from chaos.sim.scheduling.promises import Checker, Promise
-from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World, draw, with_rounds
+from chaos.sim.scheduling.worlds import (
+    DAY_MS,
+    HOUR_MS,
+    MINUTE_MS,
+    Jobs,
+    Loop,
+    Machine,
+    World,
+    draw,
+    draw_combined,
+    with_rounds,
+)
 from ringraft.scheduling import plan, reasons
 from ringraft.scheduling.capacity import Capacity
 from ringraft.scheduling.usage import Ledger
@@ -122,6 +133,12 @@ def test_two_submitters_get_half_of_a_day_each(first, gpus, machines):
 @pytest.mark.parametrize("seed", range(40))
 def test_the_promises_hold_on_drawn_fleets(seed):
     assert Checker(draw(seed, machines_max=2), seed).check() == {}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 20, 48, 50, 52, 60, 71, 75, 84, 126, 168, 199, 205, 304, 375, 376])
+def test_the_promises_hold_where_features_meet(seed):
+    assert Checker(draw_combined(seed), seed).check() == {}
 
 
 @pytest.mark.long
