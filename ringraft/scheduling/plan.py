@@ -1,9 +1,12 @@
 """One pass of the scheduler, which decides starts, reservations and stops together.
 
-1. Reserved items have had their turn. Each starts if it can, and else keeps or improves its workers.
+1. Reserved items have had their turn. Oldest first, each starts if it can, and else keeps or improves its workers.
 2. The other queues go in the order of their shares. The first item of each starts if it fits on the claiming worker.
 3. Otherwise it reserves the workers on which stops make room at the least cost.
 4. If no stops do, it waits. A later item that would delay it on some worker makes it reserve that worker instead.
+
+Nothing starts or reserves where waiting work would stop it at once. A stop for a quota's lease is one more of the
+item's stops.
 
 Only a claim can start anything. A pass for a claim looks at other workers only to place a reservation, and a pass
 without a claim looks for stops on all of them.
@@ -98,11 +101,16 @@ class _Planner:
                 is_due = not before.is_stopping and self._fits_claim(queue, before)
             if not is_due and position >= len(asked):
                 continue
+            if hold not in snapshot.holds:
+                continue
+            behind = self._waiting_behind(hold) if queue.members > 1 and claimer is not None else []
             snapshot.release(hold)
             if self._fits_claim(queue, before) and not self._yields_claimer(hold):
                 if not before.is_stopping and self._stoppers_of(queue, snapshot.queues.values()):
                     continue
                 if not self._is_outranked(hold) and self._start(queue, before):
+                    for other in behind:
+                        snapshot.release(other)  # It has not had its turn against the next gang.
                     continue
             if self._has_lost_turn(hold):
                 continue
@@ -111,6 +119,11 @@ class _Planner:
                 snapshot.hold(queue, after)
                 if before.awaits and (after.workers == before.workers or self._searched >= SEARCHED_MAX):
                     settled.add(queue)
+
+    def _waiting_behind(self, gang: Hold) -> list[Hold]:
+        workers = (self._snapshot.fleet[name] for name in gang.reservation.workers)
+        jobs = ((worker, hold) for worker in workers for hold in worker.holds if hold.queue.is_single_job)
+        return [job for worker, job in jobs if job.reservation.awaits and gang in worker.holds_before(job.reservation)]
 
     def _concerns(self, name: str, reservation: Reservation) -> bool:
         """A worker that is not reserved may have an engine whose lease the item gets."""
