@@ -51,8 +51,10 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
 
 
 def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
-    """Return how the queue gets the leases that its submitter's engines hold, which never end by themselves."""
+    """Return how the queue gets its leases, unless by waiting for items to end. Engines never end by themselves."""
     submitter = queue.key.shape.submitter
+    if queue.served and not queue.lacks_leases:
+        return "it has reserved its room, and waits for an upload to end"
     if not any(snapshot.shares.engines[resource, submitter] > 0 for resource in (GPU, CPU)):
         return ""
     if snapshot.shares.is_running(queue) and not _holds_of(queue, snapshot.holds):
@@ -213,10 +215,13 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):
             return f"{message}, but first {about_reservation(snapshot, earlier, earlier.reservation.item)}"
     if not reservation.awaits:
-        workers = (snapshot.fleet[name] for name in reservation.workers)
+        workers = [snapshot.fleet[name] for name in reservation.workers]
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
         if exiting := sorted(item.spec.work_id for item in items if snapshot.is_exiting(item)):
             return f"{message}: it waits for {listed(exiting)} to exit, which can take the stage's grace_s"
+        is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
+        if is_at_limit or snapshot.quota_left(queue, is_reserved=True) < queue.members:
+            return f"{message}: it waits for an exit or an upload that still counts against its quota or limit"
         return f"{message}, and it starts at the next claim"
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited := awaited_ids(snapshot, hold):

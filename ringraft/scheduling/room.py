@@ -87,13 +87,17 @@ class Room:
 
     def add(self, demand: Demand) -> int | None:
         """Count one more item. Return the id of its shared GPU, if it needs a fraction of one."""
-        shared_gpu = None
-        if need_of(demand.requirements).fraction:
-            shared_gpu = self.load.shared_gpu_for(demand.requirements, self.capabilities, COMMAND_VERSION)
-            if shared_gpu is None:
-                shared_gpu = max(self.load.shared, default=0) + 1
+        shared_gpu = self.shared_gpu_for(demand)
+        if shared_gpu is None and need_of(demand.requirements).fraction:
+            shared_gpu = max(self.load.shared, default=0) + 1
         self._count(demand, 1, shared_gpu)
         return shared_gpu
+
+    def shared_gpu_for(self, demand: Demand) -> int | None:
+        """Return the shared GPU that an item would join, if it needs a fraction that one has left."""
+        if not need_of(demand.requirements).fraction:
+            return None
+        return self.load.shared_gpu_for(demand.requirements, self.capabilities, COMMAND_VERSION)
 
     def remove(self, occupant: Occupant) -> None:
         self._count(occupant.demand, -1, occupant.shared_gpu)

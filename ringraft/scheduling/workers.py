@@ -352,7 +352,10 @@ class Worker:
             if not room.without(one for one in occupants if one.account[0] == CPU).fits(large.kind.demand):
                 room = room.without(one for one in occupants if one.account[0] == GPU)
         elif not room.has_resources(large.kind.demand):
-            room = room.without(room.surely_ending(occupants, large.kind.demand))
+            ending, joined = room.surely_ending(occupants, large.kind.demand), self.room.shared_gpu_for(demand)
+            if joined is not None and any(one.shared_gpu == joined for one in ending):
+                return True
+            room = room.without(ending)
         return room.would_delay(demand, large.kind.demand)
 
 

@@ -462,6 +462,9 @@ def test_at_a_quota_a_freed_gpu_waits_for_a_short_upload(upload_ms, is_kept):
     leader.now_ms += upload_ms
     leader.do(ops.Renew("w1", (ops.LeaseRef("another-item", 1, has_exited=True),)))
     assert (leader.claim(ops.Claim("w1", None, 1, None, None)) is None) == is_kept
+    first = next(name for name, item in leader.tables.items.items() if item.is_ready and item.spec.submitter)
+    leader.keep_up()
+    assert ("an upload" in leader.why(first)) == is_kept
 
 
 def stopping_for(leader, work_id, owner, gpus):
@@ -496,14 +499,16 @@ def test_the_reason_names_no_rival_that_wants_another_model():
     assert "alice" not in reason
 
 
-def test_a_newcomer_gets_its_model_before_the_fractions_of_those_who_have_had_more():
-    thirds, newcomer = Jobs("alice", 26 * MINUTE_MS, 0.3, from_ms=12 * MINUTE_MS), job("bob", model="A100", priority=50)
-    jobs = [thirds, job("carol", 0.6, model="T4", from_ms=28 * MINUTE_MS), replace(newcomer, from_ms=26 * MINUTE_MS)]
+@pytest.mark.parametrize("seed", range(4))
+def test_no_fraction_joins_the_gpu_that_a_reservation_waits_for(seed):
+    thirds = Jobs("alice", 13 * MINUTE_MS, 0.3, from_ms=12 * MINUTE_MS)
+    whole = job("bob", model="A100", from_ms=22 * MINUTE_MS)
+    jobs = [thirds, job("carol", 0.6, model="T4", from_ms=28 * MINUTE_MS), whole]
     loop = Loop("game", warm_up_ms=4 * MINUTE_MS, play_gpus=0.5)
-    starts = played([Machine(2, "A100,T4", 12)], jobs, [loop], hours=1, report_ms=3 * MINUTE_MS).history.starts
-    [own] = [lease for lease in starts if lease.work == jobs[-1]]
+    starts = Run(World([Machine(2, "A100,T4", 12)], jobs, [loop], HOUR_MS, 3 * MINUTE_MS), seed).play().starts
+    [own] = [lease for lease in starts if lease.work == whole]
     passing = (lease for lease in starts if lease.work == thirds and lease.cards == own.cards)
-    assert not [lease for lease in passing if 26 * MINUTE_MS < lease.start_ms < own.start_ms]
+    assert not [lease for lease in passing if whole.from_ms < lease.start_ms < own.start_ms]
 
 
 def test_the_reason_names_the_margin_that_keeps_a_job_from_preempting():
@@ -518,16 +523,16 @@ def test_the_reason_names_no_rival_that_is_not_in_the_way():
 
 
 def test_a_new_leader_goes_on_with_the_stops_of_engines_that_it_has_not_yet_heard():
-    faults = [(HOUR_MS - 5 * MINUTE_MS, "leader")]
-    history = played([FOUR], [job("bob", 4, from_ms=54 * MINUTE_MS)], ENGINES, hours=1.2, faults=faults).history
+    faults = [(52 * MINUTE_MS, "leader")]
+    history = played([FOUR], [job("bob", 4, from_ms=50 * MINUTE_MS)], ENGINES, hours=1.2, faults=faults).history
     assert len(history.stops) == 4 and any(lease.owner == "bob" for lease in history.starts)
 
 
 def test_a_job_stops_the_engine_of_a_loop_and_not_that_of_the_campaign_which_outranks_it():
     urgent = campaign(80)
-    one_item = replace(urgent, order=replace(urgent.order, target=10_000, item_units=10_000))
+    one_item = replace(urgent, order=replace(urgent.order, target=300, item_units=300))
     later = [(HOUR_MS, one_item)]
-    history = played([TWO], [job("bob", from_ms=90 * MINUTE_MS)], ENGINES, hours=2, later_commands=later).history
+    history = played([TWO], [job("bob", from_ms=70 * MINUTE_MS)], ENGINES, hours=1.5, later_commands=later).history
     assert [stop.engine.work_id[:4] for stop in history.stops] == ["loop", "loop"]
 
 

@@ -21,6 +21,7 @@ GAP_RUNS_MAX: Final = 11
 """The same for work that has had its turns, and may first have to make up for them."""
 ENGINE_LOSS_MAX: Final = 0.1
 FOR_OTHER_WORK: Final = "its slot goes to "
+SOON: Final = ("it gets room when", "for it, and it starts at", "for it: it takes the place")
 
 
 class Promise(StrEnum):
@@ -113,6 +114,8 @@ class Checker:
         if world.commands or world.preempt_margin or any(loop.max_lag == 0 for loop in world.loops):
             return False
         has_one_model = len({model for machine in world.machines for model in machine.models}) == 1
+        if any(machine.slots for machine in world.machines) and any(jobs.gpus < 1 for jobs in world.jobs):
+            return False  # What takes a GPU's last slot counts as holding that GPU.
         return has_one_model and not any(jobs.cpus for jobs in world.jobs if jobs.is_backlog)
 
     def _unpaid_stops(self) -> Iterator[str]:
@@ -141,7 +144,10 @@ class Checker:
                 yield f"{loop.name} has not finished its first round"
 
     def _stalled_loops(self) -> Iterator[str]:
-        for loop in self._world.loops:
+        """At a quota, the leases go to the most urgent work."""
+        urgent = (jobs for jobs in self._world.jobs if jobs.is_backlog and jobs.priority > Jobs("", 0).priority)
+        is_outranked = LOOPS_OWNER in self._world.quotas and any(jobs.owner == LOOPS_OWNER for jobs in urgent)
+        for loop in () if is_outranked else self._world.loops:
             until_ms, gap_ms = loop.from_ms, 0
             for lease in (one for one in self.run.history.starts if one.work == loop):
                 gap_ms, until_ms = max(gap_ms, lease.start_ms - until_ms), max(until_ms, lease.end_ms or 0)
@@ -291,7 +297,7 @@ class Checker:
             if jobs.count != 1 and not is_due:
                 continue
             why = run.leader.why(work_id)
-            if "next claim" in why or "for it: it takes the place" in why:
+            if any(promise in why for promise in SOON):
                 self._announced_ms.setdefault(work_id, run.now_ms)
             since_ms = self._announced_ms.get(work_id, run.now_ms)
             if not run.history.disturbances_ms:
