@@ -3,9 +3,11 @@
 Start at ``plan.py``, whose one function decides all starts, reservations and stops. It reads:
 
 - ``queues.py``: what waits, and on whose account. ``affinity.py`` ties a loop to the workers that it has used.
-- ``shares.py``: which queue goes first, and whose engines it may stop. ``usage.py`` keeps the past for that.
+- ``shares.py``: which queue goes first, and whose engines it may stop. ``usage.py`` keeps the past for that, and
+  ``starvation.py`` finds the queues that the shares alone could starve.
+- ``quotas.py``: how many leases a submitter's queue may get.
 - ``workers.py``: what runs where. ``room.py`` counts one worker's resources, and ``capacity.py`` the fleet's.
-- ``preemption.py``: the cheapest way to make room on one worker.
+- ``preemption.py``: the cheapest way to make room on one worker. ``reserving.py`` chooses among the workers.
 
 ``scheduler.py`` calls it at each claim, at each report of an engine, and once a second, and ``reasons.py`` says why an
 item waits. The state machine only checks that a choice still fits, so no number here is part of the replicated rules.

@@ -82,7 +82,7 @@ class RoomSearch:
         queue, snapshot = self.queue, self._snapshot
         if self.harm_to(engine.kind.account) is None or not worker.suits(queue):
             return False
-        is_at_quota = engine.key.shape.submitter == queue.key.shape.submitter and snapshot.quota_left(queue) <= 1
+        is_at_quota = engine.key.shape.submitter == queue.key.shape.submitter and snapshot.quotas.left(queue) <= 1
         if not (is_at_quota or worker.would_delay(engine, queue)):
             return False
         opening = self.on(worker)
@@ -187,7 +187,8 @@ class RoomSearch:
         costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
         cleared = room.without(costs)
         if cleared.fits(demand):
-            own = {one: cost for one, cost in costs.items() if self.lacking_leases and one in self._lease_costs}
+            submitter = queue.key.shape.submitter if self.lacking_leases else None
+            own = {one: cost for one, cost in costs.items() if one.account[1] == submitter}
             stops = _cheapest(room, demand, own if own and room.without(own).fits(demand) else costs)
             lacks_lease = self.lacking_leases > 0 and own.keys().isdisjoint(stops)
             return Opening(worker, room.without(stops), stops, _total(stops, costs), lacks_lease=lacks_lease)
@@ -215,7 +216,7 @@ class RoomSearch:
 
     @cached_property
     def lacking_leases(self) -> int:
-        return self._snapshot.leases_lacking(self.queue, self.reservation)
+        return self._snapshot.quotas.lacking(self.queue, is_reserved=self.reservation is not None)
 
     @cached_property
     def _may_wait_for_lease(self) -> bool:
@@ -232,9 +233,11 @@ class RoomSearch:
         if queue.kind.length is Length.ENGINE and not queue.lacks_leases:
             return {}  # It would start at once, with the lease that is kept for other work.
         is_due, costs = queue.may_take_leases and not snapshot.shares.is_running(queue), {}
-        for worker, engine in snapshot.engines_of(submitter):
-            if snapshot.is_stopped(worker, engine):
-                continue
+        own = (one for one in snapshot.shares.weights if len(one) == SOURCE and one[1] == submitter)
+        playing = [one for one in own if snapshot.shares.engines[one] > 0]
+        if not any(is_due or self.harm_to(account) is not None for account in playing):
+            return {}
+        for worker, engine in snapshot.quotas.playing_engines(submitter):
             if (cost := self._cost(worker, engine, None)) is not None:
                 costs[engine] = cost
             elif is_due and snapshot.log_ms - queue.since_log_ms >= self._lost_ms(engine):

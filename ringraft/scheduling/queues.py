@@ -54,8 +54,12 @@ def leases_over_quota(tables: Tables, submitter: str) -> int:
     quota = share_of(tables, submitter, "leases") if tables.shares else None
     if quota is None:
         return 0
-    running = sum(count for (shape, _), count in tables.indexes.running.items() if shape.submitter == submitter)
-    return max(0, running - quota)
+    return max(0, count_running(tables, submitter) - quota)
+
+
+def count_running(tables: Tables, submitter: str) -> int:
+    """Return the submitter's leases whose programs have not exited."""
+    return sum(count for (shape, _), count in tables.indexes.running.items() if shape.submitter == submitter)
 
 
 class Kinds:

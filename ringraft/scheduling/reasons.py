@@ -6,9 +6,9 @@ import math
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from ringraft.scheduling.plan import QUEUES_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Queue, is_loop
+from ringraft.scheduling.reserving import QUEUES_MAX
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
@@ -55,7 +55,7 @@ def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
     submitter = queue.key.shape.submitter
     if queue.served and not queue.lacks_leases:
         return "it has reserved its room, and waits for an upload to end"
-    if not any(snapshot.shares.engines[resource, submitter] > 0 for resource in (GPU, CPU)):
+    if snapshot.quotas.count_engines(submitter) <= 0:
         return ""
     if snapshot.shares.is_running(queue) and not _holds_of(queue, snapshot.holds):
         return ""
@@ -84,9 +84,9 @@ def _lacks_slot_for_gpu(queue: Queue, worker: Worker) -> bool:
 
 def _lease_holder(snapshot: Snapshot, queue: Queue) -> Queue | None:
     """Return another queue for which the leases are kept that this one would need."""
-    if snapshot.quota_left(queue) >= queue.members or _holds_of(queue, snapshot.holds):
+    if snapshot.quotas.left(queue) >= queue.members or _holds_of(queue, snapshot.holds):
         return None
-    return next(iter(snapshot.earlier_in_quota(queue)), None)
+    return next(iter(snapshot.quotas.earlier_than(queue)), None)
 
 
 def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
@@ -109,7 +109,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return "it died with its machine beside other items, which are retried apart: wait, or start another worker"
     search = RoomSearch(snapshot, queue)
     openings = [opening for opening in map(search.on, workers) if opening is not None and not opening.is_behind]
-    ready, lacks_quota = [one for one in openings if not one.awaits], snapshot.quota_left(queue) < queue.members
+    ready, lacks_quota = [one for one in openings if not one.awaits], snapshot.quotas.left(queue) < queue.members
     slow = {one: hold for one in workers for hold in one.holds if _slow_victims(snapshot, hold)}
     ready = [one for one in ready if one.worker not in slow or one.worker.can_start(queue)]
     if len(ready) >= queue.members and not (lacks_quota and queue.members > 1):
@@ -220,14 +220,14 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         if exiting := sorted(item.spec.work_id for item in items if snapshot.is_exiting(item)):
             return f"{message}: it waits for {listed(exiting)} to exit, which can take the stage's grace_s"
         is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
-        if is_at_limit or snapshot.quota_left(queue, is_reserved=True) < queue.members:
+        if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
             return f"{message}: it waits for an exit or an upload that still counts against its quota or limit"
         return f"{message}, and it starts at the next claim"
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited := awaited_ids(snapshot, hold):
         names = _how_many(snapshot, hold, awaited) + listed(awaited)
         return f"{message} for the end of {names}: cancel that, or start another worker"
-    if snapshot.quota_left(queue, is_reserved=True) < queue.members:
+    if snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
 
@@ -311,7 +311,7 @@ def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     for other in islice((one for one in others if one.kind.account[0] == queue.kind.account[0]), QUEUES_MAX):
         has_members = other.members == 1 or len(snapshot.workers_for(other)) >= other.members
         search, shared = RoomSearch(snapshot, other), (one for one in workers if _compete_on(one, queue, other))
-        if has_members and snapshot.quota_left(other) > 0 and any(not search.preemptor_for(one) for one in shared):
+        if has_members and snapshot.quotas.left(other) > 0 and any(not search.preemptor_for(one) for one in shared):
             yield other
 
 

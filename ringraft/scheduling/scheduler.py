@@ -145,7 +145,7 @@ class Scheduler:
             elif type(op) is Renew:
                 for lease in op.leases:
                     if lease.has_exited:
-                        memory.contacts.note_exit(lease.token, entry.log_ms)
+                        memory.contacts.note_exit(lease.work_id, lease.token, entry.log_ms)
             elif type(op) is GrantSuccessor and isinstance(outcome, Done) and op.token in memory.contacts.engines:
                 for token in outcome.value["tokens"][:1]:
                     memory.contacts.engines[token] = memory.contacts.engines.pop(op.token)

@@ -294,6 +294,10 @@ class Shares:
         return -queue.size * warm_up_ms / min(own_weight, other_weight)
 
 
+def is_late(queue: Queue, log_ms: int) -> bool:
+    return log_ms - queue.since_log_ms > PATIENCE_MS
+
+
 def account_beside(taker: Account, victim: Account) -> Account:
     """Return the taker's account for the victim's resource."""
     return (victim[0], *taker[1:])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final, NamedTuple
@@ -44,6 +44,11 @@ class EngineReport(NamedTuple):
     """The item for which it was told to stop."""
 
 
+class Exit(NamedTuple):
+    work_id: str
+    log_ms: int
+
+
 @dataclass(slots=True)
 class Contacts:
     """What only the leader has heard from workers. A new leader hears it again within a long poll or a report."""
@@ -57,18 +62,18 @@ class Contacts:
     """Of the workers that have registered none: by their first claim, or by the report of an engine."""
     absent: set[str] = field(default_factory=set)
     """The workers that left a reservation unclaimed, until their next claim."""
-    exits: dict[int, int] = field(default_factory=dict)
-    """When programs have recently exited, by the tokens of their leases."""
+    exits: dict[int, Exit] = field(default_factory=dict)
+    """The programs that have recently exited, by the tokens of their leases."""
     engines: dict[int, EngineReport] = field(default_factory=dict)
     """By the token of the item that each one fills."""
 
-    def note_exit(self, token: int, log_ms: int) -> None:
+    def note_exit(self, work_id: str, token: int, log_ms: int) -> None:
         while self.exits and not self.has_just_exited(oldest := next(iter(self.exits)), log_ms):
             del self.exits[oldest]
-        self.exits.setdefault(token, log_ms)
+        self.exits.setdefault(token, Exit(work_id, log_ms))
 
     def has_just_exited(self, token: int | None, log_ms: int) -> bool:
-        return token is not None and token in self.exits and log_ms - self.exits[token] <= UPLOAD_WAIT_MS
+        return token is not None and token in self.exits and log_ms - self.exits[token].log_ms <= UPLOAD_WAIT_MS
 
 
 class Hold(NamedTuple):
@@ -100,6 +105,12 @@ class Fleet:
         if name not in self._workers:
             self._workers[name] = Worker(self, name)
         return self._workers[name]
+
+    def items_with(self, tokens: Collection[int], names: Iterable[str]) -> list[Item]:
+        """Return the running items with these tokens: on the named workers, and the engines that have reported."""
+        reported = (self.contacts.engines[token].node_id for token in tokens if token in self.contacts.engines)
+        running = (item for name in dict.fromkeys((*names, *reported)) for item in self[name].items)
+        return [item for item in running if item.grant is not None and item.grant.token in tokens]
 
 
 class Worker:

@@ -6,8 +6,8 @@ import msgpack
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.scheduling.plan import SAVE_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
+from ringraft.scheduling.reserving import SAVE_MS_MAX
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits

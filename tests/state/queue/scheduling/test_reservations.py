@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from ringraft.scheduling.plan import STAY_MS_MIN
+from ringraft.scheduling.reserving import STAY_MS_MIN
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from tests.scheduling.scheduled import Scheduled

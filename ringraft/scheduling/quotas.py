@@ -1,0 +1,126 @@
+"""The submitters' quotas of leases during one pass: how many a queue may get, and which are about to come free."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Container, Iterator, Sequence
+
+from ringraft.scheduling.queues import Kind, Queue, count_running
+from ringraft.scheduling.room import Length, Occupant
+from ringraft.scheduling.shares import Shares, is_late
+from ringraft.scheduling.usage import CPU, GPU
+from ringraft.scheduling.workers import Fleet, Hold, Worker
+from ringraft.state.queue.scheduling.policy import leases_left, share_of
+
+
+class Quotas:
+    def __init__(self, fleet: Fleet, shares: Shares, holds: Sequence[Hold], taken: Counter[str]) -> None:
+        """``holds`` and ``taken``, the leases that were chosen and are not in the state, change during the pass."""
+        self._fleet, self._tables, self._shares, self._holds, self._taken = fleet, fleet.tables, shares, holds, taken
+        self._first: dict[str, Queue] = {}
+        """For each submitter with a quota, its most urgent queue that could run and has nothing running."""
+        self._uploads: dict[str, int] = {}
+
+    def mark(self, queues: Collection[Queue], running: Container[Kind]) -> None:
+        """Set ``lacks_leases`` and ``may_take_leases``."""
+        for queue in queues:
+            lacking = queue.members - leases_left(self._tables, submitter := queue.key.shape.submitter)
+            queue.lacks_leases = lacking > 0 and lacking > self._count_uploads(submitter)
+        if not self._tables.shares:
+            return
+        for queue in sorted(queues, key=lambda one: (-one.priority, one.since_log_ms, one.place)):
+            if queue.key.shape.submitter not in self._first and queue.kind not in running and self._may_be_first(queue):
+                self._first[queue.key.shape.submitter] = queue
+                queue.may_take_leases = queue.lacks_leases and self._may_free_leases(queue, queues)
+
+    def _may_be_first(self, queue: Queue) -> bool:
+        is_self_play = bool(queue.key.source) and not queue.is_loop_step
+        if queue.is_throttled or (is_self_play and not is_late(queue, self._fleet.log_ms)):
+            return False
+        workers = self._fleet.kinds.capacity.places(self._tables, queue.key.shape).workers
+        return queue.members <= min(self._quota_of(queue) or 0, len(workers))
+
+    def _may_free_leases(self, queue: Queue, queues: Collection[Queue]) -> bool:
+        submitter = queue.key.shape.submitter
+        own = (one for one in queues if one.key.shape.submitter == submitter)
+        is_urgent = all(queue.priority > one.priority for one in own if one.kind.length is Length.ENGINE)
+        if queue.kind.length is Length.ENGINE or not (is_urgent or is_late(queue, self._fleet.log_ms)):
+            return False
+        return leases_left(self._tables, submitter) + self.count_engines(submitter) >= queue.members
+
+    def _quota_of(self, queue: Queue) -> int | None:
+        return share_of(self._tables, queue.key.shape.submitter, "leases") if self._tables.shares else None
+
+    def left(self, queue: Queue, *, is_reserved: bool = False) -> int:
+        """Return how many more leases the queue may get now."""
+        submitter = queue.key.shape.submitter
+        if self._quota_of(queue) is None:
+            return leases_left(self._tables, submitter)
+        if is_reserved:
+            earlier = [one for one in self._about_to_start(submitter) if one.priority > queue.priority]
+        else:
+            earlier = self.earlier_than(queue)
+        return self._free(submitter) - sum(one.members for one in earlier)
+
+    def lacking(self, queue: Queue, *, is_reserved: bool = False) -> int:
+        """Return how many leases the queue's first item lacks once the decided stops and short uploads are over."""
+        submitter = queue.key.shape.submitter
+        if self._quota_of(queue) is None:
+            return 0
+        earlier = self._about_to_start(submitter) if is_reserved else self.earlier_than(queue)
+        lacking = queue.members + sum(one.members for one in earlier) - self._free(submitter)
+        if lacking <= 0:
+            return 0
+        return max(0, lacking - self._count_stopping(submitter) - self._count_uploads(submitter))
+
+    def earlier_than(self, queue: Queue) -> list[Queue]:
+        """Return the queue of each item for which leases are kept from this one.
+
+        A freed lease would otherwise always go to the work that fits the place where it was freed.
+        """
+        submitter = queue.key.shape.submitter
+        earlier = [
+            other
+            for other, reservation in self._holds
+            if other.key.shape.submitter == submitter and not (reservation.awaits and other.priority < queue.priority)
+        ]
+        first = self._first.get(submitter, queue)
+        if first is not queue and not self._shares.is_running(first):
+            is_peer = first.priority == queue.priority or (queue.key.source and not queue.is_loop_step)
+            if first.priority > queue.priority or (is_peer and is_late(first, self._fleet.log_ms)):
+                earlier.append(first)
+        return earlier
+
+    def count_engines(self, submitter: str) -> int:
+        return sum(self._shares.engines[resource, submitter] for resource in (GPU, CPU))
+
+    def playing_engines(self, submitter: str) -> Iterator[tuple[Worker, Occupant]]:
+        """Yield the submitter's engines that no reservation stops, on the workers whose engines have reported."""
+        stops = self._decided_stops()
+        for name in dict.fromkeys(report.node_id for report in self._fleet.contacts.engines.values()):
+            for one in (worker := self._fleet[name]).running:
+                if one.length is Length.ENGINE and one.account[1] == submitter and one.token not in stops:
+                    yield worker, one
+
+    def _free(self, submitter: str) -> int:
+        return leases_left(self._tables, submitter) - self._taken[submitter]
+
+    def _about_to_start(self, submitter: str) -> list[Queue]:
+        return [one for one, held in self._holds if one.key.shape.submitter == submitter and not held.awaits]
+
+    def _decided_stops(self) -> set[int]:
+        told = {token for token, report in self._fleet.contacts.engines.items() if report.stops_for}
+        return told.union(*(hold.reservation.stops for hold in self._holds))
+
+    def _count_stopping(self, submitter: str) -> int:
+        held = (name for _, reservation in self._holds if reservation.stops for name in reservation.workers)
+        return sum(item.spec.submitter == submitter for item in self._fleet.items_with(self._decided_stops(), held))
+
+    def _count_uploads(self, submitter: str) -> int:
+        if submitter not in self._uploads:
+            has_any = self._tables.indexes.leased_of.get(submitter, 0) > count_running(self._tables, submitter)
+            contacts, log_ms = self._fleet.contacts, self._fleet.log_ms
+            items = (self._tables.item(one.work_id) for one in (contacts.exits.values() if has_any else ()))
+            own = (item for item in items if item is not None and item.is_leased and item.spec.submitter == submitter)
+            self._uploads[submitter] = sum(contacts.has_just_exited(item.exited_token, log_ms) for item in own)
+        return self._uploads[submitter]

@@ -1,0 +1,197 @@
+"""Chooses the workers of a reservation: for a new one, and at each review. ``plan.py`` decides who may have one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final
+
+from ringraft.scheduling.preemption import Opening, RoomSearch
+from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.room import Length
+from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.workers import Worker
+from ringraft.state.queue.storage.indexes import seq_at
+from ringraft.state.records import SEQS_PER_ENTRY, Reservation
+
+QUEUES_MAX: Final = 24
+"""A pass orders this many queues that can start, and as many that cannot: those of the accounts that hold least."""
+COMPARED_MAX: Final = 12
+"""A review compares a waiting reservation with this many other workers. Later reviews go on with the next."""
+GANG_CHOICE: Final = 4
+"""A gang first compares this many of the emptiest workers for each member. Later passes find better ones."""
+RESERVATIONS_MAX: Final = 256
+CLAIM_MS_MAX: Final = 30_000
+"""A reserved worker that has room must claim within this time. For a gang it is the item's ``gang.timeout_s``."""
+SAVE_MS_MAX: Final = 600_000
+"""The same after a stop. A preempted job has lost its lease, but keeps its slot until its checkpoint is stored."""
+STAY_MS_MIN: Final = 10_000
+
+
+class Reserver:
+    def __init__(self, snapshot: Snapshot, claimer: Worker | None, asking: str | None) -> None:
+        self._snapshot, self._claimer, self._asking = snapshot, claimer, asking
+        self.searched = 0
+        """How many workers it has looked at."""
+        self.timed_out: list[Reservation] = []
+        self.absent: set[str] = set()
+        """The workers that did not claim what was reserved on them."""
+
+    def on(self, worker: Worker, queue: Queue, *, has_turn: bool = False) -> Reservation | None:
+        """Choose this worker and a gang's others, unless the item can have room by cheaper stops elsewhere."""
+        search = RoomSearch(self._snapshot, queue, has_turn=has_turn)
+        if search.lacking_leases >= queue.members and (queue.awaiting or not queue.may_take_leases):
+            return None
+        if (here := search.on(worker)) is None:
+            return None
+        openings = [here]
+        if queue.members > 1:
+            others = (search.on(other) for other in self._members_for(queue) if other is not worker)
+            openings += islice(filter(None, others), GANG_CHOICE * queue.members)
+        elif here.stops:
+            openings += self._ready_openings(RoomSearch(self._snapshot, queue))
+        openings.sort(key=lambda one: (one.awaits, one.age_ms, _by_cost(one)))
+        return self._reservation(search, openings)
+
+    def _members_for(self, gang: Queue) -> Iterator[Worker]:
+        """A gang has had its turn only against the work for the claiming worker. Other work may go before it."""
+        snapshot, claimer = self._snapshot, self._claimer
+        others = (one for one in snapshot.queues.values() if one.count > 0 and claimer and not claimer.asks_for(one))
+        earlier = [queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue]
+        earlier = [queue for queue in earlier if snapshot.quotas.left(queue) > 0 and queue.members == 1]
+        for worker in sorted(snapshot.candidates_for(gang), key=lambda one: (-one.gpus_within_reach(), one.used_slots)):
+            if worker.suits(gang) and not any(worker.suits(one) and worker.would_delay(gang, one) for one in earlier):
+                yield worker
+
+    def by_stops(self, queue: Queue) -> Reservation | None:
+        """Return a reservation that needs no waiting, wherever that costs least."""
+        search = RoomSearch(self._snapshot, queue)
+        reservation = self._reservation(search, self._ready_openings(search))
+        return None if reservation is None or reservation.awaits else reservation
+
+    def renewed(self, queue: Queue, before: Reservation, *, search_number: int | None) -> Reservation | None:
+        """Return the reservation on the best workers that it may have now; None if there are too few.
+
+        With a ``search_number``, which counts its reviews, one that waits is compared with further workers.
+        """
+        snapshot = self._snapshot
+        search, absent = RoomSearch(snapshot, queue, before), self._absent_from(queue, before)
+        own = [one for name in before.workers if name not in absent and (one := search.on(snapshot.fleet[name]))]
+
+        # Nobody knows when a job ends. So a reservation moves to a worker whose jobs all began long after it was made.
+        # Each stay is longer than all earlier ones together, so one of them outlasts the jobs.
+        stay_ms = snapshot.log_ms - before.since_log_ms
+        young_ms = stay_ms // 4 if stay_ms > max(STAY_MS_MIN, before.since_log_ms - before.first_log_ms) else 0
+        others = [] if self._claimer is None else [self._claimer]
+        if len(own) < queue.members:
+            others = snapshot.candidates_for(queue, self._asking)
+        elif search_number is not None and any(one.awaits for one in own):
+            others = [one for one in self._next_candidates(queue, search_number) if search.is_promising(one, young_ms)]
+        new = self._search(search, [worker for worker in others if worker.name not in before.workers])
+        new = [one for one in new if not one.awaits or all(hold.reservation.awaits for hold in one.worker.holds)]
+        if len(own) == queue.members:
+            new = [one for one in new if not self.earlier_on(one.worker, queue, before)]
+
+        def preference(opening: Opening) -> tuple[object, ...]:
+            is_own = opening.worker.name in before.workers
+            if not opening.awaits:
+                return 0, not (is_own and before.is_stopping), *_by_cost(opening), not is_own
+            if is_own:
+                return (3 if opening.age_ms >= stay_ms else 1), opening.age_ms
+            return (2 if opening.age_ms < young_ms else 4), opening.awaits, opening.age_ms
+
+        return self._reservation(search, sorted((*own, *new), key=preference))
+
+    def _next_candidates(self, queue: Queue, search_number: int) -> list[Worker]:
+        names = self._snapshot.candidate_names(queue, self._asking)
+        if len(names) > COMPARED_MAX:
+            first = search_number * COMPARED_MAX % len(names)
+            names = [*filter(None, [self._asking]), *(names + names)[first : first + COMPARED_MAX]]
+        return [self._snapshot.fleet[name] for name in dict.fromkeys(names)]
+
+    def _absent_from(self, queue: Queue, reservation: Reservation) -> set[str]:
+        """Return the reserved workers that have had room for too long without claiming the item."""
+        snapshot, limit_ms = self._snapshot, CLAIM_MS_MAX
+        if queue.key.shape.gang_size:
+            limit_ms = snapshot.tables.items[queue.first_id].spec.new.gang_timeout_ms
+        if reservation.is_stopping:
+            limit_ms = max(limit_ms, SAVE_MS_MAX)
+        if reservation.free_log_ms is None or snapshot.log_ms - reservation.free_log_ms < limit_ms:
+            return set()
+        absent = {name for name in reservation.workers if _is_silent(snapshot.fleet[name], queue)}
+        if absent:
+            self.absent |= absent
+            self.timed_out.append(reservation)
+        return absent
+
+    def earlier_on(self, worker: Worker, queue: Queue, reservation: Reservation) -> list[Queue]:
+        """Return the queues that go before a reserved item on another worker, because its own are of no use to them."""
+        snapshot, own = self._snapshot, [self._snapshot.fleet[name] for name in reservation.workers]
+        waiting = (one for one in snapshot.queues.values() if one.count > 0 and one is not queue)
+        bound = (one for one in islice(waiting, QUEUES_MAX) if not any(other.suits(one) for other in own))
+        delayed = (one for one in bound if worker.suits(one) and worker.would_delay(queue, one))
+        return [one for one in delayed if snapshot.quotas.left(one) > 0 and snapshot.shares.first([queue, one]) is one]
+
+    def _search(self, search: RoomSearch, workers: Sequence[Worker]) -> list[Opening]:
+        self.searched += len(workers)
+        return [one for worker in workers if worker.name not in self.absent and (one := search.on(worker))]
+
+    def _ready_openings(self, search: RoomSearch) -> list[Opening]:
+        """Return the openings that need no waiting, the cheapest first."""
+        workers = list(filter(search.is_promising, self._snapshot.candidates_for(search.queue, self._asking)))
+        return sorted((one for one in self._search(search, workers) if not one.awaits), key=_by_cost)
+
+    def _reservation(self, search: RoomSearch, openings: Sequence[Opening]) -> Reservation | None:
+        """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""
+        snapshot, queue, before = self._snapshot, search.queue, search.reservation
+        log_ms, chosen = snapshot.log_ms, openings[: queue.members]
+        if len(chosen) < queue.members or len(snapshot.holds) >= RESERVATIONS_MAX:
+            return None
+        workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
+        victims = [one for opening in chosen for one in opening.stops]
+        if (for_leases := search.lease_stops(victims)) is None:
+            if before is None and queue.members > 1 and snapshot.quotas.earlier_than(queue):
+                return None
+            awaits = int(Length.JOB)
+        if before is None:
+            # Its time is its place in the order of reservations, so no two have the same.
+            first_log_ms = max([log_ms, *(hold.reservation.first_log_ms + 1 for hold in snapshot.holds)])
+            before = Reservation(queue.key, "", workers, first_log_ms, first_log_ms)
+        has_moved = any(one.awaits and one.worker.name not in before.workers for one in chosen)
+        after = Reservation(queue.key, "", workers, before.first_log_ms, log_ms if has_moved else before.since_log_ms)
+        if awaits:
+            return after._replace(awaits=awaits)
+
+        stops = {one.token for one in (*victims, *(for_leases or ()))}
+        stops |= {item.grant.token for item in snapshot.victims_of(before) if item.grant and snapshot.is_exiting(item)}
+        is_stopping = before.is_stopping and not set(workers).isdisjoint(before.workers)
+        # Nothing is stopped while a free worker that the item needs may be gone.
+        free = (one.worker for one in chosen if not one.stops)
+        is_in_doubt = not is_stopping and any(_is_silent(worker, queue) for worker in free)
+        after = after._replace(stops=() if is_in_doubt else tuple(sorted(stops)), is_stopping=is_stopping)
+        has_room = all(one.worker.room.fits(queue.kind.demand) for one in chosen)
+        if not is_in_doubt and (stops or not has_room or snapshot.quotas.left(queue, is_reserved=True) < queue.members):
+            return after
+        is_timed = before.free_log_ms is not None and workers == before.workers
+        return after._replace(free_log_ms=before.free_log_ms if is_timed else log_ms)
+
+
+def _by_cost(opening: Opening) -> tuple[object, ...]:
+    return (
+        opening.lacks_lease and bool(opening.stops),
+        opening.cost,
+        opening.worker.open_claim is None and not opening.stops,
+    )
+
+
+def _is_silent(worker: Worker, queue: Queue) -> bool:
+    return worker.room.fits(queue.kind.demand) and not has_asked_since(worker, queue)
+
+
+def has_asked_since(worker: Worker, queue: Queue) -> bool:
+    """Return whether the worker asks for such work, and for a gang since that was added. It may otherwise be gone."""
+    if worker.open_claim is None or not worker.asks_for(queue):
+        return False
+    if not queue.key.shape.gang_size:
+        return True
+    return worker.open_claim.entry_index >= seq_at(queue.place) // SEQS_PER_ENTRY

@@ -1,0 +1,62 @@
+"""Finds the queues that their submitters' other work could starve.
+
+That work can use up the share in places that are of no use to them, such as other GPU models or leftover GPUs.
+``shares.py`` lets such a queue go first once it has been passed over for long.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
+from itertools import islice
+from typing import Final
+
+from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.room import Length
+from ringraft.scheduling.shares import FIRST_PATIENCE_MS, is_late
+from ringraft.scheduling.workers import Fleet
+from ringraft.state.matching import Need, need_of
+from ringraft.state.records import ShapeKey
+
+SIBLINGS_MAX: Final = 24
+"""The queues among which a pass looks for an earlier item of the same account."""
+
+
+def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[ShapeKey]) -> None:
+    """Set ``is_restricted``, ``is_confined`` and ``is_behind_own``. ``shapes`` are those that run or wait."""
+    tables, capacity, log_ms = fleet.tables, fleet.kinds.capacity, fleet.log_ms
+    for queue in queues:
+        queue.is_restricted = queue.members > 1
+    marked = [
+        one for one in queues if log_ms - one.since_log_ms > FIRST_PATIENCE_MS or one.kind.length is Length.ENGINE
+    ]
+    submitters = {queue.key.shape.submitter for queue in marked}
+    workers: defaultdict[tuple[str, bool], set[str]] = defaultdict(set)
+    least: dict[str, Need] = {}
+    most_gpus = Counter[str]()
+    for shape in dict.fromkeys(one for one in shapes if one.submitter in submitters):
+        need, places = need_of(tables.requirements_of(shape)), capacity.places(tables, shape)
+        workers[shape.submitter, need.gpus > 0].update(places.workers)
+        most_gpus[shape.submitter] = max(most_gpus[shape.submitter], places.gpus)
+        least[shape.submitter] = Need(*map(min, need, least.get(shape.submitter, need)))
+    for queue in marked:
+        shape, places = queue.key.shape, capacity.places(tables, queue.key.shape)
+        own, other = need_of(queue.kind.demand.requirements), least[shape.submitter]
+        needs_more = own.cpus > other.cpus or own.memory > other.memory or own.gpus > other.gpus == 0
+        needs_more |= shape.work_type in fleet.limited_types
+        queue.is_confined = len(places.workers) < len(workers[shape.submitter, own.gpus > 0])
+        queue.is_confined |= 0 < places.gpus < most_gpus[shape.submitter]
+        queue.is_confined |= needs_more and not queue.key.source
+        queue.is_restricted |= queue.is_confined or ((needs_more or own.gpus > other.gpus) and is_late(queue, log_ms))
+        queue.is_behind_own = not queue.key.source and _is_behind_own(fleet, queue, queues)
+
+
+def _is_behind_own(fleet: Fleet, queue: Queue, queues: Iterable[Queue]) -> bool:
+    own = fleet.kinds.capacity.places(fleet.tables, queue.key.shape)
+    for other in islice(queues, SIBLINGS_MAX):
+        if other.place < queue.place and other.kind.account == queue.kind.account and not other.lacks_leases:
+            places = fleet.kinds.capacity.places(fleet.tables, other.key.shape)
+            can_run = len(places.workers) >= other.members
+            if can_run and places.gpus >= own.gpus and set(own.workers) <= set(places.workers):
+                return True
+    return False
