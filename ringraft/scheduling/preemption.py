@@ -142,7 +142,7 @@ class RoomSearch:
         if own is None and worker.is_kept_from(self.queue):
             return None
         if holds := worker.blocking_holds(self.queue, own):
-            return self._by_preemption(worker, holds) or self._behind(worker, holds)
+            return self._behind(worker, holds)
         if own is None:
             return self._opening(worker, None) or (self._opening(worker, 0) if self._has_turn else None)
         # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
@@ -162,19 +162,6 @@ class RoomSearch:
             return None
         age_ms = self._snapshot.log_ms - holds[0].reservation.first_log_ms
         return Opening(worker, opening.room, awaits=int(Length.JOB), age_ms=age_ms, is_behind=True)
-
-    def _by_preemption(self, worker: Worker, holds: Sequence[Hold]) -> Opening | None:
-        """Return an opening on a worker that is reserved for less urgent work, which may not preempt the jobs there.
-
-        That work still starts, because it waits for a preempted job, which cannot come back before it.
-        """
-        waiting = (hold.queue for hold in holds if not hold.queue.key.campaign)
-        if self._preempts_up_to < 0 or any(queue.priority >= self.queue.priority for queue in waiting):
-            return None
-        opening = self._opening(worker, None)
-        jobs = [one for one in (opening.stops if opening else ()) if one.length is not Length.ENGINE]
-        is_awaited = any(one.demand.has_gpu for one in jobs) or not any(one.queue.kind.demand.has_gpu for one in holds)
-        return opening if jobs and is_awaited else None
 
     def _opening(self, worker: Worker, backfill_since_ms: int | None) -> Opening | None:
         """``backfill_since_ms`` is set on a held worker: engines that have started since may be stopped in any case."""

@@ -29,6 +29,8 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     queue = snapshot.queues.get(QueueKey(item.spec.shape, source_of(item.spec))) if item.is_ready else None
     if queue is None:
         return Standing({}, "every suitable worker that is up has too few free resources for it", ())
+    if _is_being_granted(snapshot, queue, item):
+        return Standing({}, "a worker is claiming it", ())
     only_worker, queue.only_worker = queue.only_worker, None
     suitable = snapshot.workers_for(queue)
     queue.only_worker = only_worker
@@ -40,7 +42,9 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
         rejections = {worker.name: BUSY for worker in suitable if worker.room.slots <= 0} | rejections
     own = class_of_shape(queue.key.shape)
     earlier = (class_of_shape(other.key.shape) for other in _earlier_queues(snapshot, queue))
-    has_turn = len(suitable) >= queue.members and not queue.lacks_leases
+    # While a worker is reserved for its submitter, the order says nothing about what follows.
+    held_for = {hold.queue.key.shape.submitter for worker in suitable for hold in worker.holds}
+    has_turn = len(suitable) >= queue.members and not queue.lacks_leases and own.submitter not in held_for
     ahead = tuple(key for key in dict.fromkeys(earlier) if key != own and (has_turn or key.submitter == own.submitter))
     why = why_waits(snapshot, queue, item.spec.work_id)
     if queue.kind.account[0] == GPU and not queue.kind.demand.has_gpu:
@@ -48,6 +52,13 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     if item.spec.retries is not None and item.spec.retries.avoided:
         why = f"it waits for {_wanted_worker(snapshot, item)}: {why}"
     return Standing(rejections, why, ahead, _next_lease(snapshot, queue))
+
+
+def _is_being_granted(snapshot: Snapshot, queue: Queue, item: Item) -> bool:
+    """Return whether a claim with the item is on its way through the log."""
+    count = sum(proposal.counts[queue.key] for proposal in snapshot.memory.proposals)
+    first = islice(snapshot.tables.indexes.ready_of(queue.key.shape, queue.key.source), count)
+    return any(work_id == item.spec.id for _, work_id in first)
 
 
 def _next_lease(snapshot: Snapshot, queue: Queue) -> str:

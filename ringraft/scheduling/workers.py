@@ -334,13 +334,25 @@ class Worker:
         return [hold for hold in self.holds_before(own) if hold.reservation.awaits and not self._may_pass(queue, hold)]
 
     def _may_pass(self, queue: Queue, hold: Hold) -> bool:
-        """It may if it should end before the awaited work (*backfill*), or has the same owner and a higher priority."""
+        """It may if it should end before the awaited work (*backfill*), or is more urgent."""
         large, reservation = hold
         if large is queue:
             return False
-        if queue.outranks_own(large):
+        if queue.outranks_own(large) or self._outranks_awaited_job(queue, large):
             return True
         return queue.kind.length < reservation.awaits or not self.would_delay(queue, large)
+
+    def _outranks_awaited_job(self, urgent: Queue, large: Queue) -> bool:
+        """With preemption, urgent work passes while a job runs that is below it by the margin.
+
+        The large item still starts, because no such job can come back before it.
+        """
+        margin = self._tables.limits.preempt_margin
+        if not margin or not urgent.first_id or (urgent.priority <= large.priority and not large.key.campaign):
+            return False
+        jobs = (one for one in self.running if one.length is Length.JOB and one.item is not None)
+        awaited = (one.item for one in jobs if one.demand.has_gpu or not large.kind.demand.has_gpu)
+        return any(item is not None and item.priority <= urgent.priority - margin for item in awaited)
 
     def would_delay(self, small: Queue, large: Queue) -> bool:
         """Return whether one queue's first item would make that of another start later here."""

@@ -546,6 +546,30 @@ def test_urgent_jobs_take_no_turn_in_the_name_of_a_job_that_they_would_preempt()
     assert "alice" not in run.leader.why(next(name for name, work in run.waiting.items() if work == urgent))
 
 
+@pytest.mark.parametrize("loops", [(), [replace(ENGINES[0], from_ms=2)]], ids=["idle GPUs", "engines"])
+def test_with_preemption_urgent_jobs_pass_a_reservation_until_its_last_job_ends(loops):
+    low, large = Jobs("alice", 3 * HOUR_MS, priority=30, count=1), job("bob", 4, priority=70, from_ms=1)
+    urgent = Jobs("carol", 20 * MINUTE_MS, priority=95, from_ms=HOUR_MS)
+    starts = played([FOUR], [low, urgent, large], loops, preempt_margin=20).history.starts
+    first = {lease.work: lease for lease in reversed(starts)}
+    assert first[urgent].start_ms <= 70 * MINUTE_MS and first[large].start_ms < first[low].end_ms + 40 * MINUTE_MS
+
+
+def test_the_reason_of_an_item_that_a_claim_is_getting_names_no_rival():
+    leader = played([ONE], [long_job("alice"), job("bob"), job("alice")], hours=2).leader
+    [running] = map(leader.tables.item, leader.tables.indexes.leases["w1"])
+    leader.do(ops.Complete(running.spec.id, running.grant.token))
+    [(key, _)] = leader.scheduler.choose(leader.tables, ops.Claim("w1", None, 1, None, None), leader.now_ms).picks
+    [(_, work_id)] = leader.tables.indexes.ready_of(key.shape, key.source)
+    assert key.shape.submitter == "bob" and leader.why(work_id).startswith("it is next")
+
+
+def test_no_other_submitter_is_said_to_go_first_while_the_worker_is_reserved_for_ones_own():
+    jobs = [long_job("alice"), job("bob", 4, from_ms=1), job("bob", 2, priority=50)]
+    reason = why(played([FOUR], jobs, [replace(ENGINES[0], from_ms=2)], hours=2))
+    assert "is reserved for job-" in reason and "admin" not in reason
+
+
 def test_cpu_jobs_leave_the_slots_that_engines_need_after_a_large_job():
     run = played(
         [Machine(4, slots=6, cpus=16)], [Jobs("alice", DAY_MS, 0, from_ms=1), job("bob", 4)], ENGINES, hours=1.6
