@@ -6,22 +6,24 @@ last place between two stages, because it has nothing in the queue then, and a j
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
 from ringraft.scheduling import setups
 from ringraft.scheduling.capacity import demand_of
 from ringraft.scheduling.preemption import RoomSearch
-from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.queues import Queue, plays_in_rounds
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
+from ringraft.state.training.campaigns import shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.placement import trainer_for, trainer_of_item
-from ringraft.state.training.timings import STAGES
+from ringraft.state.training.timings import SELFPLAY, STAGES
 
 UNREADY_MS_MAX: Final = 30_000
 """The wait for a trainer that has room and does not claim, or that runs something long."""
@@ -29,6 +31,8 @@ WAIT_MS_MAX: Final = 1_800_000
 """The longest wait for a busy trainer. That is three times as long as a campaign's item takes by default."""
 UPLOAD_MS_MAX: Final = 600_000
 """A loop keeps its last place for this long while it uploads a stage's files, and otherwise for ``GAP_MS``."""
+ENDING_MS_MAX: Final = 180_000
+"""The room for a training is kept this long after a self-play item's end: an engine's default report and grace."""
 
 
 def bind_trainings(snapshot: Snapshot) -> dict[QueueKey, int]:
@@ -88,7 +92,34 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
         places[loop_id] = place._replace(left_log_ms=left_log_ms, until_log_ms=until_log_ms)
         if log_ms < until_log_ms and _is_between_stages(snapshot, loop_id, place.worker):
             snapshot.fleet.kept[place.worker] = loop_id, place.demand
+    for loop_id, place in places.items():
+        places[loop_id] = _keep_for_training(snapshot, loop_id, place, known.get(loop_id))
     return places
+
+
+def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace | None) -> LoopPlace:
+    """Keep the training's room while an endless loop's self-play ends for it. It is due only with the last games."""
+    tables, loop = snapshot.tables, snapshot.tables.loops.get(loop_id)
+    if loop is None or loop.order is None or loop.state != ACTIVE or not plays_in_rounds(tables, loop_id):
+        return place
+    running = Counter[str]()
+    for (shape, source), count in tables.indexes.running.items():
+        running[shape.work_type] += count if source == loop_id else 0
+    place = place._replace(playing=running[SELFPLAY], ending_log_ms=None)
+    if before is None or running.total() > place.playing or any(key.source == loop_id for key in snapshot.queues):
+        return place
+    ending_log_ms = snapshot.log_ms if place.playing < before.playing else before.ending_log_ms
+    if ending_log_ms is None or snapshot.log_ms - ending_log_ms >= ENDING_MS_MAX:
+        return place
+    shape = shape_of(tables, loop.order.train)
+    demand, able = demand_of(tables, shape), snapshot.memory.capacity.places(tables, shape).workers
+    for name in (trainer_for(tables, loop.key, shape), place.worker):
+        if demand.has_gpu and name in able and snapshot.fleet[name].room_for_loop(loop_id).fits(demand):
+            if snapshot.fleet.kept.get(place.worker) == (loop_id, place.demand):
+                del snapshot.fleet.kept[place.worker]
+            snapshot.fleet.kept[name] = loop_id, demand
+            break
+    return place._replace(ending_log_ms=ending_log_ms)
 
 
 def _is_between_stages(snapshot: Snapshot, loop_id: str, worker: str) -> bool:

@@ -72,7 +72,8 @@ def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
         return ""
     if queue.may_take_leases or queue.served:
         return "its submitter's engines give up theirs once it has room; wait"
-    return "its submitter's engines give up theirs for its share, for a higher priority, or after an hour; wait"
+    for_share = "for its share, " if queue.kind.account[0] == GPU or snapshot.shares.engines[CPU, submitter] > 0 else ""
+    return f"its submitter's engines give up theirs {for_share}for a higher priority, or after an hour; wait"
 
 
 def _rejection(snapshot: Snapshot, queue: Queue, worker: Worker) -> str | None:

@@ -41,6 +41,9 @@ class LoopPlace(NamedTuple):
     demand: Demand
     left_log_ms: int | None = None
     until_log_ms: int | None = None
+    playing: int = 0
+    ending_log_ms: int | None = None
+    """How many items of self-play run, and when one last ended while the loop wanted no more."""
 
 
 @dataclass(slots=True)

@@ -314,7 +314,12 @@ class Worker:
         (loop_id, kept), demand = self._fleet.kept[self.name], queue.kind.demand
         if queue.key.source == loop_id:
             return False
-        return self.room.fits(kept) and self.room.fits(demand) and self.room.would_delay(demand, kept)
+        room = self.room_for_loop(loop_id)
+        return room.fits(kept) and self.room.fits(demand) and room.would_delay(demand, kept)
+
+    def room_for_loop(self, loop_id: str) -> Room:
+        """Return what is free once the loop's items have ended."""
+        return self.room.without(one for one in self.running if one.account[-1] == loop_id)
 
     def would_crowd_engines(self, queue: Queue) -> bool:
         """Return whether a job without GPUs fits only because larger items have the engines' GPUs for now."""

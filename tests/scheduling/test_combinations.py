@@ -325,7 +325,7 @@ def test_a_gang_that_can_never_start_is_not_told_to_wait_for_others():
 
 def test_the_reason_says_when_engines_give_up_their_leases():
     run = played([TWO, TWO], [job("admin", 0, priority=50)], ENGINES, quota("", 2), hours=1.5)
-    assert "or after an hour" in why(run)
+    assert "give up theirs for a higher priority, or after an hour" in why(run)
 
 
 def test_a_loop_is_not_promised_the_next_room_while_jobs_take_it():
@@ -568,6 +568,15 @@ def test_no_other_submitter_is_said_to_go_first_while_the_worker_is_reserved_for
     jobs = [long_job("alice"), job("bob", 4, from_ms=1), job("bob", 2, priority=50)]
     reason = why(played([FOUR], jobs, [replace(ENGINES[0], from_ms=2)], hours=2))
     assert "is reserved for job-" in reason and "admin" not in reason
+
+
+@pytest.mark.parametrize("upload_ms", [0, 10_000])
+def test_the_engines_of_a_loop_without_lag_leave_their_gpus_to_its_training(upload_ms):
+    loop = replace(ENGINES[0], max_lag=0, training_gpus=2, generation_ms=HOUR_MS)
+    jobs = [Jobs("carol", DAY_MS, count=9)]
+    history = played([FOUR], jobs, [loop], hours=1, report_ms=MINUTE_MS, exit_ms=5000, upload_ms=upload_ms).history
+    assert any(lease.work_type == "training" for lease in history.starts)
+    assert sum(lease.owner == "carol" for lease in history.starts) == 2
 
 
 def test_cpu_jobs_leave_the_slots_that_engines_need_after_a_large_job():
