@@ -565,7 +565,7 @@ def test_the_reason_of_an_item_that_a_claim_is_getting_names_no_rival():
 
 
 def test_no_other_submitter_is_said_to_go_first_while_the_worker_is_reserved_for_ones_own():
-    jobs = [long_job("alice"), job("bob", 4, from_ms=1), job("bob", 2, priority=50)]
+    jobs = [long_job("alice"), job("bob", 4), job("bob", 2, priority=50, from_ms=HOUR_MS + 1)]
     reason = why(played([FOUR], jobs, [replace(ENGINES[0], from_ms=2)], hours=2))
     assert "is reserved for job-" in reason and "admin" not in reason
 
