@@ -21,7 +21,6 @@ GAP_RUNS_MAX: Final = 11
 """The same for work that has had its turns, and may first have to make up for them."""
 ENGINE_LOSS_MAX: Final = 0.1
 FOR_OTHER_WORK: Final = "its slot goes to "
-SOON: Final = ("it gets room when", "for it, and it starts at", "for it: it takes the place")
 
 
 class Promise(StrEnum):
@@ -297,7 +296,8 @@ class Checker:
             if jobs.count != 1 and not is_due:
                 continue
             why = run.leader.why(work_id)
-            if any(promise in why for promise in SOON):
+            is_about_another = "whose turn it is" in why or "which goes first" in why
+            if ("next claim" in why and not is_about_another) or "for it: it takes the place" in why:
                 self._announced_ms.setdefault(work_id, run.now_ms)
             since_ms = self._announced_ms.get(work_id, run.now_ms)
             if not run.history.disturbances_ms:
