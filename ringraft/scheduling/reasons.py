@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -45,6 +46,7 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     # While a worker is reserved for its submitter, the order says nothing about what follows.
     held_for = {hold.queue.key.shape.submitter for worker in suitable for hold in worker.holds}
     has_turn = len(suitable) >= queue.members and not queue.lacks_leases and own.submitter not in held_for
+    has_turn = has_turn and not _is_about_to_preempt(snapshot, queue, item.spec.work_id, suitable)
     ahead = tuple(key for key in dict.fromkeys(earlier) if key != own and (has_turn or key.submitter == own.submitter))
     why = why_waits(snapshot, queue, item.spec.work_id)
     if queue.kind.account[0] == GPU and not queue.kind.demand.has_gpu:
@@ -155,6 +157,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
 def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Iterable[Opening]) -> str:
     """Explain the wait of an item from which no quota or reservation keeps a worker."""
     workers = snapshot.workers_for(queue)
+    if _is_about_to_preempt(snapshot, queue, work_id, workers):
+        return f"it preempts less urgent jobs once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
     for other in _rival_queues(snapshot, queue):
         is_alike = other.kind.account[:KIND] == queue.kind.account[:KIND] and other.key.source != queue.key.source
         if (
@@ -201,6 +205,16 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
 
 def _fits_without_engines(queue: Queue, worker: Worker) -> bool:
     return worker.room.without(one for one in worker.running if one.length is Length.ENGINE).fits(queue.kind.demand)
+
+
+def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str, workers: Iterable[Worker]) -> bool:
+    if not snapshot.tables.limits.preempt_margin or work_id != queue.first_id:
+        return False
+    later = copy.copy(snapshot)
+    later.wall_ms += PREEMPT_AFTER_MS
+    openings = map(RoomSearch(later, queue).on, workers)
+    ready = [one for one in openings if one is not None and not one.awaits]
+    return len(ready) >= queue.members and any(one.cost.priority >= 0 for one in ready)
 
 
 def _about_preemption(snapshot: Snapshot, work_id: str, workers: Iterable[Worker]) -> str:

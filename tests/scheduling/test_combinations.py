@@ -579,6 +579,12 @@ def test_the_engines_of_a_loop_without_lag_leave_their_gpus_to_its_training(uplo
     assert sum(lease.owner == "carol" for lease in history.starts) == 2
 
 
+def test_the_reason_says_that_a_new_item_is_about_to_preempt():
+    jobs = [long_job("bob", priority=30, has_checkpoints=True), job("eve", from_ms=1, priority=30), job("bob")]
+    run = played([ONE], jobs, hours=1.001, preempt_margin=20)
+    assert why(run) == "it preempts less urgent jobs once it has waited 10 s: wait"
+
+
 def test_cpu_jobs_leave_the_slots_that_engines_need_after_a_large_job():
     run = played(
         [Machine(4, slots=6, cpus=16)], [Jobs("alice", DAY_MS, 0, from_ms=1), job("bob", 4)], ENGINES, hours=1.6
