@@ -204,7 +204,10 @@ class Checker:
     # -- at any moment -----------------------------------------------------------------------------------------
 
     def _vain_starts(self) -> Iterator[str]:
-        """Nothing starts only to be stopped for work that was already waiting."""
+        """Nothing starts only to be stopped for work that was already waiting.
+
+        An engine may fill the wait of a larger job, however short that turns out to be.
+        """
         run, started = self.run, self.run.history.starts[self._starts_seen :]
         self._starts_seen += len(started)
         for lease in started:
@@ -216,7 +219,8 @@ class Checker:
         has_stopped = any(run.now_ms - stop.at_ms <= self._world.exit_ms for stop in run.history.stops[-1:])
         for lease in started if len(started) == 1 and not has_stopped and not self._is_disturbed(run.now_ms) else ():
             if (work_id := stops.get((lease.token,))) is not None and not self._is_new(work_id):
-                yield f"{lease.work_id} started on {lease.worker}, and is at once to stop for {work_id}"
+                if run.waiting[work_id].gpus <= lease.gpus:
+                    yield f"{lease.work_id} started on {lease.worker}, and is at once to stop for {work_id}"
             elif lease.end_ms == lease.start_ms and lease.is_resumed:
                 yield f"{lease.work_id} resumed on {lease.worker}, and was preempted at once"
 
