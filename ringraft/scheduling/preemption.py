@@ -12,16 +12,17 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.queues import Queue, leases_over_quota
-from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpus_of
+from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
 from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.speeds import ran_ms
 from ringraft.scheduling.usage import CPU, GPU, SOURCE, Account
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import need_of
 from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.reservations import has_checkpoint, is_preemptible
 from ringraft.state.queue.decide.restarts import may_restart
-from ringraft.state.records import SCHEDULER_SINCE, Reservation
+from ringraft.state.records import SCHEDULER_SINCE, Reservation, source_of
 
 PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
@@ -130,7 +131,31 @@ class RoomSearch:
         needed = gpus_of(self.queue.kind.demand.requirements)
         if self._preempts_up_to >= 0:
             return True
-        return not worker.blocking_holds(self.queue) and worker.gpus_within_reach(young_ms) + ROUNDING >= needed
+        if worker.gpus_within_reach + (young_ms and worker.young_gpus(young_ms)) + ROUNDING < needed:
+            return False
+        if not worker.holds:
+            return True
+        return (young_ms > 0 or worker.unpromised_gpus() + ROUNDING >= needed) and not worker.blocking_holds(self.queue)
+
+    def least_cost(self, worker: Worker) -> Cost:
+        """Return what the stops for a new reservation there would cost if it lacked only GPUs. That is quick."""
+        if self._preempts_up_to >= 0 or any(reservation.stops for _, reservation in worker.holds):
+            return Cost()
+        snapshot, prices = self._snapshot, []
+        lacking = gpus_of(self.queue.kind.demand.requirements) - gpu_count(worker.capabilities)
+        for item in worker.items:
+            assert item.grant is not None
+            if not snapshot.is_exiting(item):
+                kind, gpus = snapshot.kinds.of(item.spec.shape, source_of(item.spec)), gpus_of(item.held_requirements)
+                lacking += gpus
+                if kind.length is Length.ENGINE and (harm := self.harm_to(kind.account)) is not None:
+                    lost_ms = self._lost_ms(item.grant.token, ran_ms(item.grant, snapshot.log_ms), kind.account)
+                    prices.append((harm, lost_ms, gpus))
+        cost = Cost()
+        for harm, lost_ms, gpus in sorted(prices):
+            if lacking > ROUNDING:
+                cost, lacking = Cost(harm, -1, cost.lost_ms + min(gpus, lacking) * lost_ms), lacking - gpus
+        return cost
 
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
@@ -227,8 +252,10 @@ class RoomSearch:
         for worker, engine in snapshot.quotas.playing_engines(submitter):
             if (cost := self._cost(worker, engine, None)) is not None:
                 costs[engine] = cost
-            elif is_due and snapshot.log_ms - queue.since_log_ms >= self._lost_ms(engine):
-                costs[engine] = Cost(Harm.BELOW_SHARE, -1, engine.size * self._lost_ms(engine))
+            elif is_due:
+                lost_ms = self._lost_ms(engine.token, engine.age_ms, engine.account)
+                if snapshot.log_ms - queue.since_log_ms >= lost_ms:
+                    costs[engine] = Cost(Harm.BELOW_SHARE, -1, engine.size * lost_ms)
         return costs
 
     # -- what a stop costs -------------------------------------------------------------------------------------
@@ -264,15 +291,15 @@ class RoomSearch:
             ):
                 return None
             engine_harm = Harm.BELOW_SHARE
-        return Cost(engine_harm, -1, occupant.size * self._lost_ms(occupant))
+        return Cost(engine_harm, -1, occupant.size * self._lost_ms(occupant.token, occupant.age_ms, occupant.account))
 
-    def _lost_ms(self, engine: Occupant) -> int:
+    def _lost_ms(self, token: int, age_ms: int, account: Account) -> int:
         snapshot = self._snapshot
-        if (report := snapshot.memory.contacts.engines.get(engine.token)) is not None:
+        if (report := snapshot.memory.contacts.engines.get(token)) is not None:
             return report.warm_up_ms
-        if snapshot.log_ms - engine.age_ms < snapshot.memory.contacts.since_log_ms:
-            return snapshot.shares.warm_up_ms(engine.account)  # It has reported only to earlier leaders.
-        return max(1, engine.age_ms)
+        if snapshot.log_ms - age_ms < snapshot.memory.contacts.since_log_ms:
+            return snapshot.shares.warm_up_ms(account)  # It has reported only to earlier leaders.
+        return max(1, age_ms)
 
     def _is_larger_than(self, engine: Occupant) -> bool:
         """Only then can the engine have taken room that was freed for the item."""

@@ -59,7 +59,7 @@ class Reserver:
         others = (one for one in snapshot.queues.values() if one.count > 0 and claimer and not claimer.asks_for(one))
         earlier = [queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue]
         earlier = [queue for queue in earlier if snapshot.quotas.left(queue) > 0 and queue.members == 1]
-        for worker in sorted(snapshot.candidates_for(gang), key=lambda one: (-one.gpus_within_reach(), one.used_slots)):
+        for worker in sorted(snapshot.candidates_for(gang), key=lambda one: (-one.gpus_within_reach, one.used_slots)):
             if worker.suits(gang) and not any(worker.suits(one) and worker.would_delay(gang, one) for one in earlier):
                 yield worker
 
@@ -87,7 +87,9 @@ class Reserver:
             others = snapshot.candidates_for(queue, self._asking)
         elif search_number is not None and any(one.awaits for one in own):
             others = [one for one in self._next_candidates(queue, search_number) if search.is_promising(one, young_ms)]
-        new = self._search(search, [worker for worker in others if worker.name not in before.workers])
+        others = [worker for worker in others if worker.name not in before.workers]
+        self.searched += len(others)
+        new = [one for worker in others if worker.name not in self.absent and (one := search.on(worker))]
         new = [one for one in new if not one.awaits or all(hold.reservation.awaits for hold in one.worker.holds)]
         if len(own) == queue.members:
             new = [one for one in new if not self.earlier_on(one.worker, queue, before)]
@@ -132,14 +134,18 @@ class Reserver:
         delayed = (one for one in bound if worker.suits(one) and worker.would_delay(queue, one))
         return [one for one in delayed if snapshot.quotas.left(one) > 0 and snapshot.shares.first([queue, one]) is one]
 
-    def _search(self, search: RoomSearch, workers: Sequence[Worker]) -> list[Opening]:
-        self.searched += len(workers)
-        return [one for worker in workers if worker.name not in self.absent and (one := search.on(worker))]
-
     def _ready_openings(self, search: RoomSearch) -> list[Opening]:
-        """Return the openings that need no waiting, the cheapest first."""
-        workers = list(filter(search.is_promising, self._snapshot.candidates_for(search.queue, self._asking)))
-        return sorted((one for one in self._search(search, workers) if not one.awaits), key=_by_cost)
+        """Return the cheapest openings that need no waiting: one for each member, if there are as many."""
+        promising = list(filter(search.is_promising, self._snapshot.candidates_for(search.queue, self._asking)))
+        self.searched += len(promising)
+        bounds = {worker: search.least_cost(worker) for worker in promising if worker.name not in self.absent}
+        best: list[Opening] = []
+        for worker in sorted(bounds, key=lambda one: (one.name != self._asking, bounds[one])):
+            if len(best) == search.queue.members and _by_cost(best[-1]) <= (False, bounds[worker], False):
+                break
+            if (opening := search.on(worker)) is not None and not opening.awaits:
+                best = sorted((*best, opening), key=_by_cost)[: search.queue.members]
+        return best
 
     def _reservation(self, search: RoomSearch, openings: Sequence[Opening]) -> Reservation | None:
         """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""

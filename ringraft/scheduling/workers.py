@@ -121,13 +121,13 @@ class Worker:
         self._started: list[Occupant] = []
         self._future: tuple[object, tuple[Room, list[Occupant]]] | None = None
         self._suits: dict[Queue, bool] = {}
-        self._capabilities = b"" if node is None else node.capabilities
+        self.capabilities = b"" if node is None else node.capabilities
         self._offer = b"" if node is None else fleet.tables.registered_offer(node)
         self._work_types = None if node is None else node.work_types
         self.open_claim = heard = fleet.contacts.claims.get(name)
         if heard is not None:
             claim = heard.claim
-            self._capabilities = self._capabilities if claim.capabilities is None else claim.capabilities
+            self.capabilities = self.capabilities if claim.capabilities is None else claim.capabilities
             self._offer = self._offer if claim.games is None else claim.games
             if node is None or claim.work_types is None:
                 self._work_types = claim.work_types
@@ -162,7 +162,7 @@ class Worker:
             return False
         if key.copy_of and not copies.may_run_copy(tables, tables.items[key.copy_of], self.name):
             return False
-        return refused_because(tables, key.shape, self.name, self._capabilities, self._offer) is None
+        return refused_because(tables, key.shape, self.name, self.capabilities, self._offer) is None
 
     # -- its room ----------------------------------------------------------------------------------------------
 
@@ -194,19 +194,27 @@ class Worker:
             free_slots = max(free_slots, claimed_slots)
         load = tables.indexes.loads.get(name)
         room = Room(
-            self._capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits
+            self.capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits
         )
         self._started = [_add(room, kind) for kind in starting]
         return room
 
-    def gpus_within_reach(self, young_ms: int = 0) -> float:
-        """Return its GPUs that only self-play holds, or work younger than ``young_ms``. A quick bound for a search."""
-        gpus: float = gpu_count(self._capabilities)
-        for item in self.items:
-            if item.spec.new.work_type != SELFPLAY and item.grant is not None:
-                if not young_ms or speeds.ran_ms(item.grant, self._fleet.log_ms) >= young_ms:
-                    gpus -= gpus_of(item.spec.new.requirements)
-        return gpus
+    @cached_property
+    def gpus_within_reach(self) -> float:
+        """Its GPUs that are free, or that only self-play holds. A quick bound for a search."""
+        others = (item.spec.new for item in self.items if item.spec.new.work_type != SELFPLAY)
+        return gpu_count(self.capabilities) - sum(gpus_of(new.requirements) for new in others)
+
+    def young_gpus(self, young_ms: int) -> float:
+        """Return the GPUs of the other work that is younger than this."""
+        others = (item for item in self.items if item.spec.new.work_type != SELFPLAY)
+        young = (item for item in others if item.grant and speeds.ran_ms(item.grant, self._fleet.log_ms) < young_ms)
+        return sum(gpus_of(item.spec.new.requirements) for item in young)
+
+    def unpromised_gpus(self) -> float:
+        """Return its GPUs apart from those of the reserved items that are about to start."""
+        arriving = (queue.kind.demand for queue, reservation in self.holds if not reservation.awaits)
+        return gpu_count(self.capabilities) - sum(gpus_of(demand.requirements) for demand in arriving)
 
     def start(self, queue: Queue) -> None:
         occupant = _add(self.room, queue.kind)
@@ -365,7 +373,7 @@ class Worker:
             return False
         if large.lacks_leases and not large.may_take_leases and small.key.shape.submitter != large.key.shape.submitter:
             return False
-        if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self._capabilities) and large.kind.demand.has_gpu:
+        if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self.capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
         demand = small.kind.demand
