@@ -13,9 +13,10 @@ from ringraft.scheduling import setups
 from ringraft.scheduling.capacity import demand_of
 from ringraft.scheduling.preemption import RoomSearch
 from ringraft.scheduling.queues import Queue, plays_in_rounds
-from ringraft.scheduling.room import Length
+from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS
+from ringraft.scheduling.workers import KeptRoom
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
@@ -31,8 +32,8 @@ WAIT_MS_MAX: Final = 1_800_000
 """The longest wait for a busy trainer. That is three times as long as a campaign's item takes by default."""
 UPLOAD_MS_MAX: Final = 600_000
 """A loop keeps its last place for this long while it uploads a stage's files, and otherwise for ``GAP_MS``."""
-ENDING_MS_MAX: Final = 180_000
-"""The room for a training is kept this long after a self-play item's end: an engine's default report and grace."""
+ENDING_MS_MAX: Final = 600_000
+"""The room for a training is kept this long after a self-play item's end. A campaign's item takes as long by default."""
 
 
 def bind_trainings(snapshot: Snapshot) -> dict[QueueKey, int]:
@@ -91,33 +92,37 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
             continue
         places[loop_id] = place._replace(left_log_ms=left_log_ms, until_log_ms=until_log_ms)
         if log_ms < until_log_ms and _is_between_stages(snapshot, loop_id, place.worker):
-            snapshot.fleet.kept[place.worker] = loop_id, place.demand
+            snapshot.fleet.kept[place.worker] = KeptRoom(loop_id, place.demand)
     for loop_id, place in places.items():
         places[loop_id] = _keep_for_training(snapshot, loop_id, place, known.get(loop_id))
     return places
 
 
 def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace | None) -> LoopPlace:
-    """Keep the training's room while an endless loop's self-play ends for it. It is due only with the last games."""
+    """Keep the training's room while a round's self-play ends, as the training would reserve it if it were due."""
     tables, loop = snapshot.tables, snapshot.tables.loops.get(loop_id)
-    if loop is None or loop.order is None or loop.state != ACTIVE or not plays_in_rounds(tables, loop_id):
+    if loop is None or loop.state != ACTIVE or not plays_in_rounds(tables, loop_id):
         return place
-    running = Counter[str]()
+    running, training = Counter[str](), None if before is None else before.training
     for (shape, source), count in tables.indexes.running.items():
-        running[shape.work_type] += count if source == loop_id else 0
-    place = place._replace(playing=running[SELFPLAY], ending_log_ms=None)
+        if source == loop_id:
+            running[shape.work_type] += count
+            training = shape if shape.work_type == TRAINING else training
+    training = training if loop.order is None else shape_of(tables, loop.order.train)
+    place = place._replace(playing=running[SELFPLAY], ending_log_ms=None, training=training)
     if before is None or running.total() > place.playing or any(key.source == loop_id for key in snapshot.queues):
         return place
     ending_log_ms = snapshot.log_ms if place.playing < before.playing else before.ending_log_ms
-    if ending_log_ms is None or snapshot.log_ms - ending_log_ms >= ENDING_MS_MAX:
+    if training is None or ending_log_ms is None or snapshot.log_ms - ending_log_ms >= ENDING_MS_MAX:
         return place
-    shape = shape_of(tables, loop.order.train)
-    demand, able = demand_of(tables, shape), snapshot.memory.capacity.places(tables, shape).workers
-    for name in (trainer_for(tables, loop.key, shape), place.worker):
+    demand, able = demand_of(tables, training), snapshot.memory.capacity.places(tables, training).workers
+    if gpus_of(demand.requirements) <= gpus_of(place.demand.requirements) and place.worker in able:
+        return place._replace(ending_log_ms=ending_log_ms)  # The loop's last place is enough.
+    for name in (trainer_for(tables, loop.key, training), place.worker):
         if demand.has_gpu and name in able and snapshot.fleet[name].room_for_loop(loop_id).fits(demand):
-            if snapshot.fleet.kept.get(place.worker) == (loop_id, place.demand):
+            if snapshot.fleet.kept.get(place.worker) == KeptRoom(loop_id, place.demand):
                 del snapshot.fleet.kept[place.worker]
-            snapshot.fleet.kept[name] = loop_id, demand
+            snapshot.fleet.kept[name] = KeptRoom(loop_id, demand, Length.TRAINING if place.playing else Length.ENGINE)
             break
     return place._replace(ending_log_ms=ending_log_ms)
 

@@ -37,6 +37,8 @@ class Kind(NamedTuple):
     length: Length
     job_shape: ShapeKey | None
     """It tells a gang, or a job for certain workers, from others that need the same of a worker."""
+    footprint: int
+    """What one of them holds on all of its workers, with each fraction as a whole."""
 
 
 def is_loop(source: str) -> bool:
@@ -101,7 +103,8 @@ def _kind(shape: ShapeKey, source: str, demand: Demand, gpus: float, is_engine: 
         length = Length.JOB
     else:
         length = Length.TRAINING if shape.work_type == TRAINING else Length.SHORT
-    return Kind(demand, account, size or 1, length, None if source else shape)
+    footprint = (shape.gang_size or 1) * math.ceil(size or 1)
+    return Kind(demand, account, size or 1, length, None if source else shape, footprint)
 
 
 @dataclass(slots=True, eq=False)
@@ -143,11 +146,6 @@ class Queue:
     @property
     def size(self) -> float:
         return self.kind.size * (self.key.shape.gang_size or 1)
-
-    @property
-    def footprint(self) -> int:
-        """Its size with each fraction as a whole."""
-        return self.members * math.ceil(self.kind.size)
 
     @property
     def priority(self) -> int:

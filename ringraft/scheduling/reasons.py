@@ -140,9 +140,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         if worker.would_crowd_engines(queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
         if worker.is_kept_from(queue):
-            loop_id, _ = snapshot.fleet.kept[worker.name]
+            loop_id = snapshot.fleet.kept[worker.name].loop_id
             name = _names(snapshot, [worker.name])
-            return f"{name} keeps its room while {loop_id} is between two stages: wait, or pause that loop"
+            return f"{name} keeps its room for the next stage of {loop_id}: wait, or pause that loop"
         if (urgent := search.preemptor_for(worker)) is not None:
             name = urgent.first_name(snapshot.tables)
             return f"{name} has a higher priority, and would preempt it at once: wait, or start another worker"

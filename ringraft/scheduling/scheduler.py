@@ -121,7 +121,7 @@ class Scheduler:
         memory = self.memory
         memory.proposals.append(Proposal(workers, Counter(queue.key for queue in starts), log_ms))
         for queue, count in Counter(starts).items():
-            memory.ledger.note_start(queue.kind.account, queue.size, queue.footprint, count)
+            memory.ledger.note_start(queue.kind.account, queue.size, queue.kind.footprint, count)
             memory.waiting_since_ms.pop(queue.key, None)
             memory.trainer_unready_since_ms.pop(queue.key, None)
         for name in workers:

@@ -180,12 +180,15 @@ class Shares:
         where shares are not whole GPUs, the same account could always get the odd one.
         """
         leads_ms = self._ledger.leads_among(siblings)
-        least_ms = min(leads_ms.values())
+        creditor = min(leads_ms, key=leads_ms.__getitem__)
         largest, turn_ms = max(self._usage[account].largest for account in siblings), self._turn_ms(siblings)
+        # A further job would last at least as long as the youngest that runs, and so overshoot a smaller debt.
+        has_items = self.held[creditor] > self._awaited[creditor] + ROUNDING and not self.engines[creditor]
+        job_ms = self._log_ms - self._usage[creditor].started_log_ms if has_items else 0
         held = {}
         for account in siblings:
-            debt_ms = (leads_ms[account] - least_ms) * self.weights.get(account, 1)
-            beside_large = min(debt_ms // max(PAYBACK_MS, turn_ms), 2 * (largest - 1))
+            debt_ms = (leads_ms[account] - leads_ms[creditor]) * self.weights.get(account, 1)
+            beside_large = min(debt_ms // max(PAYBACK_MS, turn_ms, job_ms), 2 * (largest - 1))
             is_far_ahead = debt_ms >= 2 * max(PATIENCE_MS, turn_ms)
             held[account] = self.held[account] + max(beside_large, int(is_far_ahead))
         return held
@@ -199,7 +202,7 @@ class Shares:
     def _is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
         started_log_ms = self._log_ms if self.engines[account] else self._usage[account].started_log_ms
-        had_leftovers = self._usage[account].largest < head.footprint or (head.is_confined and head.footprint == 1)
+        had_leftovers = self._usage[account].largest < head.kind.footprint or (head.is_confined and head.kind.footprint == 1)
         patience_ms = FIRST_PATIENCE_MS if had_leftovers else PATIENCE_MS
         if head.kind.length is Length.ENGINE:
             patience_ms = max(patience_ms, self._turn_ms([head.kind.account]))
@@ -222,7 +225,7 @@ class Shares:
             return Harm.NONE if margin > 0 else None
 
         if victim in self._confined and self.engines[victim] == 1 and self.held[other] > self.held[victim]:
-            if self.is_running(queue) and queue.footprint == 1:
+            if self.is_running(queue) and queue.kind.footprint == 1:
                 return None  # A loop's last engine would soon be passed over, and get its place back.
 
         lead_ms, payback_ms = self._ledger.lead_over(own, other), max(PATIENCE_MS, self._turn_ms((own, other)))

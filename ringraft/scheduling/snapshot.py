@@ -18,7 +18,7 @@ from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, level
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
 from ringraft.state.model import Purpose
 from ringraft.state.queue.decide.restarts import may_restart
-from ringraft.state.records import Item, QueueKey, Reservation, source_of
+from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
 from ringraft.state.training.continuous import is_continuous
@@ -44,6 +44,8 @@ class LoopPlace(NamedTuple):
     playing: int = 0
     ending_log_ms: int | None = None
     """How many items of self-play run, and when one last ended while the loop wanted no more."""
+    training: ShapeKey | None = None
+    """That of its next training. A loop with an end has not said, so it is that of its last one."""
 
 
 @dataclass(slots=True)
@@ -205,10 +207,11 @@ class Snapshot:
         for queue in starts:
             leases[queue.kind] += queue.members
             ready[queue] -= 1
-        held = dict.fromkeys(self.shares.weights, 0.0)
+        held, largest = dict.fromkeys(self.shares.weights, 0.0), Counter[Account]()
         for kind, count in leases.items():
             for level in levels_of(kind.account):
                 held[level] += count * kind.size
+                largest[level] = max(largest[level], kind.footprint)
         wanting = [queue for queue, count in ready.items() if count > 0 and self._could_grow(queue, leases[queue.kind])]
         waiting: set[Account] = set()
         for queue in wanting:
@@ -216,7 +219,7 @@ class Snapshot:
             waiting.update(below)  # At its quota, a submitter's kinds of work still wait for each other.
             if self.quotas.left(queue, is_reserved=True) >= queue.members:
                 waiting.add(submitter)
-        return Holdings(held, self.shares.weights, waiting)
+        return Holdings(held, self.shares.weights, waiting, largest)
 
     def _could_grow(self, queue: Queue, leases: int) -> bool:
         if queue.is_throttled:

@@ -50,7 +50,7 @@ class Usage:
     recent_ms: float = 0.0
     """All that it has held, with a half-life of ``RECENT_HALF_LIFE_MS``."""
     largest: int = 0
-    """The largest ``Queue.footprint`` of its items since it last had no lead."""
+    """The largest ``Kind.footprint`` of its items since it last had no lead."""
     warm_up_ms: int = 0
     """What a stop of one of its engines loses; 0 until one has reported."""
     started_log_ms: int = 0
@@ -68,6 +68,8 @@ class Holdings(NamedTuple):
     weights: Mapping[Account, float] = {}
     """Of all accounts with work. The default weight is 1."""
     waiting: Set[Account] = frozenset()
+    largest: Mapping[Account, int] = {}
+    """The largest footprint among each one's running items."""
 
 
 class Ledger:
@@ -192,7 +194,8 @@ class Ledger:
 
     def _advance_leads(self, siblings: Mapping[Account, Usage], elapsed_ms: int) -> None:
         if len(siblings) == 1:
-            next(iter(siblings.values())).lead_ms = 0.0
+            [(account, usage)] = siblings.items()
+            usage.lead_ms, usage.largest = 0.0, self.holdings.largest.get(account, 0)
             return
         before = {account: usage.lead_ms for account, usage in siblings.items()}
         used = {account: self._used_ms(account, elapsed_ms) for account in siblings}
@@ -210,8 +213,8 @@ class Ledger:
         least = min((after[account] for account in active), default=0.0) + repaid_ms
         for account, usage in siblings.items():
             usage.lead_ms = max(0.0, after[account] - (least if account in active else max(0.0, least)))
-            if not usage.lead_ms and not used[account] and elapsed_ms:
-                usage.largest = 0
+            if not usage.lead_ms and elapsed_ms:
+                usage.largest = self.holdings.largest.get(account, 0)
 
     def forget_idle(self) -> None:
         idle = [account for account in self.accounts if account not in self.holdings.weights]

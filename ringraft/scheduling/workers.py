@@ -87,6 +87,15 @@ class Hold(NamedTuple):
         return not self.reservation.is_stopping, self.reservation.first_log_ms
 
 
+class KeptRoom(NamedTuple):
+    """The room that a worker keeps for a loop's next stage (``affinity``)."""
+
+    loop_id: str
+    demand: Demand
+    barred: Length = Length.ENGINE
+    """Shorter work can use it meanwhile."""
+
+
 class Fleet:
     """Builds a worker's view when a pass first asks for it, so a pass costs nothing for the others."""
 
@@ -95,8 +104,7 @@ class Fleet:
         self.holds: defaultdict[str, list[Hold]] = defaultdict(list)
         self.starting: defaultdict[str, list[Kind]] = defaultdict(list)
         """What the claims that are on their way through the log will start."""
-        self.kept: dict[str, tuple[str, Demand]] = {}
-        """The loop for whose next stage each worker keeps room, and that room (``affinity``)."""
+        self.kept: dict[str, KeptRoom] = {}
         self.engine_queues: list[Queue] = []
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
         self._workers: dict[str, Worker] = {}
@@ -319,8 +327,8 @@ class Worker:
             return True
         if self.name not in self._fleet.kept:
             return False
-        (loop_id, kept), demand = self._fleet.kept[self.name], queue.kind.demand
-        if queue.key.source == loop_id:
+        (loop_id, kept, barred), demand = self._fleet.kept[self.name], queue.kind.demand
+        if queue.key.source == loop_id or queue.kind.length < barred:
             return False
         room = self.room_for_loop(loop_id)
         return room.fits(kept) and self.room.fits(demand) and room.would_delay(demand, kept)

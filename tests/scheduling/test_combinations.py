@@ -579,6 +579,21 @@ def test_the_engines_of_a_loop_without_lag_leave_their_gpus_to_its_training(uplo
     assert sum(lease.owner == "carol" for lease in history.starts) == 2
 
 
+def test_a_loop_with_an_end_keeps_the_gpus_that_its_last_training_needed():
+    loop = Loop("game", training_gpus=2, generation_ms=4 * HOUR_MS, has_end=True)
+    history = played([FOUR], [Jobs("carol", DAY_MS, count=9, from_ms=100 * MINUTE_MS)], [loop], hours=3.6).history
+    assert sum(lease.work_type == "training" for lease in history.starts) == 2
+    assert sum(lease.owner == "carol" for lease in history.starts) == 2
+
+
+@pytest.mark.parametrize("wait_ms", [0, 3 * MINUTE_MS])
+def test_a_debt_of_minutes_is_not_paid_with_a_job_of_days(wait_ms):
+    large = Jobs("alice", 4 * MINUTE_MS, 2, count=2, priority=60)
+    days = [Jobs("carol", DAY_MS, count=2, from_ms=5 * MINUTE_MS - wait_ms), Jobs("carol", DAY_MS, from_ms=HOUR_MS)]
+    history = played([FOUR], [large, Jobs("alice", 10 * MINUTE_MS), *days], hours=2).history
+    assert sum(lease.owner == "carol" for lease in history.starts) == 2
+
+
 def test_the_reason_says_that_a_new_item_is_about_to_preempt():
     jobs = [long_job("bob", priority=30, has_checkpoints=True), job("eve", from_ms=1, priority=30), job("bob")]
     run = played([ONE], jobs, hours=1.001, preempt_margin=20)

@@ -60,7 +60,7 @@ def leader(request):
 def test_the_last_place_is_kept_until_the_training_has_given_up_its_trainer(leader):
     leader.finish(leader.lease, 1)
     assert leader.gets("w1") == []
-    assert f"w1 keeps its room while {LOOP} is between two stages" in leader.why("job-1")["reasons"][0]["detail"]
+    assert f"w1 keeps its room for the next stage of {LOOP}" in leader.why("job-1")["reasons"][0]["detail"]
     leader.add_stage("training", window=(0, 0, 5))
     assert leader.gets("w1") == []
     leader.done(ops.Tick(), UNREADY_MS_MAX)

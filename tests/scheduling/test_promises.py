@@ -136,7 +136,7 @@ def test_the_promises_hold_on_drawn_fleets(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, 20, 48, 50, 52, 60, 71, 75, 84, 126, 168, 199, 205, 304, 375, 376])
+@pytest.mark.parametrize("seed", [1, 20, 48, 50, 52, 60, 71, 75, 84, 126, 168, 199, 205, 304, 375, 376, 6001])
 def test_the_promises_hold_where_features_meet(seed):
     assert Checker(draw_combined(seed), seed).check() == {}
 
