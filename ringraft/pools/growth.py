@@ -30,6 +30,7 @@ from ringraft.state.pools.machines import (
     is_spent,
     machines_of,
 )
+from ringraft.state.queue.scheduling.policy import is_quarantined
 from ringraft.state.records import PAUSED, MachineRecord, PoolRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import productive_campaigns, shape_of
@@ -160,11 +161,14 @@ def decide(
 def _why_no_demand(tables: Tables, waiting: Sequence[Waiting]) -> str:
     if waiting:
         return "the workers that are there or on their way are enough for the waiting work"
-    if tables.shares:
-        shapes = [key for key, shape in tables.indexes.shapes.items() if shape.ready]
-        shapes += [shape_of(tables, campaign.order) for campaign in productive_campaigns(tables)]
-        if not all(within_quota(tables, shape, 1) for shape in shapes):
-            return "the waiting work is beyond its submitter's quota; see ringraft work shares"
+    shapes = [key for key, shape in tables.indexes.shapes.items() if shape.ready]
+    shapes += [shape_of(tables, campaign.order) for campaign in productive_campaigns(tables)]
+    if paused := sorted({shape.work_type for shape in shapes}.intersection(tables.paused)):
+        return f"the waiting work of the type {paused[0]} is paused; see ringraft work resume"
+    if any(is_quarantined(tables, shape) for shape in shapes):
+        return "the waiting work is in quarantine; see ringraft work unquarantine"
+    if tables.shares and not all(within_quota(tables, shape, 1) for shape in shapes):
+        return "the waiting work is beyond its submitter's quota; see ringraft work shares"
     return "no work waits for a worker"
 
 

@@ -6,6 +6,7 @@ is higher by ``preempt_margin``, and loses the time since its checkpoint.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from itertools import islice
@@ -27,6 +28,8 @@ from ringraft.state.records import SCHEDULER_SINCE, Reservation, source_of
 PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
 MATCHES_READ_MAX: Final = 256
+FIRST_RUN_WARM_UPS: Final = 3
+"""An engine that has gone before smaller work is not stopped for that work during this many warm-ups."""
 
 
 class Cost(NamedTuple):
@@ -281,17 +284,33 @@ class RoomSearch:
             assert self.reservation is not None
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
         engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
+        if engine_harm is not None and not is_decided and self.first_run_left_ms(occupant) > 0:
+            return None
         if backfill_since_ms is None and (engine_harm is None or self._spares_own_engine(worker, occupant)):
             return None
-        report = snapshot.memory.contacts.engines.get(occupant.token)
         if engine_harm is None:
-            started_ms = snapshot.log_ms - occupant.age_ms if report is None else report.started_log_ms
-            if started_ms < (backfill_since_ms or 0) or not (
-                self._competes(occupant) and self._is_larger_than(occupant)
-            ):
+            is_backfill = self._started_log_ms(occupant) >= (backfill_since_ms or 0)
+            if not (is_backfill and self._competes(occupant) and self._is_larger_than(occupant)):
                 return None
             engine_harm = Harm.BELOW_SHARE
         return Cost(engine_harm, -1, occupant.size * self._lost_ms(occupant.token, occupant.age_ms, occupant.account))
+
+    def first_run_left_ms(self, engine: Occupant) -> int:
+        """Return how long a larger engine that has gone before the item is safe from it."""
+        queue, snapshot = self.queue, self._snapshot
+        if engine.size <= queue.size or queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
+            return 0
+        started_ms = self._started_log_ms(engine)
+        waited_ms = math.inf if snapshot.shares.is_running(queue) else snapshot.log_ms - queue.since_log_ms
+        if queue.first_id:
+            waited_ms = snapshot.wall_ms - snapshot.tables.items[queue.peek(queue.served)[1]].spec.created_wall_ms
+        if waited_ms <= snapshot.log_ms - started_ms:
+            return 0
+        return started_ms + FIRST_RUN_WARM_UPS * snapshot.shares.warm_up_ms(engine.account) - snapshot.log_ms
+
+    def _started_log_ms(self, engine: Occupant) -> int:
+        report = self._snapshot.memory.contacts.engines.get(engine.token)
+        return self._snapshot.log_ms - engine.age_ms if report is None else report.started_log_ms
 
     def _lost_ms(self, token: int, age_ms: int, account: Account) -> int:
         snapshot = self._snapshot
@@ -303,6 +322,8 @@ class RoomSearch:
 
     def _is_larger_than(self, engine: Occupant) -> bool:
         """Only then can the engine have taken room that was freed for the item."""
+        if self.reservation is None and engine.size > self.queue.kind.size:
+            return False  # Its owner has not had the turn, but only room that is too small for the engine.
         own, other = need_of(self.queue.kind.demand.requirements), need_of(engine.demand.requirements)
         if self.queue.members > 1 or self.queue.kind.size > engine.size:
             return True

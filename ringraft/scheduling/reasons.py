@@ -15,7 +15,7 @@ from ringraft.scheduling.shares import account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
-from ringraft.state.matching import is_suspect, need_other_gpus
+from ringraft.state.matching import is_suspect, may_take_rarer_gpu, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
@@ -46,14 +46,15 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     # While a worker is reserved for its submitter, the order says nothing about what follows.
     held_for = {hold.queue.key.shape.submitter for worker in suitable for hold in worker.holds}
     has_turn = len(suitable) >= queue.members and not queue.lacks_leases and own.submitter not in held_for
-    has_turn = has_turn and not _is_about_to_preempt(snapshot, queue, item.spec.work_id, suitable)
+    has_turn = has_turn and not _is_about_to_preempt(snapshot, queue, item.spec.work_id)
     ahead = tuple(key for key in dict.fromkeys(earlier) if key != own and (has_turn or key.submitter == own.submitter))
     why = why_waits(snapshot, queue, item.spec.work_id)
     if queue.kind.account[0] == GPU and not queue.kind.demand.has_gpu:
         why += " (it counts as GPU work, because it takes a slot, CPUs or memory that a GPU's work needs)"
     if item.spec.retries is not None and item.spec.retries.avoided:
         why = f"it waits for {_wanted_worker(snapshot, item)}: {why}"
-    return Standing(rejections, why, ahead, _next_lease(snapshot, queue))
+    is_full = bool(suitable) and all(worker.room.slots <= 0 for worker in suitable)
+    return Standing(rejections, why, ahead, _next_lease(snapshot, queue), is_full)
 
 
 def _is_being_granted(snapshot: Snapshot, queue: Queue, item: Item) -> bool:
@@ -105,6 +106,8 @@ def _lease_holder(snapshot: Snapshot, queue: Queue) -> Queue | None:
 
 def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     """Explain why an item of the queue has no worker yet. Without ``work_id`` it is the first."""
+    if _is_about_to_preempt(snapshot, queue, work_id):
+        return f"it preempts less urgent jobs once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
     if holds := _holds_of(queue, snapshot.holds):
         hold = next((one for one in holds if one.reservation.item == work_id), holds[0])
         is_own = work_id in ("", hold.reservation.item)
@@ -113,7 +116,10 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     able = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).workers
     if queue.only_worker is not None and len(able) > 1:
         trainer = _names(snapshot, [queue.only_worker])
-        return f"it is kept for {trainer}, which has the files of its last training; to move it now, drain that worker"
+        message = f"it is kept for {trainer}, which has the files of its last training"
+        if awaited := _awaited_in(snapshot, queue, filter(None, map(RoomSearch(snapshot, queue).on, workers))):
+            message += f", and runs {listed(awaited)}"
+        return f"{message}; to move it now, drain that worker"
     if len(workers) < queue.members:
         return (
             f"only {len(workers)} of the workers that could run it are in service and claim work: "
@@ -128,9 +134,10 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     ready = [one for one in ready if one.worker not in slow or one.worker.can_start(queue)]
     if len(ready) >= queue.members and not (lacks_quota and queue.members > 1):
         names = _names(snapshot, (one.worker.name for one in ready))
-        if work_id in ("", queue.first_id):
+        taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
+        if taker is queue and work_id in ("", queue.first_id):
             return f"it gets room when one of these workers next claims or reports: {names}"
-        return f"the next room on {names} goes to {queue.first_name(snapshot.tables)}, which goes first"
+        return f"the next room on {names} goes to {taker.first_name(snapshot.tables)}, which goes first"
     if lacks_quota:
         message = f"no room is made for it beyond the quota of {_name(queue.kind.account[:SUBMITTER])}"
         if (holder := _lease_holder(snapshot, queue)) is not None:
@@ -154,11 +161,17 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     return _why_no_room(snapshot, queue, work_id, openings)
 
 
+def _earlier_takers(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> Iterator[Queue]:
+    """Yield the queues that go first, and could have the queue's room on each of these workers."""
+    for other in _earlier_queues(snapshot, queue):
+        openings = map(RoomSearch(snapshot, other).on, workers)
+        if all(one is not None and not one.awaits and one.worker.would_delay(other, queue) for one in openings):
+            yield other
+
+
 def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Iterable[Opening]) -> str:
     """Explain the wait of an item from which no quota or reservation keeps a worker."""
     workers = snapshot.workers_for(queue)
-    if _is_about_to_preempt(snapshot, queue, work_id, workers):
-        return f"it preempts less urgent jobs once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
     for other in _rival_queues(snapshot, queue):
         is_alike = other.kind.account[:KIND] == queue.kind.account[:KIND] and other.key.source != queue.key.source
         if (
@@ -179,9 +192,10 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         return f"{message}: wait for items to end, or raise worker.slots"
     names = _names(snapshot, (worker.name for worker in workers))
     message = f"every suitable worker that is up ({names}) has too few free resources for it"
-    awaited = {name for one in openings if one.awaits for name in _in_the_way(snapshot, queue, one.worker, one.awaits)}
-    if awaited:
-        message += f" beside {listed(sorted(awaited))}"
+    if awaited := _awaited_in(snapshot, queue, openings):
+        message += f" beside {listed(awaited)}"
+    if any(_hides_gpus(worker, queue) for worker in workers):
+        message += " (a gang that names no GPU model counts against each model of a mixed worker)"
     message += _about_preemption(snapshot, work_id, workers)
     for other in _earlier_queues(snapshot, queue):
         if other.kind.account != queue.kind.account:
@@ -203,18 +217,37 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     return f"{message}: it gets or reserves the next room that running work frees, or start another worker"
 
 
+def _awaited_in(snapshot: Snapshot, queue: Queue, openings: Iterable[Opening]) -> list[str]:
+    waiting = (one for one in openings if one.awaits)
+    return sorted({name for one in waiting for name in _in_the_way(snapshot, queue, one.worker, one.awaits)})
+
+
+def _hides_gpus(worker: Worker, queue: Queue) -> bool:
+    """Return whether a gang's member there may or may not have the GPU that the queue needs."""
+    gangs = (one.demand.requirements for one in worker.running if one.item and one.item.spec.shape.gang_size)
+    wanted = queue.kind.demand.requirements
+    return any(may_take_rarer_gpu(held, wanted, worker.capabilities, COMMAND_VERSION) for held in gangs)
+
+
 def _fits_without_engines(queue: Queue, worker: Worker) -> bool:
     return worker.room.without(one for one in worker.running if one.length is Length.ENGINE).fits(queue.kind.demand)
 
 
-def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str, workers: Iterable[Worker]) -> bool:
-    if not snapshot.tables.limits.preempt_margin or work_id != queue.first_id:
+def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:
+    """Return whether a new item lacks only the wait before a preemption."""
+    item = snapshot.tables.item(work_id)
+    if not snapshot.tables.limits.preempt_margin or item is None or work_id != queue.first_id or queue.served:
+        return False
+    if snapshot.wall_ms - item.spec.created_wall_ms >= PREEMPT_AFTER_MS:
         return False
     later = copy.copy(snapshot)
     later.wall_ms += PREEMPT_AFTER_MS
-    openings = map(RoomSearch(later, queue).on, workers)
-    ready = [one for one in openings if one is not None and not one.awaits]
-    return len(ready) >= queue.members and any(one.cost.priority >= 0 for one in ready)
+    search = RoomSearch(later, queue, next((hold.reservation for hold in _holds_of(queue, snapshot.holds)), None))
+    ready = [one for one in map(search.on, snapshot.workers_for(queue)) if one is not None and not one.awaits]
+    cheapest = sorted(ready, key=lambda one: one.cost)[: queue.members]
+    if len(cheapest) < queue.members or search.lease_stops([stop for one in cheapest for stop in one.stops]) is None:
+        return False
+    return any(one.cost.priority >= 0 for one in cheapest)
 
 
 def _about_preemption(snapshot: Snapshot, work_id: str, workers: Iterable[Worker]) -> str:
@@ -236,6 +269,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         if slow := _slow_victims(snapshot, hold):
             message += f": it takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
             return f"{message}: wait, or start another worker; a smaller games_per_item shortens such waits"
+        if reservation.is_stopping:
+            return f"{message}: the stops have begun, and it waits for {names} to hear of theirs and to exit"
         return f"{message}: it takes the place of {names} at the next report or renewal"
     for name in reservation.workers if reservation.awaits else ():
         for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):
@@ -309,19 +344,26 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                     yield "it waits for its loop's running items, because stopping an engine would lose more"
             elif shares.priority_over(queue, engine.account) < 0:
                 yield f"no engine is stopped for it: {_outranked_by(engine.account)}"
-            elif shares.harm_of_stop(queue, engine.account) is None:
+            elif shares.harm_of_stop(queue, engine.account) is not None:
+                if (left_ms := RoomSearch(snapshot, queue).first_run_left_ms(engine)) > 0:
+                    yield f"a larger engine has just had its turn to start, and plays for {_span(left_ms)} first: wait"
+            else:
                 own, rival = rivals_of(taker, engine.account)
                 excess_ms = snapshot.memory.ledger.lead_over(own, rival) - shares.lead_allowed_ms(queue, engine.account)
                 rate = shares.standing(rival)[0] - shares.held[own] / shares.weights.get(own, 1)
                 if excess_ms <= 0 or math.isinf(excess_ms) or rate <= 0:
                     yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
                 else:
-                    minutes = math.ceil(excess_ms / rate / 60_000)
-                    span = f"about {minutes:,} min" if minutes > 1 else "under a minute"
+                    span = _span(excess_ms / rate)
                     yield (
                         f"it is the turn of {_name(rival)} for {span}, and then an engine is stopped: "
                         f"{_name(own)} has had its share, counting the games that its stops lost{_advice(own)}"
                     )
+
+
+def _span(time_ms: float) -> str:
+    minutes = math.ceil(time_ms / 60_000)
+    return f"about {minutes:,} min" if minutes > 1 else "under a minute"
 
 
 def _earlier_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:

@@ -12,6 +12,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from enum import IntEnum
+from statistics import fmean
 from typing import Final
 
 from ringraft.scheduling.queues import Kind, Queue, is_loop, plays_in_rounds
@@ -60,6 +61,7 @@ class Shares:
         self._in_steps: defaultdict[Account, float] = defaultdict(float)
         """The part of ``held`` that runs loops' trainings and matches."""
         self.engines = Counter[Account]()
+        self._engine_sizes: dict[Account, float] = {}
         self._running = Counter[Kind]()
         self._playing = Counter[Account]()
         self._play_priorities: dict[Account, int] = {}
@@ -80,6 +82,7 @@ class Shares:
                 self._awaited[level] += leases * kind.size
             elif kind.length is Length.ENGINE:
                 self.engines[level] += leases
+                self._engine_sizes[kind.account] = kind.size
             elif kind.demand.work_type != SELFPLAY and is_loop(kind.account[-1]):
                 self._in_steps[level] += leases * kind.size
         self._running[kind] += leases
@@ -107,6 +110,10 @@ class Shares:
         best = min(groups)
         chosen = [queue for queue, group in zip(queues, groups, strict=True) if group == best]
         first = self._first_at(SUBMITTER, chosen, fitting)
+        if not (first.kind.demand.has_gpu or first.key.source):
+            # Work without GPUs can count as GPU work. That does not let it pass its owner's earlier items.
+            own = (one for one in queues if one.kind.account[1:] == first.kind.account[1:])
+            return min((one for one in own if not one.kind.demand.has_gpu), key=lambda queue: queue.rank)
         if not first.is_loop_step:
             return first
         # A loop's training or match is on the loop's account, but of one kind with those that are added by hand.
@@ -241,7 +248,7 @@ class Shares:
         share = (
             self.weights[other] * sum(self.held[one] for one in siblings) / sum(self.weights[one] for one in siblings)
         )
-        keeps_share = self.held[other] - queue.kind.size >= share - ROUNDING
+        keeps_share = self.held[other] - max(queue.kind.size, self._engine_sizes.get(victim, 0)) >= share - ROUNDING
         if any(self._has_richer_sibling(level) for level in levels_of(victim) if len(level) > len(other)):
             return Harm.UNEVEN if keeps_share else Harm.BELOW_SHARE_AND_UNEVEN
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
@@ -287,7 +294,8 @@ class Shares:
         is_engine = queue.kind.length is Length.ENGINE
         if queue.kind.demand.work_type == SELFPLAY:
             held[other] -= self._in_steps[other]  # Those places will come free without a stop.
-        if (held[own] + queue.size) / own_weight <= (held[other] - queue.size) / other_weight + ROUNDING:
+        lost = max(queue.size, self._engine_sizes.get(victim, 0))
+        if (held[own] + queue.size) / own_weight <= (held[other] - lost) / other_weight + ROUNDING:
             # It stays within its share. The stops for the places that it still holds need not be paid back first.
             return self.held[own] * warm_up_ms * (1 / own_weight + 1 / other_weight) + ROUNDING
         if self.held[own] <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
@@ -348,8 +356,11 @@ def set_weight_of(tables: Tables, account: Account) -> float:
 def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, float]:
     """Return the weight in force of these accounts and of those above them. The default is 1.
 
-    The leader's computed factors only divide what the variants without a set weight get together.
+    The leader's computed factors only divide what the variants without a set weight get together. A variant that
+    is too new to have any counts as their mean.
     """
+    known = [record.weight for (of, _), record in tables.factors.items() if of == "config"]
+    mean_factor = fmean(known) if known else WEIGHT_DEFAULT
     weights: dict[Account, float] = {}
     with_factors: defaultdict[Account, dict[Account, float]] = defaultdict(dict)
     for source in sources:
@@ -360,7 +371,9 @@ def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, fl
         weights[submitter], weights[kind] = set_weight_of(tables, submitter), set_weight_of(tables, kind)
         work_type, _, variant = kind[-1].partition("/")
         if tables.factors and (variant or source[-1]) and ("config", variant) not in tables.weights:
-            with_factors[submitter][kind] = weight_of(tables, "type", work_type) * weight_of(tables, "config", variant)
+            factor = tables.factors.get(("config", variant))
+            of_variant = mean_factor if factor is None else factor.weight
+            with_factors[submitter][kind] = weight_of(tables, "type", work_type) * of_variant
     for computed in with_factors.values():
         scale = sum(weights[kind] for kind in computed) / sum(computed.values())
         weights |= {kind: scale * weight for kind, weight in computed.items()}

@@ -300,3 +300,13 @@ async def test_a_pool_rents_no_more_than_a_quota_can_use_and_says_so(world):
         world.add(memory_gb=1 + number % 3)
     await world.after(400)
     assert len(world.market.requests) == 2 and "quota" in str(world.verdict())
+
+
+@simulated
+async def test_a_pool_rents_nothing_for_paused_work_and_says_so(world):
+    world.add()
+    [work_type] = {key.work_type for key in world.tables.indexes.shapes}
+    world.do(ops.PauseType(work_type))
+    world.add_pool(machines_max=10)
+    await world.after(400)
+    assert not world.market.requests and f"{work_type} is paused" in str(world.verdict())

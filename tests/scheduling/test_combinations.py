@@ -606,3 +606,59 @@ def test_cpu_jobs_leave_the_slots_that_engines_need_after_a_large_job():
     )
     assert has_started(run) and sum(lease.gpus == 0 for lease in run.history.starts) == 2
     assert "room that no engine needs" in why(run)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_small_engines_take_no_whole_gpu_from_a_loop_that_has_only_its_share(seed):
+    sizes = {"halves": (0.5, 0), "whole": (1, HOUR_MS), "quarters": (0.25, 2 * HOUR_MS)}
+    loops = [replace(ENGINES[0], name=name, play_gpus=gpus, from_ms=at_ms) for name, (gpus, at_ms) in sizes.items()]
+    lighter = ops.SetWeights(configs=(("whole_2p", 6),))
+    run = Run(World((Machine(2, slots=12), Machine(1, slots=12)), (), loops, 3 * HOUR_MS, commands=(lighter,)), seed)
+    assert {stop.engine.work.name for stop in run.play().stops} == {"halves"}
+
+
+def test_a_gang_without_gpus_does_not_pass_its_owners_older_job():
+    jobs = [Jobs("alice", HOUR_MS, 0, count=1), job("bob", 0, from_ms=1), job("bob", 0, members=2, from_ms=2)]
+    history = played([Machine(2, slots=2), Machine(0, slots=1)], jobs, ENGINES, hours=4).history
+    assert [lease.work.members for lease in history.starts if lease.owner == "bob"] == [1, 2, 2]
+
+
+def test_an_item_that_has_reserved_a_worker_says_that_it_is_about_to_preempt():
+    jobs = [long_job("bob", priority=30, has_checkpoints=True), job("eve", 2), job("ann", priority=50)]
+    run = played([TWO], [*jobs[:2], replace(jobs[2], from_ms=HOUR_MS + 1)], hours=1.001, preempt_margin=20)
+    [reservation] = run.leader.tables.logged_reservations
+    assert run.leader.why(reservation.item) == "it preempts less urgent jobs once it has waited 10 s: wait"
+
+
+def test_a_wait_for_a_slot_names_the_job_that_has_it():
+    jobs = [long_job("alice", 0), job("eve", 0, from_ms=1), job("bob", 0, from_ms=2)]
+    reason = why(played([Machine(0, slots=1)], jobs, hours=1))
+    assert "serves other submitters first: eve" in reason and "beside job-" in reason
+
+
+def test_the_reason_says_that_a_gang_counts_against_both_models_of_a_worker():
+    mixed = Machine(2, "A100,H100")
+    run = played([mixed, mixed], [long_job("alice", members=2), job("bob", model="H100")], hours=2)
+    assert "a gang that names no GPU model" in why(run)
+
+
+def test_a_new_leader_knows_that_stops_have_begun():
+    run = played([ONE], [job("bob")], ENGINES, hours=1.3, exit_ms=HOUR_MS, faults=((77 * MINUTE_MS, "leader"),))
+    assert "the stops have begun" in why(run)
+
+
+def test_a_spare_gpu_for_its_owners_small_jobs_lets_no_gang_stop_larger_engines():
+    gangs = Jobs("bob", 10 * MINUTE_MS, members=2, priority=80, from_ms=158 * MINUTE_MS)
+    engines = replace(ENGINES[0], play_gpus=2, warm_up_ms=5 * MINUTE_MS)
+    loops = [engines, Loop("batches", play_gpus=2)]
+    history = played([TWO, TWO], [Jobs("bob", 20 * MINUTE_MS), gangs], loops, hours=8, report_ms=5 * MINUTE_MS).history
+    assert sum(stop.lost_ms for stop in history.stops) < 0.25 * history.gpu_ms[engines]
+
+
+def test_a_large_engine_that_has_had_its_turn_plays_before_smaller_jobs_stop_it():
+    jobs = [Jobs("alice", 30 * MINUTE_MS, 0.5), Jobs("carol", 20 * MINUTE_MS), Jobs("bob", 10 * MINUTE_MS)]
+    large = replace(ENGINES[0], play_gpus=2, warm_up_ms=5 * MINUTE_MS, from_ms=1)
+    loops = [large, replace(large, name="small", play_gpus=0.25)]
+    history = played([TWO], jobs, loops, hours=12, report_ms=5 * MINUTE_MS).history
+    runs_ms = [stop.at_ms - stop.engine.start_ms for stop in history.stops if stop.engine.work == large]
+    assert runs_ms and min(runs_ms) >= 2 * large.warm_up_ms

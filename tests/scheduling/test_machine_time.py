@@ -46,6 +46,13 @@ def test_a_favoured_variant_with_short_items_gets_most_of_the_time(leader):
     assert time_of_first(leader, {"loop-1": 0.5, "loop-2": 4}) == pytest.approx(wanted, abs=0.02)
 
 
+def test_a_variant_that_is_too_new_for_factors_gets_an_equal_part(leader):
+    leader.start_loop(9999)
+    leader.done(ops.SetFactors((), ((HEX, 17, ()),)))
+    leader.start_loop(9999, "loop-2", class_key=GO)
+    assert time_of_first(leader, {"loop-1": 1, "loop-2": 1}) == pytest.approx(0.5, abs=0.02)
+
+
 def test_a_set_weight_counts_against_the_default_whatever_the_factors(leader):
     leader.start_loop(9999)
     leader.start_loop(9999, "loop-2", class_key=GO)

@@ -301,7 +301,8 @@ class Checker:
                 continue
             why = run.leader.why(work_id)
             is_about_another = "whose turn it is" in why or "which goes first" in why
-            if ("next claim" in why and not is_about_another) or "for it: it takes the place" in why:
+            is_stopping = "for it: it takes the place" in why or "for it: the stops have begun" in why
+            if ("next claim" in why and not is_about_another) or is_stopping:
                 self._announced_ms.setdefault(work_id, run.now_ms)
             since_ms = self._announced_ms.get(work_id, run.now_ms)
             if not run.history.disturbances_ms:

@@ -184,8 +184,11 @@ def why(
         competitors = version_12.competitors_of(tables, one, fitting) if standing is None else standing.ahead
         if not reasons and not one.spec.shape.gang_size and position is not None and grants_per_s:
             estimate_s = round(_grants_ahead(tables, one, fitting, position, len(competitors)) / grants_per_s, 1)
-        of_gang = _gang_reasons(tables, one, standing, is_explained=bool(reasons))
-        reasons += [*_turn_reasons(one, competitors), *of_gang, *_order_reasons(position)]
+        of_gang = list(_gang_reasons(tables, one, standing, is_explained=bool(reasons)))
+        of_turn = list(_turn_reasons(one, competitors))
+        if standing is not None and standing.is_full and not reasons and not of_gang:
+            of_turn = [(code, f"{detail}; {standing.why}") for code, detail in of_turn]
+        reasons += [*of_turn, *of_gang, *_order_reasons(position)]
         reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
     if one.wake_log_ms is not None:
         spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"

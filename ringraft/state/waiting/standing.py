@@ -45,6 +45,8 @@ class Standing(NamedTuple):
     """The classes that go before it."""
     next_lease: str = ""
     """At a quota: how it gets a lease, unless that is by the end of another item."""
+    is_full: bool = False
+    """Whether all slots of the suitable workers are in use."""
 
 
 def listed(names: Sequence[str]) -> str:
