@@ -118,11 +118,12 @@ def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, befor
     demand, able = demand_of(tables, training), snapshot.memory.capacity.places(tables, training).workers
     if gpus_of(demand.requirements) <= gpus_of(place.demand.requirements) and place.worker in able:
         return place._replace(ending_log_ms=ending_log_ms)  # The loop's last place is enough.
+    barred = Length.TRAINING if place.playing else Length.ENGINE
     for name in (trainer_for(tables, loop.key, training), place.worker):
-        if demand.has_gpu and name in able and snapshot.fleet[name].room_for_loop(loop_id).fits(demand):
+        if demand.has_gpu and name in able and snapshot.fleet[name].room_for_loop(loop_id, barred).fits(demand):
             if snapshot.fleet.kept.get(place.worker) == KeptRoom(loop_id, place.demand):
                 del snapshot.fleet.kept[place.worker]
-            snapshot.fleet.kept[name] = KeptRoom(loop_id, demand, Length.TRAINING if place.playing else Length.ENGINE)
+            snapshot.fleet.kept[name] = KeptRoom(loop_id, demand, barred)
             break
     return place._replace(ending_log_ms=ending_log_ms)
 

@@ -287,7 +287,7 @@ class _Planner:
         snapshot, held = self._snapshot, () if reservation is None else reservation.workers
         if not queue.key.shape.gang_size:
             return []
-        if snapshot.quotas.left(queue, is_reserved=bool(held)) < queue.members:
+        if queue.is_saving or snapshot.quotas.left(queue, is_reserved=bool(held)) < queue.members:
             return None
         names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
         others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)

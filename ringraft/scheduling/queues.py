@@ -119,6 +119,8 @@ class Queue:
     following: Iterator[tuple[int, str]] | None = None
     is_throttled: bool = False
     """Whether it is a campaign that gets only what no other work wants."""
+    is_saving: bool = False
+    """Whether it is a preempted gang whose members still save. It keeps its turn, but cannot start yet."""
     kind: Kind = field(init=False)
     since_log_ms: int = 0
     """Since when it has waited with nothing running."""
@@ -195,13 +197,18 @@ class Queue:
         return f"a copy of {work_id}" if self.key.copy_of else work_id
 
 
-def waiting_queues(tables: Tables, to_copy: Iterable[Item]) -> Iterator[Queue]:
+def waiting_queues(tables: Tables, to_copy: Iterable[Item], saving: Iterable[Item]) -> Iterator[Queue]:
     """Yield the queues whose first item lacks only a worker, or a lease within its submitter's quota."""
     for item in to_copy:
         key = QueueKey(item.spec.shape, source_of(item.spec), copy_of=item.spec.id)
         if not _is_halted(tables, key.shape):
             yield Queue(key, 1, sort_key(item), item.spec.id)
-    for queue in (*_queued(tables), *_of_campaigns(tables)):
+    queued = {queue.key: queue for queue in _queued(tables)}
+    for item in saving:
+        key = QueueKey(item.spec.shape, source_of(item.spec))
+        if key not in queued or sort_key(item) < queued[key].place:
+            queued[key] = Queue(key, 1, sort_key(item), item.spec.id, is_saving=True)
+    for queue in (*queued.values(), *_of_campaigns(tables)):
         shape = queue.key.shape
         if shape.work_type == TRAINING and tables.states_needed(shape) is not None:
             queue.count = int(tables.state_holder(shape) is None)

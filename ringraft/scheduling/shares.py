@@ -209,7 +209,9 @@ class Shares:
     def _is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
         started_log_ms = self._log_ms if self.engines[account] else self._usage[account].started_log_ms
-        had_leftovers = self._usage[account].largest < head.kind.footprint or (head.is_confined and head.kind.footprint == 1)
+        had_leftovers = self._usage[account].largest < head.kind.footprint or (
+            head.is_confined and head.kind.footprint == 1
+        )
         patience_ms = FIRST_PATIENCE_MS if had_leftovers else PATIENCE_MS
         if head.kind.length is Length.ENGINE:
             patience_ms = max(patience_ms, self._turn_ms([head.kind.account]))

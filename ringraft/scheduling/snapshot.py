@@ -16,7 +16,7 @@ from ringraft.scheduling.shares import Shares
 from ringraft.scheduling.starvation import mark_restricted
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
-from ringraft.state.model import Purpose
+from ringraft.state.model import Purpose, WorkState
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
@@ -61,6 +61,14 @@ class Memory:
     trainer_unready_since_ms: dict[QueueKey, int] = field(default_factory=dict)
     loop_places: dict[str, LoopPlace] = field(default_factory=dict)
     capacity: Capacity = field(default_factory=Capacity)
+    preempted: list[str] = field(default_factory=list)
+
+    def saving_gangs(self, tables: Tables) -> list[Item]:
+        """Return the preempted gangs that are not back in the queue yet, and forget the others."""
+        items = (item for item in map(tables.item, self.preempted) if item and item.spec.shape.gang_size)
+        saving = [item for item in items if item.state is WorkState.PENDING and item.wake_log_ms is not None]
+        self.preempted = [item.spec.id for item in saving]
+        return saving
 
     @classmethod
     def from_log(cls, tables: Tables, log_ms: int) -> Memory:
@@ -74,7 +82,7 @@ class Snapshot:
     def __init__(self, tables: Tables, memory: Memory, log_ms: int, to_copy: Iterable[Item] = ()) -> None:
         self.tables, self.memory, self.log_ms = tables, memory, log_ms
         self.wall_ms = tables.wall_ms + log_ms - tables.log_ms
-        self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy)}
+        self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy, memory.saving_gangs(tables))}
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
 

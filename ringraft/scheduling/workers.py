@@ -201,9 +201,7 @@ class Worker:
                 claimed_slots -= sum(one.demand.has_gpu or self.is_told_to_stop(one) for one in self.running)
             free_slots = max(free_slots, claimed_slots)
         load = tables.indexes.loads.get(name)
-        room = Room(
-            self.capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits
-        )
+        room = Room(self.capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits)
         self._started = [_add(room, kind) for kind in starting]
         return room
 
@@ -330,12 +328,12 @@ class Worker:
         (loop_id, kept, barred), demand = self._fleet.kept[self.name], queue.kind.demand
         if queue.key.source == loop_id or queue.kind.length < barred:
             return False
-        room = self.room_for_loop(loop_id)
-        return room.fits(kept) and self.room.fits(demand) and room.would_delay(demand, kept)
+        room, free = self.room_for_loop(loop_id, barred), self.room_for_loop(None, barred)
+        return room.fits(kept) and free.fits(demand) and room.would_delay(demand, kept)
 
-    def room_for_loop(self, loop_id: str) -> Room:
-        """Return what is free once the loop's items have ended."""
-        return self.room.without(one for one in self.running if one.account[-1] == loop_id)
+    def room_for_loop(self, loop_id: str | None, barred: Length) -> Room:
+        """Return what is free once the loop's items have ended, and the work that may fill the time until then."""
+        return self.room.without(one for one in self.running if one.account[-1] == loop_id or one.length < barred)
 
     def would_crowd_engines(self, queue: Queue) -> bool:
         """Return whether a job without GPUs fits only because larger items have the engines' GPUs for now."""

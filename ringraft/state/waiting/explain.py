@@ -10,6 +10,7 @@ from ringraft.responses.work import CapableWorker, Why
 from ringraft.state.legacy.reservations import reserved_workers
 from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
+from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.queue.scheduling.policy import (
     DRAINING,
     OPERATOR,
@@ -192,7 +193,9 @@ def why(
         reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
     if one.wake_log_ms is not None:
         spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"
-        if one.spec.shape.gang_size and not one.attempt and standing is None:
+        if one.grant is not None and one.grant.verdict == PREEMPTED:
+            spent = "it was preempted, and its programs have time to save"
+        elif one.spec.shape.gang_size and not one.attempt and standing is None:
             spent = f"its {one.spec.shape.gang_size} workers were not all available in time"
         reasons.append(("RetryBackoff", f"{spent}; the next attempt can start at {rfc3339(one.wake_wall_ms)}"))
     if not reasons and is_waiting and is_for_leader(one.spec):

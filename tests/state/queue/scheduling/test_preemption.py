@@ -159,3 +159,24 @@ def test_a_reservation_for_less_urgent_work_prevents_no_preemption() -> None:
     assert cluster.claim_and_start("n1") == ["high"]
     cluster.done(ops.Complete("high", cluster.runs["n1"]["high"], b"\x80"))
     assert cluster.claim_and_start("n1") == ["other"]
+
+
+def test_a_preempted_gang_keeps_its_turn_while_its_members_save() -> None:
+    cluster = GpuCluster(10)
+    cluster.done(
+        ops.Add(new_item("gang", priority=0, requirements=GPU, gang_size=2, gang_timeout_ms=60_000, grace_ms=2000))
+    )
+    assert [cluster.claim_and_start(name) for name in ("n1", "n2", "n1")].count(["gang"]) == 2
+    cluster.done(ops.Add(new_item("younger", priority=0, requirements=GPU)))
+    cluster.renew("n1")
+    cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU, target_node="n1")))
+    cluster.renew("n2", PREEMPT_AFTER_MS)
+    cluster.renew("n1")
+    assert cluster.claim_and_start("n1") == ["high"]
+    assert cluster.claim_and_start("n2") == []
+    assert "it was preempted" in cluster.machine.why("gang")["reasons"][-1]["detail"]
+
+    cluster.done(ops.Complete("high", cluster.runs["n1"]["high"]), 1000)
+    assert cluster.claim_and_start("n1") == cluster.claim_and_start("n2") == []
+    cluster.done(ops.Add(new_item("later", priority=0, requirements=GPU)), 15_000)
+    assert {work_id for name in NODES for work_id in cluster.claim_and_start(name)} == {"gang"}
