@@ -33,7 +33,7 @@ WAIT_MS_MAX: Final = 1_800_000
 UPLOAD_MS_MAX: Final = 600_000
 """A loop keeps its last place for this long while it uploads a stage's files, and otherwise for ``GAP_MS``."""
 ENDING_MS_MAX: Final = 600_000
-"""The room for a training is kept this long after a self-play item's end. A campaign's item takes as long by default."""
+"""The room for a training is kept this long after a self-play item's end. That is a default item's length."""
 
 
 def bind_trainings(snapshot: Snapshot) -> dict[QueueKey, int]:

@@ -7,6 +7,7 @@ import math
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
+from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX
@@ -119,7 +120,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         message = f"it is kept for {trainer}, which has the files of its last training"
         if awaited := _awaited_in(snapshot, queue, filter(None, map(RoomSearch(snapshot, queue).on, workers))):
             message += f", and runs {listed(awaited)}"
-        return f"{message}; to move it now, drain that worker"
+        most_ms = UNREADY_MS_MAX if queue.key in snapshot.memory.trainer_unready_since_ms else WAIT_MS_MAX
+        return f"{message}; other workers can have it in {_span(most_ms)}; to move it now, drain that worker"
     if len(workers) < queue.members:
         return (
             f"only {len(workers)} of the workers that could run it are in service and claim work: "

@@ -246,11 +246,20 @@ class Checker:
                     yield f"{worker} has been about to start its reserved item since minute {since_ms // MINUTE_MS}"
             elif any(loop.warm_up_ms or worker not in reserved for loop in playing):
                 yield f"{worker} has {free} free GPUs beside a loop"
-            elif worker not in reserved:
+            elif worker not in reserved and not self._awaits_large_training(worker):
                 for work_id, jobs in run.waiting.items():
                     if jobs.members == 1 and jobs.gpus and self._has_room(worker, jobs):
                         if jobs.is_backlog or not reserved:
                             yield f"{worker} has {free} free GPUs beside {work_id}"
+
+    def _awaits_large_training(self, worker: str) -> bool:
+        """Return whether a round's last games run, and its training needs more of the worker than they leave."""
+        run, playing = self.run, list(self.run.playing_loops())
+        last = (one.work for leases in run.running.values() for one in leases if one.work_type == "selfplay")
+        ending = (one for one in last if isinstance(one, Loop) and (one.has_end or one.max_lag == 0))
+        return any(
+            one not in playing and one.play_gpus < one.training_gpus <= run.machines[worker].gpus for one in ending
+        )
 
     def _has_room(self, worker: str, work: Jobs | Loop) -> bool:
         """A submitter with a quota has none while it runs or uploads all that it may, or has other work waiting."""

@@ -9,8 +9,8 @@ from ringraft.responses.cluster import OutOfService
 from ringraft.responses.work import CapableWorker, Why
 from ringraft.state.legacy.reservations import reserved_workers
 from ringraft.state.model import FINAL, LEASED, WorkState
-from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.decide.reservations import PREEMPTED
+from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import (
     DRAINING,
     OPERATOR,
