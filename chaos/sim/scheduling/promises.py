@@ -257,9 +257,8 @@ class Checker:
         run, playing = self.run, list(self.run.playing_loops())
         last = (one.work for leases in run.running.values() for one in leases if one.work_type == "selfplay")
         ending = (one for one in last if isinstance(one, Loop) and (one.has_end or one.max_lag == 0))
-        return any(
-            one not in playing and one.play_gpus < one.training_gpus <= run.machines[worker].gpus for one in ending
-        )
+        gpus = run.machines[worker].gpus
+        return any(one not in playing and one.play_gpus < one.training_gpus <= gpus for one in ending)
 
     def _has_room(self, worker: str, work: Jobs | Loop) -> bool:
         """A submitter with a quota has none while it runs or uploads all that it may, or has other work waiting."""

@@ -91,7 +91,14 @@ async def set_weights(call: Call) -> Set:
     op = SetWeights(tuple(types.items()), tuple(changes.items()))
     answer = variants.with_warnings(await commit(call, call.command(SET_WEIGHTS, op), SET_WEIGHTS), changes)
     weighted = (name for name, weight in types.items() if weight is not None)
-    return cast(Set, _with_warnings(answer, names.type_warnings(tables, weighted)))
+    warnings = [*names.type_warnings(tables, weighted)]
+    warnings += (
+        f"{WEIGHT_DEFAULT} is the default, so the factors of ringraft priorities weigh {name}; "
+        "to hold variants at equal parts, give each of them another weight, such as 20"
+        for name, weight in changes.items()
+        if weight == WEIGHT_DEFAULT and ("config", name) in tables.factors
+    )
+    return cast(Set, _with_warnings(answer, warnings))
 
 
 async def weights(call: Call) -> Weights:

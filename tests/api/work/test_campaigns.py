@@ -173,3 +173,5 @@ async def test_priorities_show_the_points_and_take_the_curriculum(cluster: FakeC
         ]  # fmt: skip
         assert body["items"][1]["points"] == dict(points) and body["items"][1]["total"] == 650
         assert (body["types"], body["curriculum"]) == ({"selfplay": 60}, {"hex8_2p": 0.9})
+        [warning] = (await api.post("/work/weights", {"configs": {"hex8_3p": 10}}))[1]["warnings"]
+        assert "the factors of ringraft priorities weigh hex8_3p" in warning
