@@ -20,7 +20,7 @@ def selfplay(models, out, tag):
     """Announce a file of two games about five times a second, and a last one after SIGTERM."""
     signals, model = [], 0
     signal.signal(signal.SIGTERM, lambda *_: signals.append(1))
-    note("start", tag=tag)
+    note("start", tag=tag, has_item_file=os.path.exists(os.environ["RINGRAFT_ITEM_FILE"]))
     while journal.with_name("warming").exists():
         if signals:
             return note("end")

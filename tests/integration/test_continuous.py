@@ -97,7 +97,7 @@ def test_one_engine_plays_through_promotions_and_a_pause_loses_no_file(go):
     go.cli("loop", "pause", loop)
     eventually(lambda: go.events("end") and go.games() == 2 * len(go.events("file")))
 
-    assert len(go.events("start")) == 1
+    assert [line["has_item_file"] for line in go.events("start")] == [True]
     assert all(max(Counter(line["window"]).values()) == 1 for line in go.events("train"))
     assert all(".sgf" not in text and " " in text for line in go.events("train") for text in line["window"])
     last = max(go.items("COMPLETED"), key=lambda item: item["result"]["engine"]["item"])

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -28,6 +29,7 @@ from ringraft.worker.machine.user import acting_as
 from ringraft.worker.plan import Command, Output, Stream
 from ringraft.worker.process.announcements import fill_item
 from ringraft.worker.process.engine import Engine
+from ringraft.worker.process.fork_server import ITEM_FILE
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.run_files import Finished, checked_result, make_directories, prepare_item
 from ringraft.worker.process.session import Session
@@ -233,6 +235,8 @@ class ContinuousProgram(Program):
             self.context.recording.seed = command.seed
         if self.context.checks_inputs:
             await self._as_user(self._watcher().watch, command.inputs, self.context.run)
+        if engine.command is None:
+            await self._as_user((engine.context.run / ITEM_FILE).write_text, json.dumps(self._description))
         await engine.serve(self._executor, command, self._variables({}), self._log)
         if self._is_signalled:
             engine.terminate()
