@@ -235,6 +235,8 @@ class RoomSearch:
 
     @cached_property
     def _may_wait_for_lease(self) -> bool:
+        if self.reservation is not None and self.reservation.is_stopping:
+            return True  # Its own stops may free the leases.
         if self.queue.may_take_leases and not self._snapshot.shares.is_running(self.queue):
             return True
         return len(self._lease_costs) >= self.lacking_leases

@@ -79,11 +79,12 @@ class Quotas:
         A freed lease would otherwise always go to the work that fits the place where it was freed.
         """
         submitter = queue.key.shape.submitter
-        earlier = [
-            other
-            for other, reservation in self._holds
-            if other.key.shape.submitter == submitter and not (reservation.awaits and other.priority < queue.priority)
-        ]
+        own = [hold for hold in self._holds if hold.queue.key.shape.submitter == submitter]
+        own = [hold for hold in own if not (hold.reservation.awaits and hold.queue.priority < queue.priority)]
+        if queue.is_loop_step and self._free(submitter) <= 0:
+            # It takes an engine's lease, as it would backfill a worker while the other item waits for a job.
+            return [other for other, reservation in own if reservation.awaits < Length.JOB]
+        earlier = [hold.queue for hold in own]
         first = self._first.get(submitter, queue)
         if first is not queue and not self._shares.is_running(first):
             is_peer = first.priority == queue.priority or (queue.key.source and not queue.is_loop_step)

@@ -70,6 +70,8 @@ def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
     submitter = queue.key.shape.submitter
     if queue.served and not queue.lacks_leases:
         return "it has reserved its room, and waits for an upload to end"
+    if any(hold.reservation.stops for hold in _holds_of(queue, snapshot.holds)):
+        return "the stops that free them are decided; wait"
     if snapshot.quotas.count_engines(submitter) <= 0:
         return ""
     if snapshot.shares.is_running(queue) and not _holds_of(queue, snapshot.holds):
@@ -134,13 +136,13 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     ready, lacks_quota = [one for one in openings if not one.awaits], snapshot.quotas.left(queue) < queue.members
     slow = {one: hold for one in workers for hold in one.holds if _slow_victims(snapshot, hold)}
     ready = [one for one in ready if one.worker not in slow or one.worker.can_start(queue)]
-    if len(ready) >= queue.members and not (lacks_quota and queue.members > 1):
+    if len(ready) >= queue.members and not (lacks_quota and queue.members > 1 and not queue.may_take_leases):
         names = _names(snapshot, (one.worker.name for one in ready))
         taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
         if taker is queue and work_id in ("", queue.first_id):
             return f"it gets room when one of these workers next claims or reports: {names}"
         return f"the next room on {names} goes to {taker.first_name(snapshot.tables)}, which goes first"
-    if lacks_quota:
+    if lacks_quota and not queue.may_take_leases:
         message = f"no room is made for it beyond the quota of {_name(queue.kind.account[:SUBMITTER])}"
         if (holder := _lease_holder(snapshot, queue)) is not None:
             message += f", whose next lease is kept for {holder.first_name(snapshot.tables)}"
@@ -241,6 +243,8 @@ def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool
     if not snapshot.tables.limits.preempt_margin or item is None or work_id != queue.first_id or queue.served:
         return False
     if snapshot.wall_ms - item.spec.created_wall_ms >= PREEMPT_AFTER_MS:
+        return False
+    if any(other.priority >= queue.priority and not other.key.source for other in _earlier_queues(snapshot, queue)):
         return False
     later = copy.copy(snapshot)
     later.wall_ms += PREEMPT_AFTER_MS

@@ -662,3 +662,39 @@ def test_a_large_engine_that_has_had_its_turn_plays_before_smaller_jobs_stop_it(
     history = played([TWO], jobs, loops, hours=12, report_ms=5 * MINUTE_MS).history
     runs_ms = [stop.at_ms - stop.engine.start_ms for stop in history.stops if stop.engine.work == large]
     assert runs_ms and min(runs_ms) >= 2 * large.warm_up_ms
+
+
+def test_no_preemption_is_promised_behind_ones_own_more_urgent_gang():
+    low = [replace(long_job("alice", priority=10, has_checkpoints=True), count=3), long_job("alice", priority=10)]
+    run = played(
+        [TWO, TWO], [*low, job("bob", 2, members=2), job("bob", 2, priority=80)], hours=1.001, preempt_margin=20
+    )
+    assert "once it has waited" not in why(run)
+
+
+def test_the_next_job_is_told_why_it_gets_no_slot_of_an_engine():
+    jobs = [long_job("alice", 0), job("bob", 0)]
+    run = played([Machine(2, slots=2), Machine(0, slots=1)], jobs, ENGINES, hours=2)
+    assert "room that no engine needs" in why(run)
+
+
+def test_a_training_takes_its_engines_leases_while_its_owners_gang_waits_for_a_job():
+    loop = replace(ENGINES[0], training_gpus=2, generation_ms=4 * HOUR_MS, from_ms=1)
+    jobs = [replace(long_job("alice", 2), priority=90), job("admin", members=2)]
+    run = played([TWO, TWO], jobs, [loop], quota("", 2), hours=4)
+    assert any(lease.work_type == "training" for lease in run.history.starts) and not has_started(run)
+    assert "no room is made for it beyond the quota" not in why(run)
+
+
+def test_a_gang_at_a_quota_is_told_that_engines_stop_for_it():
+    run = played([TWO, TWO], [job("admin", members=2)], ENGINES, quota("", 2), hours=1.4, exit_ms=HOUR_MS)
+    assert "the stops that free them are decided" in why(run)
+
+
+def test_stops_for_a_large_engine_go_on_while_others_wait_for_the_leases_that_they_free():
+    small = replace(ENGINES[0], play_gpus=0.5, warm_up_ms=5 * MINUTE_MS)
+    loops = [replace(small, play_gpus=2, from_ms=HOUR_MS), *(replace(small, name=name) for name in "ab")]
+    limited, unlimited = (ops.SetNodeLimits((("w1", "selfplay", most),)) for most in (0, None))
+    later = ((30 * MINUTE_MS, unlimited),)
+    run = played([ONE, TWO], (), loops, quota("", 3), limited, hours=1.3, later_commands=later)
+    assert any(lease.work == loops[0] for lease in run.history.starts)

@@ -180,14 +180,17 @@ def why(
     ]
     position = _position(tables, one, fitting) if one.is_ready else None
     reasons = list(_reasons(tables, one, rejections, unhealthy, standing))
-    estimate_s = None
+    estimate_s, is_full = None, standing is not None and standing.is_full
     if one.is_ready:
         competitors = version_12.competitors_of(tables, one, fitting) if standing is None else standing.ahead
-        if not reasons and not one.spec.shape.gang_size and position is not None and grants_per_s:
-            estimate_s = round(_grants_ahead(tables, one, fitting, position, len(competitors)) / grants_per_s, 1)
+        # The rate of grants says little about an item that some suitable workers would not get.
+        is_usual = not reasons and not one.spec.shape.gang_size and not (standing and standing.rejections)
+        if is_usual and position is not None and grants_per_s:
+            grants = _grants_ahead(tables, one, fitting, position, len(competitors)) + int(is_full)
+            estimate_s = round(grants / grants_per_s, 1)
         of_gang = list(_gang_reasons(tables, one, standing, is_explained=bool(reasons)))
         of_turn = list(_turn_reasons(one, competitors))
-        if standing is not None and standing.is_full and not reasons and not of_gang:
+        if standing is not None and is_full and not reasons and not of_gang:
             of_turn = [(code, f"{detail}; {standing.why}") for code, detail in of_turn]
         reasons += [*of_turn, *of_gang, *_order_reasons(position)]
         reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
@@ -201,7 +204,8 @@ def why(
     if not reasons and is_waiting and is_for_leader(one.spec):
         reasons.append(("Ready", one.error or "it is next: the leader computes this step"))
     elif not reasons and is_waiting:
-        reasons.append(("Ready", "it is next: the first suitable worker with a free slot gets it"))
+        detail = "it is next: the first suitable worker with a free slot gets it"
+        reasons.append(("Ready", f"{detail}; {standing.why}" if standing is not None and is_full else detail))
     return {
         "work_id": one.spec.work_id,
         "state": one.state.value,
