@@ -169,7 +169,7 @@ def _why_no_demand(tables: Tables, waiting: Sequence[Waiting]) -> str:
         return "the waiting work is in quarantine; see ringraft work unquarantine"
     if tables.shares and not all(within_quota(tables, shape, 1) for shape in shapes):
         return "the waiting work is beyond its submitter's quota; see ringraft work shares"
-    return "no work waits for a worker"
+    return "a further machine would not help the waiting work" if shapes else "no work waits for a worker"
 
 
 def _plan(tables: Tables, record: PoolRecord, market: Market, wall_ms: int) -> _Plan:

@@ -95,6 +95,8 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
             snapshot.fleet.kept[place.worker] = KeptRoom(loop_id, place.demand)
     for loop_id, place in places.items():
         places[loop_id] = _keep_for_training(snapshot, loop_id, place, known.get(loop_id))
+    if any(work_type in tables.paused for work_type in STAGES):
+        snapshot.fleet.kept.clear()
     return places
 
 

@@ -9,7 +9,9 @@ from typing import Final
 from ringraft.scheduling.preemption import Opening, RoomSearch
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
+from ringraft.scheduling.shares import ROUNDING
 from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.usage import SUBMITTER
 from ringraft.scheduling.workers import Worker
 from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import SEQS_PER_ENTRY, Reservation
@@ -147,6 +149,15 @@ class Reserver:
                 best = sorted((*best, opening), key=_by_cost)[: search.queue.members]
         return best
 
+    def _has_reserved_enough(self, queue: Queue) -> bool:
+        """Further workers would idle for as long as their jobs last, so they stay within the share and the quota."""
+        snapshot, submitter = self._snapshot, queue.kind.account[:SUBMITTER]
+        if snapshot.quotas.left(queue) < queue.members:
+            return True
+        gpus = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).gpus
+        share = gpus * snapshot.shares.part_of(submitter)
+        return queue.kind.demand.has_gpu and snapshot.shares.held[submitter] >= share - ROUNDING
+
     def _reservation(self, search: RoomSearch, openings: Sequence[Opening]) -> Reservation | None:
         """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""
         snapshot, queue, before = self._snapshot, search.queue, search.reservation
@@ -159,6 +170,8 @@ class Reserver:
             if before is None and queue.members > 1 and snapshot.quotas.earlier_than(queue):
                 return None
             awaits = int(Length.JOB)
+        if awaits == Length.JOB and queue.awaiting and self._has_reserved_enough(queue):
+            return None
         if before is None:
             # Its time is its place in the order of reservations, so no two have the same.
             first_log_ms = max([log_ms, *(hold.reservation.first_log_ms + 1 for hold in snapshot.holds)])

@@ -100,6 +100,10 @@ class Shares:
         """Return a sort key that roughly agrees with ``first``, without comparing any two accounts."""
         return self.held[account] / self.weights[account], self._usage[account].lead_ms
 
+    def part_of(self, account: Account) -> float:
+        """Return its part of the weights of its siblings that have work."""
+        return self.weights[account] / sum(weight for one, weight in self.weights.items() if one[:-1] == account[:-1])
+
     # -- the order ---------------------------------------------------------------------------------------------
 
     def first(self, queues: Sequence[Queue], fitting: Collection[Queue] = ()) -> Queue:

@@ -698,3 +698,14 @@ def test_stops_for_a_large_engine_go_on_while_others_wait_for_the_leases_that_th
     later = ((30 * MINUTE_MS, unlimited),)
     run = played([ONE, TWO], (), loops, quota("", 3), limited, hours=1.3, later_commands=later)
     assert any(lease.work == loops[0] for lease in run.history.starts)
+
+
+@pytest.mark.parametrize(
+    ("change", "reserved"), [(None, 2), (quota("bob", 1), 1), (ops.SetShares((("bob", "weight", 1),)), 1)]
+)
+def test_a_backlog_reserves_no_workers_beyond_its_share_or_quota(change, reserved):
+    first = [replace(long_job("alice", model=model), priority=90) for model in ("A100", "H100", "T4", "L4")]
+    jobs = [*first, Jobs("alice", 5 * MINUTE_MS), Jobs("bob", HOUR_MS, 4, from_ms=10 * MINUTE_MS)]
+    later = () if change is None else ((30 * MINUTE_MS, change),)
+    run = played([Machine(4, one.model) for one in first], jobs, hours=0.7, later_commands=later)
+    assert sum(one.queue.shape.submitter == "bob" for one in run.leader.tables.logged_reservations) == reserved

@@ -57,6 +57,12 @@ def leader(request):
     return leader
 
 
+def test_no_place_is_kept_for_a_stage_that_is_paused(leader):
+    leader.done(ops.PauseType("training"))
+    leader.finish(leader.lease, 1)
+    assert leader.gets("w1") == ["job"]
+
+
 def test_the_last_place_is_kept_until_the_training_has_given_up_its_trainer(leader):
     leader.finish(leader.lease, 1)
     assert leader.gets("w1") == []
