@@ -150,13 +150,17 @@ class Reserver:
         return best
 
     def _has_reserved_enough(self, queue: Queue) -> bool:
-        """Further workers would idle for as long as their jobs last, so they stay within the share and the quota."""
+        """Further workers would idle for as long as their jobs last, so they stay within the quota and the share.
+
+        A submitter that has had GPUs may exceed the share, or large jobs could never make up for their waits.
+        """
         snapshot, submitter = self._snapshot, queue.kind.account[:SUBMITTER]
         if snapshot.quotas.left(queue) < queue.members:
             return True
+        if not queue.kind.demand.has_gpu or snapshot.memory.ledger.accounts[submitter].recent_ms:
+            return False
         gpus = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).gpus
-        share = gpus * snapshot.shares.part_of(submitter)
-        return queue.kind.demand.has_gpu and snapshot.shares.held[submitter] >= share - ROUNDING
+        return snapshot.shares.held[submitter] >= gpus * snapshot.shares.part_of(submitter) - ROUNDING
 
     def _reservation(self, search: RoomSearch, openings: Sequence[Opening]) -> Reservation | None:
         """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""
