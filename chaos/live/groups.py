@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import fcntl
 import os
 import signal
 import time
@@ -54,13 +55,19 @@ class Groups:
 
     def make(self) -> None:
         """Create empty groups, after removing those of dead harnesses and killing their processes."""
-        for left in {path.name.partition(".")[0] for path in (ROOT / "freezer").glob(f"{self._prefix}-*.*")}:
-            owner = left.removeprefix(f"{self._prefix}-")
-            if owner.isdecimal() and not Path("/proc", owner).exists():
-                remove(left)
+        self._remove_abandoned()
         for name in self._names:
             for path in self.paths(name):
                 path.mkdir()
+
+    def _remove_abandoned(self) -> None:
+        # Harnesses that start together find the same groups, so they take turns.
+        with Path(ROOT, "freezer", "cgroup.procs").open("rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            for left in {path.name.partition(".")[0] for path in ROOT.glob(f"*/{self._prefix}-*.*")}:
+                owner = left.removeprefix(f"{self._prefix}-")
+                if owner.isdecimal() and not Path("/proc", owner).exists():
+                    remove(left)
 
     def close(self) -> None:
         """Kill the processes in the groups and remove the groups."""

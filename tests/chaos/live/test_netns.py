@@ -101,6 +101,19 @@ async def test_frozen_processes_of_a_killed_run_are_cleaned_up() -> None:
     assert list(groups.ROOT.glob(f"*/{PREFIX}-*")) == []
 
 
+@pytest.mark.host
+@needs_groups
+async def test_runs_that_start_together_both_clean_up_after_a_killed_one() -> None:
+    ended = await asyncio.create_subprocess_exec("true")
+    await ended.wait()
+    Groups(PREFIX, [f"n{number}" for number in range(30)], owner=ended.pid).make()
+    runs = [Groups(PREFIX, [name]) for name in ("first", "second")]
+    errors = await asyncio.gather(*(asyncio.to_thread(run.make) for run in runs), return_exceptions=True)
+    runs[0].close()
+    assert errors == [None, None]
+    assert list(groups.ROOT.glob(f"*/{PREFIX}-*")) == []
+
+
 no_volumes = volume.missing() or tracer.missing()
 
 
