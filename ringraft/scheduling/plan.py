@@ -96,13 +96,27 @@ class _Planner:
         """Start a reserved item if it can. Return whether it has started, or has lost its turn."""
         snapshot, (queue, reservation) = self._snapshot, hold
         if self._fits_claim(queue, reservation) and not self._yields_claimer(hold):
-            if not reservation.is_stopping and self._stoppers_of(queue, snapshot.queues.values()):
+            if not reservation.is_stopping and self._would_be_stopped(queue):
                 return True
             if not self._is_outranked(hold) and self._start(queue, reservation):
                 for job in self._waiting_behind(hold) if queue.members > 1 else ():
                     snapshot.release(job)  # It has not had its turn against the next gang.
                 return True
         return self._has_lost_turn(hold)
+
+    def _would_be_stopped(self, engine: Queue) -> bool:
+        """A job that waits on another worker would move its reservation here, and so counts as waiting work."""
+        snapshot = self._snapshot
+        if engine.kind.length is not Length.ENGINE:
+            return False
+        waiting = (hold for hold in snapshot.holds if hold.reservation.awaits and hold.queue.is_single_job)
+        movable = [hold for hold in waiting if self._fits_claim(*hold)]
+        for hold in movable:
+            snapshot.release(hold)
+        stoppers = self._stoppers_of(engine, snapshot.queues.values())
+        for hold in movable:
+            snapshot.hold(*hold)
+        return bool(stoppers)
 
     def _waiting_behind(self, gang: Hold) -> list[Hold]:
         workers = (self._snapshot.fleet[name] for name in gang.reservation.workers)
@@ -178,6 +192,8 @@ class _Planner:
         snapshot, claimer = self._snapshot, self._claimer
         if engine.kind.length is not Length.ENGINE or claimer is None:
             return []
+        if engine.is_confined and snapshot.shares.is_passed_over(engine, engine.kind.account[:SUBMITTER]):
+            return []  # It goes first against the shares, and is safe during its first run.
         rivals = [one for one in queues if one.count > 0 and one.kind.length is not Length.ENGINE]
         snapshot.shares.add(engine.kind, 1)
         rivals = [one for one in rivals if RoomSearch(snapshot, one).would_stop(engine, claimer)]

@@ -17,7 +17,7 @@ from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, 
 from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.speeds import ran_ms
-from ringraft.scheduling.usage import CPU, GPU, SOURCE, Account
+from ringraft.scheduling.usage import CPU, SOURCE, Account
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import need_of
 from ringraft.state.model import OPTIONAL_MATCHES
@@ -29,7 +29,7 @@ PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
 MATCHES_READ_MAX: Final = 256
 FIRST_RUN_WARM_UPS: Final = 3
-"""An engine that has gone before smaller work is not stopped for that work during this many warm-ups."""
+"""An engine that has gone before waiting work can be safe from that work during this many warm-ups."""
 
 
 class Cost(NamedTuple):
@@ -124,7 +124,9 @@ class RoomSearch:
 
     def can_start(self, worker: Worker) -> bool:
         """Return whether the item could start there now, if it had its leases."""
-        return worker.can_start(self.queue, self.reservation) and self._preemptor_in(worker, worker.room) is None
+        if not worker.can_start(self.queue, self.reservation):
+            return False
+        return not self._preemptors or self._preemptor_in(worker, worker.room_after_uploads()) is None
 
     def may_stop(self, worker: Worker, occupant: Occupant) -> bool:
         return self._cost(worker, occupant, None) is not None
@@ -267,7 +269,7 @@ class RoomSearch:
 
     def _competes(self, occupant: Occupant) -> bool:
         """Work that has room beside the GPUs' work does not take that work's place."""
-        return not (self.queue.kind.account[0] == CPU and occupant.account[0] == GPU)
+        return not (self.queue.kind.account[0] == CPU and occupant.demand.has_gpu)
 
     def _cost(self, worker: Worker, occupant: Occupant, backfill_since_ms: int | None) -> Cost | None:
         """Return what it costs to stop the occupant; None if it may not be stopped."""
@@ -298,9 +300,11 @@ class RoomSearch:
         return Cost(engine_harm, -1, occupant.size * self._lost_ms(occupant.token, occupant.age_ms, occupant.account))
 
     def first_run_left_ms(self, engine: Occupant) -> int:
-        """Return how long a larger engine that has gone before the item is safe from it."""
+        """Return how long an engine that has gone before the item is safe from it, if its place was hard to get."""
         queue, snapshot = self.queue, self._snapshot
-        if engine.size <= queue.size or queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
+        if engine.size <= queue.size and not snapshot.shares.has_one_confined_engine(engine.account):
+            return 0
+        if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
             return 0
         started_ms = self._started_log_ms(engine)
         waited_ms = math.inf if snapshot.shares.is_running(queue) else snapshot.log_ms - queue.since_log_ms
@@ -333,9 +337,10 @@ class RoomSearch:
 
     def harm_to(self, victim: Account) -> Harm | None:
         if victim not in self._harms:
-            shares = self._snapshot.shares
+            shares, is_reserved = self._snapshot.shares, self.reservation is not None
             is_worth_it = self._match_wait_ms is None or self._match_wait_ms >= shares.warm_up_ms(victim)
-            self._harms[victim] = shares.harm_of_stop(self.queue, victim) if is_worth_it else None
+            harm = shares.harm_of_stop(self.queue, victim, is_reserved=is_reserved) if is_worth_it else None
+            self._harms[victim] = harm
         return self._harms[victim]
 
     @cached_property

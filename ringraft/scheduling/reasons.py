@@ -166,11 +166,17 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
 
 
 def _earlier_takers(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> Iterator[Queue]:
-    """Yield the queues that go first, and could have the queue's room on each of these workers."""
+    """Yield the queues that go first, and could take or reserve the queue's room on each of these workers."""
     for other in _earlier_queues(snapshot, queue):
         openings = map(RoomSearch(snapshot, other).on, workers)
-        if all(one is not None and not one.awaits and one.worker.would_delay(other, queue) for one in openings):
+        if all(one is not None and _is_rival_for(one, other, queue) for one in openings):
             yield other
+
+
+def _is_rival_for(opening: Opening, earlier: Queue, later: Queue) -> bool:
+    if opening.awaits:
+        return later.kind.length >= opening.awaits and opening.worker.would_delay(later, earlier)
+    return opening.worker.would_delay(earlier, later)
 
 
 def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Iterable[Opening]) -> str:
@@ -352,7 +358,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                 yield f"no engine is stopped for it: {_outranked_by(engine.account)}"
             elif shares.harm_of_stop(queue, engine.account) is not None:
                 if (left_ms := RoomSearch(snapshot, queue).first_run_left_ms(engine)) > 0:
-                    yield f"a larger engine has just had its turn to start, and plays for {_span(left_ms)} first: wait"
+                    yield f"an engine has just had its turn to start, and plays for {_span(left_ms)} first: wait"
             else:
                 own, rival = rivals_of(taker, engine.account)
                 excess_ms = snapshot.memory.ledger.lead_over(own, rival) - shares.lead_allowed_ms(queue, engine.account)

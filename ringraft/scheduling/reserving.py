@@ -149,18 +149,32 @@ class Reserver:
                 best = sorted((*best, opening), key=_by_cost)[: search.queue.members]
         return best
 
-    def _has_reserved_enough(self, queue: Queue) -> bool:
-        """Further workers would idle for as long as their jobs last, so they stay within the quota and the share.
+    def _has_reserved_enough(self, search: RoomSearch, chosen: Sequence[Opening]) -> bool:
+        """A queue's further workers idle for as long as their jobs last, so they stay within the quota and the share.
 
-        A submitter that has had GPUs may exceed the share, or large jobs could never make up for their waits.
+        They exceed the share only if the smaller jobs that they bar owe as much as the wait should cost. A job is
+        expected to last as long again as it has.
         """
-        snapshot, submitter = self._snapshot, queue.kind.account[:SUBMITTER]
-        if snapshot.quotas.left(queue) < queue.members:
-            return True
-        if not queue.kind.demand.has_gpu or snapshot.memory.ledger.accounts[submitter].recent_ms:
+        snapshot, queue, before = self._snapshot, search.queue, search.reservation
+        waiting = [held for one, held in snapshot.holds if one is queue and held.awaits]
+        earlier = sum(before is None or held.first_log_ms < before.first_log_ms for held in waiting)
+        if not earlier or snapshot.quotas.left(queue) < queue.members:
+            return earlier > 0
+        shares, submitter = snapshot.shares, queue.kind.account[:SUBMITTER]
+        share = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).gpus * shares.part_of(submitter)
+        held = shares.held[submitter] - (len(waiting) - earlier) * queue.size
+        if not queue.kind.demand.has_gpu or held < share - ROUNDING:
             return False
-        gpus = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).gpus
-        return snapshot.shares.held[submitter] >= gpus * snapshot.shares.part_of(submitter) - ROUNDING
+        cost_ms = (earlier + 1) * queue.size * max(one.age_ms for one in chosen) / shares.weights[submitter]
+        rivals = {one.kind.account[:SUBMITTER] for one in self._smaller_jobs(queue, chosen)} - {submitter}
+        return any(snapshot.memory.ledger.lead_over(rival, submitter) <= cost_ms for rival in rivals)
+
+    def _smaller_jobs(self, queue: Queue, chosen: Sequence[Opening]) -> Iterator[Queue]:
+        """Yield the waiting jobs that could use the GPUs which a reservation leaves idle."""
+        jobs = (one for one in self._snapshot.queues.values() if one.is_single_job and one.kind.demand.has_gpu)
+        for other in islice((one for one in jobs if one.size < queue.size and not one.lacks_leases), QUEUES_MAX):
+            if any(opening.worker.suits(other) for opening in chosen):
+                yield other
 
     def _reservation(self, search: RoomSearch, openings: Sequence[Opening]) -> Reservation | None:
         """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""
@@ -174,7 +188,7 @@ class Reserver:
             if before is None and queue.members > 1 and snapshot.quotas.earlier_than(queue):
                 return None
             awaits = int(Length.JOB)
-        if awaits == Length.JOB and queue.awaiting and self._has_reserved_enough(queue):
+        if awaits == Length.JOB and queue.awaiting and self._has_reserved_enough(search, chosen):
             return None
         if before is None:
             # Its time is its place in the order of reservations, so no two have the same.
@@ -189,7 +203,7 @@ class Reserver:
         stops |= {item.grant.token for item in snapshot.victims_of(before) if item.grant and snapshot.is_exiting(item)}
         is_stopping = before.is_stopping and not set(workers).isdisjoint(before.workers)
         # Nothing is stopped while a free worker that the item needs may be gone.
-        free = (one.worker for one in chosen if not one.stops)
+        free = (one.worker for one in chosen if not one.stops and not (before.stops and one.worker.is_between_claims))
         is_in_doubt = not is_stopping and any(_is_silent(worker, queue) for worker in free)
         after = after._replace(stops=() if is_in_doubt else tuple(sorted(stops)), is_stopping=is_stopping)
         has_room = all(one.worker.room.fits(queue.kind.demand) for one in chosen)

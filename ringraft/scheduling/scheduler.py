@@ -14,7 +14,7 @@ from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
-from ringraft.scheduling.workers import OPEN_CLAIM_MS, EngineReport, OpenClaim
+from ringraft.scheduling.workers import NEXT_CLAIM_MS, OPEN_CLAIM_MS, EngineReport, OpenClaim
 from ringraft.state.commands import Claim, GrantSuccessor, NodeStatus, Op, Renew, SetReservations, SetUsage
 from ringraft.state.model import Applied, Done, Entry, Epoch
 from ringraft.state.queue.decide.claim import could_claim, is_valid
@@ -126,6 +126,7 @@ class Scheduler:
             memory.trainer_unready_since_ms.pop(queue.key, None)
         for name in workers:
             memory.contacts.claims.pop(name, None)
+            memory.contacts.granted_log_ms[name] = log_ms
 
     def applied(self, entry: Entry, applied: Applied) -> None:
         """Follow what an entry has made of the choices."""
@@ -230,6 +231,8 @@ class Scheduler:
     def _forget_old_contacts(self, tables: Tables, log_ms: int) -> None:
         contacts = self.memory.contacts
         contacts.claims = {name: one for name, one in contacts.claims.items() if log_ms - one.log_ms < OPEN_CLAIM_MS}
+        grants_ms = contacts.granted_log_ms.items()
+        contacts.granted_log_ms = {name: at_ms for name, at_ms in grants_ms if log_ms - at_ms < NEXT_CLAIM_MS}
         contacts.unlisted = {
             name
             for name in contacts.unlisted

@@ -115,15 +115,21 @@ class Shares:
         chosen = [queue for queue, group in zip(queues, groups, strict=True) if group == best]
         first = self._first_at(SUBMITTER, chosen, fitting)
         if not (first.kind.demand.has_gpu or first.key.source):
-            # Work without GPUs can count as GPU work. That does not let it pass its owner's earlier items.
-            own = (one for one in queues if one.kind.account[1:] == first.kind.account[1:])
-            return min((one for one in own if not one.kind.demand.has_gpu), key=lambda queue: queue.rank)
+            return self._first_without_gpus(first, [one for one in queues if not one.kind.demand.has_gpu], fitting)
         if not first.is_loop_step:
             return first
         # A loop's training or match is on the loop's account, but of one kind with those that are added by hand.
         alike = (one for one in chosen if class_of_shape(one.key.shape) == class_of_shape(first.key.shape))
         urgent = (one for one in alike if not one.key.source and one.priority > first.priority)
         return min(urgent, key=lambda queue: queue.place, default=first)
+
+    def _first_without_gpus(self, first: Queue, queues: Sequence[Queue], fitting: Collection[Queue]) -> Queue:
+        """A job without GPUs can count as GPU work. That does not let it pass CPU work that has waited longer."""
+        longer = (one for one in queues if one.since_log_ms < first.since_log_ms and not self.is_running(one))
+        unserved = [one for one in longer if one.kind.account[0] != first.kind.account[0] and not one.is_throttled]
+        if unserved:
+            first = self._first_at(SUBMITTER, unserved, fitting)
+        return min((one for one in queues if one.kind.account[1:] == first.kind.account[1:]), key=lambda one: one.rank)
 
     def _first_at(self, level: int, queues: Sequence[Queue], fitting: Collection[Queue]) -> Queue:
         if len(queues) == 1:
@@ -155,7 +161,7 @@ class Shares:
         def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], int, Account]:
             head = heads[account]
             is_due_step = self._waits_behind_own_play(head) and head.since_log_ms <= unserved_since_ms
-            is_owed = is_due_step or (head.is_restricted and self._is_passed_over(head, account))
+            is_owed = is_due_step or (head.is_restricted and self.is_passed_over(head, account))
             return (
                 not is_owed,
                 account in satisfied,
@@ -210,7 +216,7 @@ class Shares:
     def _waits_behind_own_play(self, head: Queue) -> bool:
         return head.is_loop_step and self._playing[head.kind.account] > 0 and not self.is_running(head)
 
-    def _is_passed_over(self, head: Queue, account: Account) -> bool:
+    def is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
         started_log_ms = self._log_ms if self.engines[account] else self._usage[account].started_log_ms
         had_leftovers = self._usage[account].largest < head.kind.footprint or (
@@ -223,7 +229,7 @@ class Shares:
 
     # -- stops -------------------------------------------------------------------------------------------------
 
-    def harm_of_stop(self, queue: Queue, victim: Account) -> Harm | None:
+    def harm_of_stop(self, queue: Queue, victim: Account, *, is_reserved: bool = False) -> Harm | None:
         """Return what it does to stop an engine of ``victim`` for the queue's first item; None if that is unfair."""
         taker = account_beside(queue.kind.account, victim)
         waited_ms = self._log_ms - queue.since_log_ms
@@ -237,16 +243,16 @@ class Shares:
         if margin := self.priority_over(queue, victim):
             return Harm.NONE if margin > 0 else None
 
-        if victim in self._confined and self.engines[victim] == 1 and self.held[other] > self.held[victim]:
+        if self.has_one_confined_engine(victim) and self.held[other] > self.held[victim]:
             if self.is_running(queue) and queue.kind.footprint == 1:
                 return None  # A loop's last engine would soon be passed over, and get its place back.
 
         lead_ms, payback_ms = self._ledger.lead_over(own, other), max(PATIENCE_MS, self._turn_ms((own, other)))
-        if lead_ms > self.lead_allowed_ms(queue, victim):
+        if lead_ms > self.lead_allowed_ms(queue, victim, is_reserved=is_reserved):
             # The account may still exchange room that it holds for room that suits this item.
             is_affordable = lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
             due_ms = self._turn_ms((own, other)) if queue.is_confined else payback_ms
-            is_overdue = waited_ms > due_ms and self._is_passed_over(queue, own)
+            is_overdue = waited_ms > due_ms and self.is_passed_over(queue, own)
             is_overdue = is_overdue and (queue.is_restricted or queue.size > 1)
             if not (is_affordable and self._is_blocked_step(queue, victim)) and not is_overdue:
                 return None
@@ -258,6 +264,9 @@ class Shares:
         if any(self._has_richer_sibling(level) for level in levels_of(victim) if len(level) > len(other)):
             return Harm.UNEVEN if keeps_share else Harm.BELOW_SHARE_AND_UNEVEN
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
+
+    def has_one_confined_engine(self, account: Account) -> bool:
+        return account in self._confined and self.engines[account] == 1
 
     def _has_richer_sibling(self, account: Account) -> bool:
         """Return whether the account would get another engine from a sibling: by its priority, or by its share."""
@@ -286,13 +295,16 @@ class Shares:
         priority = self._play_priorities.get(_ranked_as(account_beside(queue.kind.account, victim)), queue.priority)
         return priority - self._play_priority(victim, priority)
 
-    def lead_allowed_ms(self, queue: Queue, victim: Account) -> float:
-        """Return the greatest lead over the victim with which the queue's account may stop one of its engines."""
+    def lead_allowed_ms(self, queue: Queue, victim: Account, *, is_reserved: bool = False) -> float:
+        """Return the greatest lead over the victim with which the queue's account may stop one of its engines.
+
+        The queue's waiting reservations count only against new ones, because they can turn to stops themselves.
+        """
         own, other = rivals_of(account_beside(queue.kind.account, victim), victim)
         own_weight, other_weight = self.weights.get(own, 1), self.weights[other]
         held = self._held_with_debts((own, other))
         held[other] -= self._awaited[other]
-        if not queue.awaiting:
+        if is_reserved or not queue.awaiting:
             held[own] -= self._awaited[own]
         warm_up_ms = self.warm_up_ms(victim)
         if held[own] / own_weight >= held[other] / other_weight - ROUNDING:

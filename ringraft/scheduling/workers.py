@@ -23,6 +23,8 @@ from ringraft.state.training.continuous import SELFPLAY, is_continuous
 
 OPEN_CLAIM_MS: Final = 65_000
 """A claim that got nothing shows for this long that its worker wants work. That is longer than any long poll."""
+NEXT_CLAIM_MS: Final = 3000
+"""A worker that has got an item, and has further slots, claims again within this time."""
 SILENT_ENGINE_MS: Final = 600_000
 """An engine that has not reported for this long, and for two of its warm-ups, would not hear of a stop."""
 UPLOAD_WAIT_MS: Final = 30_000
@@ -56,6 +58,8 @@ class Contacts:
     since_log_ms: int = 0
     """When this leader began to listen."""
     claims: dict[str, OpenClaim] = field(default_factory=dict)
+    granted_log_ms: dict[str, int] = field(default_factory=dict)
+    """When a grant has ended a worker's claim, for ``NEXT_CLAIM_MS``."""
     unlisted: set[str] = field(default_factory=set)
     """The workers that claim although they are not registered, or seem to be down."""
     slots: dict[str, int] = field(default_factory=dict)
@@ -154,6 +158,11 @@ class Worker:
             return False
         work_types = self.open_claim.claim.work_types
         return (work_types is None or queue.key.shape.work_type in work_types) and self.suits(queue)
+
+    @property
+    def is_between_claims(self) -> bool:
+        granted_log_ms = self._fleet.contacts.granted_log_ms.get(self.name)
+        return granted_log_ms is not None and self._fleet.log_ms - granted_log_ms < NEXT_CLAIM_MS
 
     def _is_in_service(self) -> bool:
         contacts, node = self._fleet.contacts, self._node
@@ -269,10 +278,7 @@ class Worker:
         stops = {token for hold in holds for token in hold.reservation.stops}
         leaving = [one for one in self.running if one.token in stops or self.is_told_to_stop(one)]
         staying = [one for one in self.running if one not in leaving]
-        room, arriving = self.room.without(leaving), []
-        for item in self._uploads() if room.limits else ():
-            if item.spec.new.work_type in room.limits:
-                room.limits[item.spec.new.work_type] += 1
+        room, arriving = self.room_after_uploads(leaving), []
         for hold in (hold for hold in holds if not hold.reservation.awaits and hold is not apart_from):
             if not room.fits(hold.queue.kind.demand):
                 # It has counted on another's stops. Its own review will find it new room, and may give up its stops.
@@ -280,10 +286,15 @@ class Worker:
             arriving.append(_add(room, hold.queue.kind))
         return room, [*staying, *self._started, *arriving]
 
-    def _uploads(self) -> Iterator[Item]:
-        """Yield the items whose programs have just exited. They count against limits until their files are stored."""
-        leased = (self._tables.items[work_id] for work_id in self._tables.indexes.leases.get(self.name, ()))
-        return (item for item in leased if self._fleet.contacts.has_just_exited(item.exited_token, self._fleet.log_ms))
+    def room_after_uploads(self, leaving: Iterable[Occupant] = ()) -> Room:
+        """Items whose programs have just exited count against limits until their files are stored."""
+        room, fleet = self.room.without(leaving), self._fleet
+        for work_id in self._tables.indexes.leases.get(self.name, ()) if room.limits else ():
+            item = self._tables.items[work_id]
+            work_type = item.spec.new.work_type
+            if work_type in room.limits and fleet.contacts.has_just_exited(item.exited_token, fleet.log_ms):
+                room.limits[work_type] += 1
+        return room
 
     # -- its reservations --------------------------------------------------------------------------------------
 
@@ -375,7 +386,7 @@ class Worker:
 
     def would_delay(self, small: Queue, large: Queue) -> bool:
         """Return whether one queue's first item would make that of another start later here."""
-        if large.kind.account[0] == CPU and small.kind.account[0] == GPU:
+        if large.kind.account[0] == CPU and small.kind.demand.has_gpu:
             return False
         if large.lacks_leases and not large.may_take_leases and small.key.shape.submitter != large.key.shape.submitter:
             return False

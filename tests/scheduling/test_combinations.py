@@ -709,3 +709,23 @@ def test_a_backlog_reserves_no_workers_beyond_its_share_or_quota(change, reserve
     later = () if change is None else ((30 * MINUTE_MS, change),)
     run = played([Machine(4, one.model) for one in first], jobs, hours=0.7, later_commands=later)
     assert sum(one.queue.shape.submitter == "bob" for one in run.leader.tables.logged_reservations) == reserved
+
+
+def test_large_jobs_that_have_run_leave_others_the_gpus_beside_very_long_jobs():
+    first = [replace(long_job("carol", model=model), priority=90) for model in ("A100", "H100", "T4", "L4")]
+    small, large = Jobs("alice", 20 * MINUTE_MS, from_ms=1), Jobs("bob", HOUR_MS, 4, from_ms=HOUR_MS)
+    earlier = Jobs("bob", MINUTE_MS, count=1)
+    run = played([Machine(4, one.model) for one in first], [*first, earlier, small, large], hours=6)
+    assert sum(one.queue.shape.submitter == "bob" for one in run.leader.tables.logged_reservations) == 2
+    assert run.history.gpu_ms[small] >= 6 * 6 * HOUR_MS
+
+
+def test_a_cpu_job_starts_beside_larger_cpu_jobs_that_count_as_gpu_work():
+    jobs = [Jobs("bob", HOUR_MS, cpus=2), replace(CPU_BACKLOG, cpus=12), job("carol", 0, cpus=8)]
+    assert has_started(played([FOUR], jobs))
+
+
+def test_a_loop_for_one_model_gets_turns_although_its_owners_other_loop_fills_the_share():
+    loops = [replace(ENGINES[0], name=model.lower(), model=model) for model in ("A100", "H100")]
+    run = played([ONE, H100], [replace(BACKLOG, model="H100")], loops, hours=10)
+    assert run.history.gpu_ms[loops[1]] > HOUR_MS
