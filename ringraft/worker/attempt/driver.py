@@ -51,7 +51,7 @@ from ringraft.worker.attempt.states import (
     advance,
 )
 from ringraft.worker.attempt.succession import Slot, Succession
-from ringraft.worker.attempt.waiting import SETUP_EVERY_S, SETUP_FIRST_S, LeaseField, upload_wait
+from ringraft.worker.attempt.waiting import GPU_WAIT, SETUP_EVERY_S, SETUP_FIRST_S, LeaseField, upload_wait
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_code
@@ -401,6 +401,21 @@ class Attempt:
         self._capture.follow(log)
         if self._context.unenforced_limits is not None:
             log.note(f"ringraft: warning: this worker cannot enforce {self._context.unenforced_limits}")
+        outcome = await self._prepare_bundle()
+        if outcome is None and services.gpus.is_waiting(self.token):
+            await self._wait_for_gpus()
+        return outcome
+
+    async def _wait_for_gpus(self) -> None:
+        """A program that has lost its lease keeps its GPUs until it exits, which can take its ``grace_s``."""
+        timer = self._loop.call_later(SETUP_FIRST_S, self._log.note, GPU_WAIT)
+        try:
+            await self._services.gpus.visible(self._item, self._executor)
+        finally:
+            timer.cancel()
+
+    async def _prepare_bundle(self) -> Outcome | None:
+        services, log = self._services, self._log
         if self._bundle is None:
             return None
         read_setup = partial(setup_with_secrets, self._executor, self._secrets)

@@ -32,11 +32,11 @@ class Phase(IntEnum):
     CHECKING = auto()
     """Decide whether this worker can run the item, and read its secrets."""
     SETTING_UP = auto()
-    """Wait for the item's bundle. This precedes the start, so that it does not count against the time limit."""
+    """Wait for the item's bundle and GPUs. This precedes the start, so it does not count against the time limit."""
     STARTING = auto()
     """Tell the cluster that the item is running."""
     FETCHING = auto()
-    """Get the config's defaults, the GPUs, the input files, the checkpoint and the gang's addresses."""
+    """Get the config's defaults, the input files, the checkpoint and the gang's addresses."""
     INLINE = auto()
     """Run an executor that needs no process."""
     SPAWNING = auto()

@@ -17,6 +17,7 @@ RETRY_S: Final = 5.0
 SETUP_FIRST_S: Final = 2.0
 SETUP_EVERY_S: Final = 10.0
 """When an attempt first reports the setup that it waits for, and how often after that. Each report is a write."""
+GPU_WAIT: Final = Wait("waiting for a stopped program to save and to leave its GPUs, which can take its grace_s")
 LONG_HASH: Final = re.compile(r"\b([0-9a-f]{12})[0-9a-f]{52}\b")
 
 

@@ -125,6 +125,10 @@ class Gpus:
                 self._recall(borrower)
         return not self._borrowers(token)
 
+    def is_waiting(self, token: int) -> bool:
+        """Whether another program still has the GPUs of an admitted lease."""
+        return token in self._waiting or bool(self._lent and token in self._holds and self._borrowers(token))
+
     def _borrowers(self, token: int) -> list[int]:
         return [borrower for borrower, name in self._lent.items() if name in self._holds[token].ids]
 
