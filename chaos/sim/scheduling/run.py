@@ -59,6 +59,8 @@ class Lease:
     cards: tuple[int, ...] = ()
     shared_gpu: int | None = None
     end_ms: int | None = None
+    left_workers: tuple[str, ...] = ()
+    """Where the item or its copy ran at its exit. Either can be its loop's last place."""
     is_resumed: bool = False
     is_copy: bool = False
     has_known_model: bool = True
@@ -381,7 +383,7 @@ class Run:
     def _exit(self, lease: Lease) -> None:
         if lease not in self.running.get(lease.worker, ()):
             return
-        self._vacate_all(lease.work_id)
+        lease.left_workers = self._vacate_all(lease.work_id)
         if self.world.upload_ms and not lease.is_gang and lease.work_id not in self.leader.tables.copies:
             self.leader.do(ops.Renew(lease.worker, (ops.LeaseRef(lease.work_id, lease.token, has_exited=True),)))
             self.busy_until_ms[lease.worker] = self.now_ms + self.world.upload_ms
@@ -398,10 +400,10 @@ class Run:
             return
         if not lease.work.has_end:
             if lease.work.max_lag == 0:
-                self.busy_until_ms[lease.worker] = self.now_ms + MINUTE_MS
+                self.busy_until_ms |= dict.fromkeys(lease.left_workers, self.now_ms + MINUTE_MS)
             self._judge(lease.work)
         elif loops.due_steps(self.leader.tables, f"{lease.work.name}_2p", self.now_ms):
-            self.busy_until_ms[lease.worker] = self.now_ms + STEP_MS
+            self.busy_until_ms |= dict.fromkeys(lease.left_workers, self.now_ms + STEP_MS)
             self._after(STEP_MS, partial(self._add_stage, lease.work, NEXT_STAGES[lease.work_type]))
 
     def _complete(self, lease: Lease) -> None:
@@ -433,9 +435,12 @@ class Run:
             self._report_model(lease)
         self._after(self.world.report_ms, partial(self._report, lease))
 
-    def _vacate_all(self, work_id: str) -> None:
-        for lease in [lease for leases in self.running.values() for lease in leases if lease.work_id == work_id]:
+    def _vacate_all(self, work_id: str) -> tuple[str, ...]:
+        """Return the workers on which the item ran."""
+        own = [lease for leases in self.running.values() for lease in leases if lease.work_id == work_id]
+        for lease in own:
             self._vacate(lease)
+        return tuple(lease.worker for lease in own)
 
     def _vacate(self, lease: Lease) -> None:
         self.running[lease.worker].remove(lease)
