@@ -196,8 +196,13 @@ class RoomSearch:
     def _opening(self, worker: Worker, backfill_since_ms: int | None) -> Opening | None:
         """``backfill_since_ms`` is set on a held worker: engines that have started since may be stopped in any case."""
         queue, demand, is_held = self.queue, self.queue.kind.demand, backfill_since_ms is not None
-        if not worker.suits(queue) or (self.lacking_leases and queue.members == 1 and not self._may_wait_for_lease):
+        if not worker.suits(queue):
             return None
+        if self.lacking_leases and self.lacking_leases > len(self._lease_costs):
+            if (opening := self._in_place_of_own_job(worker)) is not None:
+                return opening
+            if queue.members == 1 and not self._may_wait_for_lease:
+                return None
         room, occupants = worker.future(self.reservation)
         if room.fits(demand):
             return Opening(worker, room, lacks_lease=self.lacking_leases > 0)
@@ -222,6 +227,22 @@ class RoomSearch:
 
     # -- leases of a quota -------------------------------------------------------------------------------------
 
+    def _in_place_of_own_job(self, worker: Worker) -> Opening | None:
+        """Return an opening whose stops include a preemptible job of the same submitter, which frees a lease."""
+        if self._preempts_up_to < 0 or self.lacking_leases != self.queue.members:
+            return None
+        (room, occupants), demand = worker.future(self.reservation), self.queue.kind.demand
+        costs = {one: cost for one in occupants if (cost := self._cost(worker, one, None)) is not None}
+        own = [one for one in _by_cost(costs) if one.account[1] == self.queue.key.shape.submitter]
+        if not own or not room.without(costs).fits(demand):
+            return None
+        choices = []
+        for job in own:
+            others = {one: cost for one, cost in costs.items() if one is not job}
+            choices.append([job, *_cheapest(room.without([job]), demand, others)])
+        stops = min(choices, key=lambda one: _total(one, costs))
+        return Opening(worker, room.without(stops), stops, _total(stops, costs))
+
     def lease_stops(self, stops: Sequence[Occupant]) -> list[Occupant] | None:
         """Return the submitter's engines that must give up their leases besides these stops; None if too few may."""
         submitter = self.queue.key.shape.submitter
@@ -239,9 +260,7 @@ class RoomSearch:
     def _may_wait_for_lease(self) -> bool:
         if self.reservation is not None and self.reservation.is_stopping:
             return True  # Its own stops may free the leases.
-        if self.queue.may_take_leases and not self._snapshot.shares.is_running(self.queue):
-            return True
-        return len(self._lease_costs) >= self.lacking_leases
+        return self.queue.may_take_leases and not self._snapshot.shares.is_running(self.queue)
 
     @cached_property
     def _lease_costs(self) -> dict[Occupant, Cost]:

@@ -39,6 +39,12 @@ class Kind(NamedTuple):
     """It tells a gang, or a job for certain workers, from others that need the same of a worker."""
     footprint: int
     """What one of them holds on all of its workers, with each fraction as a whole."""
+    as_cpu_work: Kind | None = None
+    """A job without GPUs that counts as GPU work counts for its CPUs too."""
+
+    @property
+    def charged(self) -> tuple[Kind, ...]:
+        return (self,) if self.as_cpu_work is None else (self, self.as_cpu_work)
 
 
 def is_loop(source: str) -> bool:
@@ -104,7 +110,9 @@ def _kind(shape: ShapeKey, source: str, demand: Demand, gpus: float, is_engine: 
     else:
         length = Length.TRAINING if shape.work_type == TRAINING else Length.SHORT
     footprint = (shape.gang_size or 1) * math.ceil(size or 1)
-    return Kind(demand, account, size or 1, length, None if source else shape, footprint)
+    counts_twice = gpus and not (demand.has_gpu or source or is_engine)
+    as_cpu_work = _kind(shape, source, demand, 0, is_engine) if counts_twice else None
+    return Kind(demand, account, size or 1, length, None if source else shape, footprint, as_cpu_work)
 
 
 @dataclass(slots=True, eq=False)

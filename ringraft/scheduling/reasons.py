@@ -127,7 +127,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     if len(workers) < queue.members:
         return (
             f"only {len(workers)} of the workers that could run it are in service and claim work: "
-            "start another, or see in ringraft node list which are down or drained"
+            "start another, or see which are down or drained (ringraft node list) or limited (ringraft work limits)"
         )
     if is_suspect(queue.kind.demand.requirements) and all(worker.room.load.suspects for worker in workers):
         return "it died with its machine beside other items, which are retried apart: wait, or start another worker"
@@ -208,8 +208,8 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         message += " (a gang that names no GPU model counts against each model of a mixed worker)"
     message += _about_preemption(snapshot, work_id, workers)
     for other in _earlier_queues(snapshot, queue):
-        if other.kind.account != queue.kind.account:
-            own, rival = rivals_of(queue.kind.account, other.kind.account)
+        if (accounts := _accounts_of(queue, other)) and accounts[0] != accounts[1]:
+            own, rival = rivals_of(*accounts)
             if other.is_loop_step and snapshot.memory.ledger.lead_over(own, rival) <= 0:
                 continue  # That step only takes the place of its own self-play, so no weight would help.
             until = " until the engines are owed a long turn" if queue.kind.length is Length.ENGINE else ""
@@ -217,14 +217,16 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     # Who goes first can change with each item that ends. That matters for a rival whose items are in the way.
     in_the_way = {one.account for worker in workers for one in worker.running if one.length is not Length.ENGINE}
     for other in _rival_queues(snapshot, queue):
-        if other.kind.account in in_the_way - {queue.kind.account}:
+        if other.kind.account in in_the_way and (accounts := _accounts_of(queue, other)) and accounts[0] != accounts[1]:
             if not snapshot.shares.priority_over(queue, other.kind.account):
-                own, rival = rivals_of(queue.kind.account, other.kind.account)
+                own, rival = rivals_of(*accounts)
                 comparison = _compare(snapshot, own, rival)
                 return f"{message}, and it takes turns with {_name(rival)} as items end: {comparison}"
     if awaited:
         return f"{message}: wait for that to end, cancel it, or start another worker"
-    return f"{message}: it gets or reserves the next room that running work frees, or start another worker"
+    if queue.kind.account[0] == CPU and any(account[0] == GPU for account in in_the_way):
+        return f"{message}: work with GPUs goes first there, so wait for room beside that, or start another worker"
+    return f"{message}: wait for running work to end, or start another worker"
 
 
 def _awaited_in(snapshot: Snapshot, queue: Queue, openings: Iterable[Opening]) -> list[str]:
@@ -282,7 +284,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
             message += f": it takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
             return f"{message}: wait, or start another worker; a smaller games_per_item shortens such waits"
         if reservation.is_stopping:
-            return f"{message}: the stops have begun, and it waits for {names} to hear of theirs and to exit"
+            return f"{message}: the stops have begun, and it waits for {names} to stop at the next report or renewal"
         return f"{message}: it takes the place of {names} at the next report or renewal"
     for name in reservation.workers if reservation.awaits else ():
         for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):
@@ -388,11 +390,17 @@ def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     """Yield the queues that wait for the same workers."""
     workers = snapshot.workers_for(queue)
     others = (one for one in snapshot.queues.values() if one is not queue and one.count > 0)
-    for other in islice((one for one in others if one.kind.account[0] == queue.kind.account[0]), QUEUES_MAX):
+    for other in islice((one for one in others if _accounts_of(queue, one) is not None), QUEUES_MAX):
         has_members = other.members == 1 or len(snapshot.workers_for(other)) >= other.members
         search, shared = RoomSearch(snapshot, other), (one for one in workers if _compete_on(one, queue, other))
         if has_members and snapshot.quotas.left(other) > 0 and any(not search.preemptor_for(one) for one in shared):
             yield other
+
+
+def _accounts_of(queue: Queue, other: Queue) -> tuple[Account, Account] | None:
+    """Return the accounts on which two queues share a resource; None if they share none."""
+    pairs = ((own.account, rival.account) for own in queue.kind.charged for rival in other.kind.charged)
+    return next(((own, rival) for own, rival in pairs if own[0] == rival[0]), None)
 
 
 def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
@@ -403,10 +411,10 @@ def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
 
 
 def _goes_before(snapshot: Snapshot, other: Queue, queue: Queue) -> bool:
-    """If only one of the two has running items, the choice is made when one of those has ended."""
+    """The choice is made when an item has ended: one of the queue's own if any runs, or else one of the other's."""
     shares = snapshot.shares
     running = [one for one in (queue, other) if shares.is_running(one)]
-    ending = [one for one in running if len(running) == 1 and one.kind.length is not Length.ENGINE]
+    ending = [one for one in running[:1] if one.kind.length is not Length.ENGINE]
     for one in ending:
         shares.add(one.kind, -one.members)
     fitting = [one for one in (queue, other) if any(one.size <= ended.size for ended in ending)]

@@ -121,7 +121,8 @@ class Scheduler:
         memory = self.memory
         memory.proposals.append(Proposal(workers, Counter(queue.key for queue in starts), log_ms))
         for queue, count in Counter(starts).items():
-            memory.ledger.note_start(queue.kind.account, queue.size, queue.kind.footprint, count)
+            for kind in queue.kind.charged:
+                memory.ledger.note_start(kind.account, queue.members * kind.size, kind.footprint, count)
             memory.waiting_since_ms.pop(queue.key, None)
             memory.trainer_unready_since_ms.pop(queue.key, None)
         for name in workers:

@@ -8,6 +8,7 @@ Each stop of an engine loses a warm-up. So what cannot be divided goes to an eng
 
 from __future__ import annotations
 
+import copy
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
@@ -88,6 +89,8 @@ class Shares:
         self._running[kind] += leases
         if kind.demand.work_type == SELFPLAY:
             self._playing[kind.account] += leases
+        if kind.as_cpu_work is not None:
+            self.add(kind.as_cpu_work, leases, is_awaited=is_awaited)
 
     def is_running(self, queue: Queue) -> bool:
         """Return whether one of the queue's items runs, or has a reservation."""
@@ -115,7 +118,7 @@ class Shares:
         chosen = [queue for queue, group in zip(queues, groups, strict=True) if group == best]
         first = self._first_at(SUBMITTER, chosen, fitting)
         if not (first.kind.demand.has_gpu or first.key.source):
-            return self._first_without_gpus(first, [one for one in queues if not one.kind.demand.has_gpu], fitting)
+            return self._first_without_gpus(first, queues, fitting)
         if not first.is_loop_step:
             return first
         # A loop's training or match is on the loop's account, but of one kind with those that are added by hand.
@@ -124,12 +127,17 @@ class Shares:
         return min(urgent, key=lambda queue: queue.place, default=first)
 
     def _first_without_gpus(self, first: Queue, queues: Sequence[Queue], fitting: Collection[Queue]) -> Queue:
-        """A job without GPUs can count as GPU work. That does not let it pass CPU work that has waited longer."""
-        longer = (one for one in queues if one.since_log_ms < first.since_log_ms and not self.is_running(one))
-        unserved = [one for one in longer if one.kind.account[0] != first.kind.account[0] and not one.is_throttled]
-        if unserved:
-            first = self._first_at(SUBMITTER, unserved, fitting)
-        return min((one for one in queues if one.kind.account[1:] == first.kind.account[1:]), key=lambda one: one.rank)
+        """A job without GPUs can count as GPU work. It then needs its turn among the CPU work too."""
+        if first.kind.as_cpu_work is not None:
+            as_cpu_work = copy.copy(first)
+            as_cpu_work.kind, as_cpu_work.following = first.kind.as_cpu_work, None
+            rivals = [one for one in queues if one.kind.account[0] == CPU and not one.is_throttled]
+            winner = self._first_at(SUBMITTER, [as_cpu_work, *rivals], fitting)
+            if winner in fitting and not is_late(first, self._log_ms):
+                return self.first([one for one in queues if one is not first], fitting)
+            first = first if winner is as_cpu_work else winner
+        own = (one for one in queues if one.kind.account[1:] == first.kind.account[1:])
+        return min((one for one in own if not one.kind.demand.has_gpu), key=lambda queue: queue.rank)
 
     def _first_at(self, level: int, queues: Sequence[Queue], fitting: Collection[Queue]) -> Queue:
         if len(queues) == 1:
@@ -151,7 +159,8 @@ class Shares:
         for account, head in heads.items():
             if head.kind.length is Length.ENGINE:
                 leads_ms[account] += turn * self._usage[head.kind.account].warm_up_ms  # A first engine waits for none.
-        satisfied = self._satisfied(heads, fitting)
+        wanted = {account: _startable(head, by_account[account], fitting) for account, head in heads.items()}
+        satisfied = self._satisfied(wanted, fitting)
         behind = min(heads, key=leads_ms.__getitem__)
         if plays_in_rounds(self._tables, heads[behind].key.source) and not heads[behind].is_loop_step:
             satisfied.discard(behind)  # It gives up its room after each round, so it catches up only above its share.
@@ -173,22 +182,25 @@ class Shares:
 
         return heads[min(heads, key=order)]
 
-    def _satisfied(self, heads: Mapping[Account, Queue], fitting: Collection[Queue]) -> set[Account]:
-        """Return the accounts that hold their share.
+    def _satisfied(self, wanted: Mapping[Account, Queue], fitting: Collection[Queue]) -> set[Account]:
+        """Return the accounts that hold their share, given the item that each would start.
 
-        If no rival's next item fits within its share, an account may exceed its own by less than the largest item.
+        The others then divide what they hold among themselves, because a rival's surplus may be of no use to them.
+        If no rival's item fits within its share, an account may exceed its own by less than the largest item.
         Otherwise small items could never make up for the time in which a large one has had everything.
         """
-        held, sizes = self._held_with_debts(heads), {account: head.size for account, head in heads.items()}
-        for account in (account for account, head in heads.items() if head in fitting):
+        held, sizes = self._held_with_debts(wanted), {account: queue.size for account, queue in wanted.items()}
+        for account in (account for account, queue in wanted.items() if queue in fitting):
             held[account] -= self._awaited[account]  # That may take days, so it counts only against more reservations.
-        free = max((head.size for head in heads.values() if head in fitting), default=min(sizes.values()))
-        per_weight = (sum(held.values()) + free) / sum(self.weights[account] for account in heads)
-        lacking = {account: per_weight * self.weights[account] - held[account] for account in heads}
-        if any(sizes[account] <= lacking[account] + ROUNDING for account in heads):
-            return {account for account in heads if lacking[account] <= ROUNDING}
-        largest = max(sizes.values())
-        return {account for account in heads if lacking[account] + largest - sizes[account] <= ROUNDING}
+        free = max((queue.size for queue in wanted.values() if queue in fitting), default=min(sizes.values()))
+        per_weight = (sum(held.values()) + free) / sum(self.weights[account] for account in wanted)
+        lacking = {account: per_weight * self.weights[account] - held[account] for account in wanted}
+        if all(sizes[account] > lacking[account] + ROUNDING for account in wanted):
+            largest = max(sizes.values())
+            lacking = {account: lacking[account] + largest - sizes[account] for account in wanted}
+        satisfied = {account for account in wanted if lacking[account] <= ROUNDING}
+        others = {account: queue for account, queue in wanted.items() if account not in satisfied}
+        return satisfied | self._satisfied(others, fitting) if satisfied and len(others) > 1 else satisfied
 
     def _held_with_debts(self, siblings: Collection[Account]) -> dict[Account, float]:
         """An account that is ahead counts as holding more, until it has paid that back.
@@ -199,9 +211,9 @@ class Shares:
         leads_ms = self._ledger.leads_among(siblings)
         creditor = min(leads_ms, key=leads_ms.__getitem__)
         largest, turn_ms = max(self._usage[account].largest for account in siblings), self._turn_ms(siblings)
-        # A further job would last at least as long as the youngest that runs, and so overshoot a smaller debt.
+        # A further job would overshoot a debt that is shorter than it.
         has_items = self.held[creditor] > self._awaited[creditor] + ROUNDING and not self.engines[creditor]
-        job_ms = self._log_ms - self._usage[creditor].started_log_ms if has_items else 0
+        job_ms = self._ledger.expected_item_ms(creditor) if has_items else 0
         held = {}
         for account in siblings:
             debt_ms = (leads_ms[account] - leads_ms[creditor]) * self.weights.get(account, 1)
@@ -335,6 +347,13 @@ def account_beside(taker: Account, victim: Account) -> Account:
 def rivals_of(one: Account, other: Account) -> tuple[Account, Account]:
     """Return the siblings at which the paths of two different accounts part."""
     return next(pair for pair in zip(levels_of(one), levels_of(other), strict=True) if pair[0] != pair[1])
+
+
+def _startable(head: Queue, own: Sequence[Queue], fitting: Collection[Queue]) -> Queue:
+    """Return an account's first queue, or the games that it would play while that one waits for more room."""
+    if head in fitting:
+        return head
+    return next((one for one in own if one in fitting and one.kind.length <= Length.SHORT), head)
 
 
 def _ranked_as(source: Account) -> Account:

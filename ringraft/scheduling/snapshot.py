@@ -94,7 +94,8 @@ class Snapshot:
             queue.kind = self.kinds.of(key.shape, key.source)
         self._leases = self._count_leases()
         kinds = (*self._leases, *(queue.kind for queue in self.queues.values()))
-        self.shares = Shares(tables, memory.ledger, dict.fromkeys(kind.account for kind in kinds), log_ms)
+        accounts = dict.fromkeys(one.account for kind in kinds for one in kind.charged)
+        self.shares = Shares(tables, memory.ledger, accounts, log_ms)
         for kind, count in self._leases.items():
             self.shares.add(kind, count)
         for key, queue in self.queues.items():
@@ -216,17 +217,19 @@ class Snapshot:
             leases[queue.kind] += queue.members
             ready[queue] -= 1
         held, largest = dict.fromkeys(self.shares.weights, 0.0), Counter[Account]()
-        for kind, count in leases.items():
-            for level in levels_of(kind.account):
-                held[level] += count * kind.size
-                largest[level] = max(largest[level], kind.footprint)
+        for leased, count in leases.items():
+            for kind in leased.charged:
+                for level in levels_of(kind.account):
+                    held[level] += count * kind.size
+                    largest[level] = max(largest[level], kind.footprint)
         wanting = [queue for queue, count in ready.items() if count > 0 and self._could_grow(queue, leases[queue.kind])]
         waiting: set[Account] = set()
         for queue in wanting:
-            submitter, *below = levels_of(queue.kind.account)
-            waiting.update(below)  # At its quota, a submitter's kinds of work still wait for each other.
-            if self.quotas.left(queue, is_reserved=True) >= queue.members:
-                waiting.add(submitter)
+            for kind in queue.kind.charged:
+                submitter, *below = levels_of(kind.account)
+                waiting.update(below)  # At its quota, a submitter's kinds of work still wait for each other.
+                if self.quotas.left(queue, is_reserved=True) >= queue.members:
+                    waiting.add(submitter)
         return Holdings(held, self.shares.weights, waiting, largest)
 
     def _could_grow(self, queue: Queue, leases: int) -> bool:

@@ -48,7 +48,7 @@ def levels_of(account: Account) -> tuple[Account, ...]:
 class Usage:
     lead_ms: float = 0.0
     recent_ms: float = 0.0
-    """All that it has held, with a half-life of ``RECENT_HALF_LIFE_MS``."""
+    """All that it has held and that its stops have lost, with a half-life of ``RECENT_HALF_LIFE_MS``."""
     largest: int = 0
     """The largest ``Kind.footprint`` of its items since it last had no lead."""
     warm_up_ms: int = 0
@@ -59,6 +59,8 @@ class Usage:
     earlier_leads_ms: dict[Account, float] = field(default_factory=dict)
     """What is left of its siblings' leads from before it had work. They owe that to others, and not to it."""
     set_weight: float = 0.0
+    started: float = 0.0
+    """The sizes of all items that it has started."""
 
 
 class Holdings(NamedTuple):
@@ -129,11 +131,20 @@ class Ledger:
         for level in levels_of(account):
             usage = self.accounts[level]
             usage.started_log_ms, usage.largest = self._log_ms, max(usage.largest, footprint)
+            usage.started += count * size
+
+    def expected_item_ms(self, account: Account) -> int:
+        """Return the age of the account's youngest running item, and at least an hour until one has ended."""
+        usage = self.accounts[account]
+        has_ended_any = round(usage.started - self.holdings.held.get(account, 0), 6) > 0
+        return max(self._log_ms - usage.started_log_ms, 0 if has_ended_any else HOUR_MS)
 
     def note_stop(self, taker: Account, victim: Account, lost_ms: float) -> None:
         """Count what a stop loses as the usage of the work that takes the place, and not as that of its victim."""
-        self._charge(taker, lost_ms)
-        self._charge(victim, -lost_ms)
+        for account, used_ms in ((taker, lost_ms), (victim, -lost_ms)):
+            self._charge(account, used_ms)
+            for level in levels_of(account):
+                self.accounts[level].recent_ms = max(START_MS, self.accounts[level].recent_ms + used_ms)
 
     def _charge(self, account: Account, used_ms: float) -> None:
         for level in levels_of(account):

@@ -11,6 +11,7 @@ from ringraft.pools.demand import RunTimes
 from ringraft.pools.waiting import Activity, survey
 from ringraft.scheduling.engines import Engine
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
+from ringraft.scheduling.usage import SUBMITTER
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.records import CampaignOrder, Reservation
@@ -729,3 +730,50 @@ def test_a_loop_for_one_model_gets_turns_although_its_owners_other_loop_fills_th
     loops = [replace(ENGINES[0], name=model.lower(), model=model) for model in ("A100", "H100")]
     run = played([ONE, H100], [replace(BACKLOG, model="H100")], loops, hours=10)
     assert run.history.gpu_ms[loops[1]] > HOUR_MS
+
+
+def count_starts(run, jobs):
+    return sum(lease.work == jobs for lease in run.history.starts)
+
+
+def test_a_loop_on_other_gpus_does_not_let_one_submitter_take_all_of_a_model():
+    short, long = Jobs("alice", 10 * MINUTE_MS, model="A100"), Jobs("bob", DAY_MS, model="A100", from_ms=MINUTE_MS)
+    run = played([FOUR, Machine(8, "T4")], [short, long], [replace(ENGINES[0], from_ms=1)], hours=1)
+    assert count_starts(run, long) == 2
+
+
+def test_cpu_jobs_get_equal_cpu_time_although_the_larger_ones_count_as_gpu_work():
+    small, large = replace(CPU_BACKLOG, cpus=2), replace(CPU_BACKLOG, owner="bob", cpus=8)
+    run = played([Machine(1, slots=16, cpus=8)], [Jobs("carol", HOUR_MS, cpus=4), small, large], hours=30)
+    assert 2 * count_starts(run, small) == pytest.approx(8 * count_starts(run, large), rel=0.25)
+    assert run.history.gpu_ms[run.world.jobs[0]] > 12 * HOUR_MS
+
+
+@pytest.mark.parametrize("machine", [TWO, FOUR], ids=["without room", "beside free GPUs"])
+def test_at_a_quota_an_urgent_job_preempts_one_of_its_owners(machine):
+    jobs = [Jobs("alice", DAY_MS, priority=10, count=2, has_checkpoints=True), job("alice")]
+    run = played([machine], jobs, (), quota("alice", 2), hours=3, preempt_margin=20)
+    assert has_started(run) and len(run.history.preempted_after_ms) == 1
+
+
+def test_no_rival_is_said_to_go_first_while_ones_own_gpu_comes_back():
+    jobs = [Jobs("alice", HOUR_MS, count=9), Jobs("bob", DAY_MS, count=3, from_ms=1)]
+    run = played([TWO], jobs, hours=1.5)
+    assert "takes turns with bob" in (reason := run.leader.why(next(iter(run.waiting)))) and "first" not in reason
+
+
+def test_the_shown_shares_include_the_games_that_stops_have_lost():
+    run = played([ONE], [replace(job("alice"), run_ms=1000)], ENGINES, hours=1.2)
+    shares = run.leader.scheduler.view(run.leader.tables, run.now_ms).recent_shares(SUBMITTER)
+    assert shares["gpu", "alice"] > 0.1
+
+
+def test_a_wait_for_a_slot_names_the_running_job_also_behind_ones_own():
+    run = played([Machine(0, slots=1)], [Jobs("alice", DAY_MS, 0, count=3)], hours=1)
+    assert run.history.starts[0].work_id in why(run)
+
+
+def test_a_loop_plays_on_its_share_while_its_large_training_waits():
+    loop = Loop("game", MINUTE_MS, training_gpus=4, training_ms=20_000, generation_ms=MINUTE_MS)
+    run = played([FOUR], [jobs := Jobs("bob", DAY_MS, from_ms=80_000)], [loop], hours=0.2)
+    assert count_starts(run, jobs) == 2

@@ -319,7 +319,8 @@ def _print_reasons(answer: Answer) -> None:
     if answer.get("position") is not None and NO_WORKER_CODES.isdisjoint(r["code"] for r in answer["reasons"]):
         estimate = format_duration(answer.get("estimate_s"))
         ahead = plural(answer["position"], "similar item")
-        echo(f"  {ahead} ahead of it in the queue" + (f", about {estimate} to go" if estimate else ""))
+        to_go = f", about {estimate} to go if items start at the recent rate" if estimate else ""
+        echo(f"  {ahead} ahead of it in the queue{to_go}")
 
 
 @work.command()

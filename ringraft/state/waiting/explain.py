@@ -189,10 +189,11 @@ def why(
             grants = _grants_ahead(tables, one, fitting, position, len(competitors)) + int(is_full)
             estimate_s = round(grants / grants_per_s, 1)
         of_gang = list(_gang_reasons(tables, one, standing, is_explained=bool(reasons)))
-        of_turn = list(_turn_reasons(one, competitors))
-        if standing is not None and is_full and not reasons and not of_gang:
-            of_turn = [(code, f"{detail}; {standing.why}") for code, detail in of_turn]
-        reasons += [*of_turn, *of_gang, *_order_reasons(position)]
+        of_turn = [*_turn_reasons(one, competitors), *of_gang, *_order_reasons(position)]
+        if standing is not None and is_full and of_turn and not reasons and not of_gang:
+            code, detail = of_turn[0]
+            of_turn[0] = code, f"{detail}; {standing.why}"
+        reasons += of_turn
         reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
     if one.wake_log_ms is not None:
         spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"

@@ -150,7 +150,7 @@ function whyCard({ reasons, rejections, position, estimate_s: estimate }) {
     ),
     facts(
       ["Ahead of it", position > 0 && plural(position, "item")],
-      ["Expected start", estimate !== null && `in about ${duration(estimate)}`],
+      ["Expected start", estimate !== null && `in about ${duration(estimate)}, at the recent rate`],
       ...[...byCause].map(([code, nodes]) => [
         `Ruled out: ${words(code).toLowerCase()}`,
         someOf(
