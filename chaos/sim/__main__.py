@@ -22,7 +22,7 @@ from chaos.sim.batch import SeedSpec, SeedSummary, Totals, quiet, run_many, simu
 from chaos.sim.plan import KINDS, MODES, OPS_PER_S, Plan
 from chaos.sim.results import FULL_S, RESULTS, SEEDS_GOAL, Recorder, clean_seeds, recorded, seeds_left
 from chaos.sim.scheduling.promises import Checker
-from chaos.sim.scheduling.worlds import draw, draw_combined
+from chaos.sim.scheduling.worlds import draw, draw_combined, with_engine_sizes
 from chaos.sim.shrink import ShrunkPlan
 from chaos.sim.shrink import shrink as find_shortest
 from chaos.sim.svg import html
@@ -131,13 +131,17 @@ def run(
 @click.option(
     "--combined", is_flag=True, help="Add quotas, limits, CPUs, preemption and slow exits, on up to 3 machines."
 )
+@click.option("--engine-sizes", is_flag=True, help="Let self-play take half a GPU, one or two. Implies --combined.")
 @JSON
-def fleet(seeds: int, first: int, machines: int, combined: bool, as_json: bool) -> None:
+def fleet(seeds: int, first: int, machines: int, combined: bool, engine_sizes: bool, as_json: bool) -> None:
     """Check the scheduler's six promises on drawn fleets; exit with 1 on a violation."""
     violations = {}
     for seed in track(range(first, first + seeds), "simulating", console=console):
-        world = draw_combined(seed, machines_max=min(3, machines)) if combined else draw(seed, machines_max=machines)
-        if broken := Checker(world, seed).check():
+        if combined or engine_sizes:
+            world = draw_combined(seed, machines_max=min(3, machines))
+        else:
+            world = draw(seed, machines_max=machines)
+        if broken := Checker(with_engine_sizes(world, seed) if engine_sizes else world, seed).check():
             violations[seed] = "; ".join(f"{promise}: {how}" for promise, how in broken.items())
             console.print(f"seed {seed}: {violations[seed]}")
     totals = {"seeds": seeds, "violations": violations}

@@ -162,6 +162,18 @@ def with_rounds(world: World) -> World:
     return replace(world, loops=(*world.loops[:-1], *last))
 
 
+def with_engine_sizes(world: World, seed: int) -> World:
+    """Return the world with at least one loop. Its endless loops play on half a GPU, one or two."""
+    rng = random.Random(seed)
+
+    def resized(loop: Loop) -> Loop:
+        sizes = [size for size in (0.5, 1, 2) if any(machine.suits(size, loop.model) for machine in world.machines)]
+        return loop if loop.has_end else replace(loop, play_gpus=rng.choice(sizes))
+
+    only = Loop("game0", warm_up_ms=5 * MINUTE_MS, training_ms=15 * MINUTE_MS, generation_ms=3 * HOUR_MS)
+    return replace(world, loops=tuple(map(resized, world.loops or [only])))
+
+
 def draw_combined(seed: int, *, machines_max: int = 3) -> World:
     """A small fleet on which many features meet. All of its work could run, and owners have several kinds of it."""
     rng = random.Random(f"{seed} combined")
