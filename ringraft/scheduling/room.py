@@ -85,9 +85,9 @@ class Room:
     def has_resources(self, demand: Demand) -> bool:
         return not demand.requirements or self.load.leaves_room(demand.requirements, self.capabilities, COMMAND_VERSION)
 
-    def add(self, demand: Demand) -> int | None:
+    def add(self, demand: Demand, joined_gpu: int | None = None) -> int | None:
         """Count one more item. Return the id of its shared GPU, if it needs a fraction of one."""
-        shared_gpu = self.shared_gpu_for(demand)
+        shared_gpu = self.shared_gpu_for(demand) if joined_gpu is None else joined_gpu
         if shared_gpu is None and need_of(demand.requirements).fraction:
             shared_gpu = max(self.load.shared, default=0) + 1
         self._count(demand, 1, shared_gpu)
@@ -108,11 +108,14 @@ class Room:
             room.remove(occupant)
         return room
 
-    def would_delay(self, small: Demand, large: Demand) -> bool:
-        """Return whether one item would take something that another needs, which may not fit yet."""
+    def would_delay(self, small: Demand, large: Demand, joined_gpu: int | None = None) -> bool:
+        """Return whether one item would take something that another needs, which may not fit yet.
+
+        If this is a future room, ``joined_gpu`` is the shared GPU that the item would join now.
+        """
         room = self.without()
         if self.fits(large):
-            room.add(small)
+            room.add(small, joined_gpu)
             return not room.fits(large)
         if small.work_type == large.work_type and self.limits.get(large.work_type) == 1:
             return True

@@ -316,8 +316,8 @@ class Shares:
         own_weight, other_weight = self.weights.get(own, 1), self.weights[other]
         held = self._held_with_debts((own, other))
         held[other] -= self._awaited[other]
-        if is_reserved or not queue.awaiting:
-            held[own] -= self._awaited[own]
+        uncounted = self._awaited[own] if is_reserved or not queue.awaiting else 0
+        held[own] -= uncounted
         warm_up_ms = self.warm_up_ms(victim)
         if held[own] / own_weight >= held[other] / other_weight - ROUNDING:
             return float("-inf")
@@ -328,7 +328,7 @@ class Shares:
         if (held[own] + queue.size) / own_weight <= (held[other] - lost) / other_weight + ROUNDING:
             # It stays within its share. The stops for the places that it still holds need not be paid back first.
             return self.held[own] * warm_up_ms * (1 / own_weight + 1 / other_weight) + ROUNDING
-        if self.held[own] <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
+        if self.held[own] - uncounted <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
             return ROUNDING
         if is_engine:
             warm_up_ms = TURN_WARM_UPS * max(warm_up_ms, self.warm_up_ms(queue.kind.account))

@@ -314,7 +314,8 @@ class Worker:
             return False
         for hold in (hold for hold in self.holds_before(own) if not hold.reservation.awaits):
             room, _ = self.future(own, apart_from=hold)
-            if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand):
+            joined_gpu = self.room.shared_gpu_for(demand)
+            if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand, joined_gpu):
                 return False
             if own is not None and self._would_overtake(Hold(queue, own), hold):
                 return False
@@ -373,16 +374,17 @@ class Worker:
         return queue.kind.length < reservation.awaits or not self.would_delay(queue, large)
 
     def _outranks_awaited_job(self, urgent: Queue, large: Queue) -> bool:
-        """With preemption, urgent work passes while a job runs that is below it by the margin.
+        """With preemption, urgent work passes while jobs are in the way that are below it by the margin.
 
         The large item still starts, because no such job can come back before it.
         """
         margin = self._tables.limits.preempt_margin
         if not margin or not urgent.first_id or (urgent.priority <= large.priority and not large.key.campaign):
             return False
-        jobs = (one for one in self.running if one.length is Length.JOB and one.item is not None)
-        awaited = (one.item for one in jobs if one.demand.has_gpu or not large.kind.demand.has_gpu)
-        return any(item is not None and item.priority <= urgent.priority - margin for item in awaited)
+        jobs = (one for one in self.running if one.length is Length.JOB)
+        low = [one for one in jobs if one.item is not None and one.item.priority <= urgent.priority - margin]
+        beside_low = self.room.without(one for one in (*self.running, *self._started) if one not in low)
+        return bool(low) and not beside_low.fits(large.kind.demand)
 
     def would_delay(self, small: Queue, large: Queue) -> bool:
         """Return whether one queue's first item would make that of another start later here."""

@@ -16,6 +16,7 @@ from chaos.sim.scheduling.worlds import (
     World,
     draw,
     draw_combined,
+    with_engine_sizes,
     with_rounds,
 )
 from ringraft.scheduling import plan, reasons
@@ -136,9 +137,47 @@ def test_the_promises_hold_on_drawn_fleets(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, 20, 48, 50, 52, 60, 71, 75, 84, 126, 168, 199, 205, 304, 375, 376, 6001])
+@pytest.mark.parametrize(
+    "seed",
+    [
+        1,
+        20,
+        48,
+        50,
+        52,
+        60,
+        71,
+        75,
+        84,
+        114,
+        126,
+        168,
+        199,
+        205,
+        303,
+        304,
+        375,
+        376,
+        6001,
+        6023,
+        7005,
+        7029,
+        8033,
+        8218,
+    ],
+)
 def test_the_promises_hold_where_features_meet(seed):
     assert Checker(draw_combined(seed), seed).check() == {}
+
+
+@pytest.mark.long
+def test_no_fraction_joins_the_gpu_whose_engines_are_being_stopped():
+    assert Checker(with_engine_sizes(draw_combined(9079), 9079), 9079).check() == {}
+
+
+@pytest.mark.long
+def test_a_gang_keeps_its_stops_between_two_claims_of_its_free_worker():
+    assert Checker(draw(50004, machines_max=3), 50004).check() == {}
 
 
 @pytest.mark.long
