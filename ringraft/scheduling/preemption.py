@@ -59,10 +59,19 @@ class RoomSearch:
     """Finds the openings for a queue's first item. It is valid until the snapshot changes."""
 
     def __init__(
-        self, snapshot: Snapshot, queue: Queue, reservation: Reservation | None = None, *, has_turn: bool = False
+        self,
+        snapshot: Snapshot,
+        queue: Queue,
+        reservation: Reservation | None = None,
+        *,
+        has_turn: bool = False,
+        has_waited: bool = False,
     ) -> None:
-        """An item ``has_turn`` if its owner's later work would get room now. Smaller engines then give way."""
-        self._has_turn = has_turn
+        """An item ``has_turn`` if its owner's later work would get room now. Smaller engines then give way.
+
+        With ``has_waited``, the answers are those for after ``PREEMPT_AFTER_MS``.
+        """
+        self._has_turn, self._has_waited = has_turn, has_waited
         self._snapshot, self.queue, self.reservation = snapshot, queue, reservation
         self._harms: dict[Account, Harm | None] = {}
 
@@ -109,7 +118,7 @@ class RoomSearch:
     def _has_other_members(self, gang: Queue, worker: Worker) -> bool:
         if gang.members == 1:
             return True
-        search = RoomSearch(self._snapshot, gang)
+        search = RoomSearch(self._snapshot, gang, has_waited=True)
         openings = (search.on(other) for other in self._snapshot.workers_for(gang) if other is not worker)
         return sum(one is not None and not one.awaits for one in openings) >= gang.members - 1
 
@@ -119,7 +128,7 @@ class RoomSearch:
         if not snapshot.tables.limits.preempt_margin or (self.reservation and self.reservation.is_stopping):
             return []
         higher = (one for one in snapshot.queues.values() if one.count > 0 and one.priority > own.priority)
-        searches = (RoomSearch(snapshot, one) for one in higher)
+        searches = (RoomSearch(snapshot, one, has_waited=True) for one in higher)
         return [one.queue for one in searches if one.would_preempt(own) and one.lease_stops(()) is not None]
 
     def can_start(self, worker: Worker) -> bool:
@@ -405,7 +414,7 @@ class RoomSearch:
         item = tables.items[queue.peek(position)[1]]
         if item.spec.minted is not None and queue.kind.length is Length.ENGINE:
             return -1  # Its campaign's next item would not preempt, so the job would stop the engine in return.
-        if self._snapshot.wall_ms - item.spec.created_wall_ms < PREEMPT_AFTER_MS:
+        if not self._has_waited and self._snapshot.wall_ms - item.spec.created_wall_ms < PREEMPT_AFTER_MS:
             return -1
         return item.priority - tables.limits.preempt_margin
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import math
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -254,9 +253,8 @@ def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool
         return False
     if any(other.priority >= queue.priority and not other.key.source for other in _earlier_queues(snapshot, queue)):
         return False
-    later = copy.copy(snapshot)
-    later.wall_ms += PREEMPT_AFTER_MS
-    search = RoomSearch(later, queue, next((hold.reservation for hold in _holds_of(queue, snapshot.holds)), None))
+    reservation = next((hold.reservation for hold in _holds_of(queue, snapshot.holds)), None)
+    search = RoomSearch(snapshot, queue, reservation, has_waited=True)
     ready = [one for one in map(search.on, snapshot.workers_for(queue)) if one is not None and not one.awaits]
     cheapest = sorted(ready, key=lambda one: one.cost)[: queue.members]
     if len(cheapest) < queue.members or search.lease_stops([stop for one in cheapest for stop in one.stops]) is None:
@@ -294,6 +292,9 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
         if exiting := sorted(item.spec.work_id for item in items if snapshot.is_exiting(item)):
             return f"{message}: it waits for {listed(exiting)} to exit, which can take the stage's grace_s"
+        if queue.key.shape.gang_size and (saving := snapshot.saving_on(reservation.workers)):
+            names = listed([item.spec.work_id for item in saving])
+            return f"{message}: it waits for {names} to save and to exit, which can take its grace_s"
         is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
         if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
             return f"{message}: it waits for an exit or an upload that still counts against its quota or limit"
@@ -405,7 +406,7 @@ def _accounts_of(queue: Queue, other: Queue) -> tuple[Account, Account] | None:
 
 def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
     wanted = queue.kind.demand.requirements, other.kind.demand.requirements
-    if not worker.suits(other):
+    if not worker.suits(other) or worker.is_only_for_engines(queue) or worker.is_only_for_engines(other):
         return False
     return worker.room.slots <= 0 or not need_other_gpus(*wanted, worker.room.capabilities, COMMAND_VERSION)
 

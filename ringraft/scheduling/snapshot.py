@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import insort
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -63,9 +63,9 @@ class Memory:
     capacity: Capacity = field(default_factory=Capacity)
     preempted: list[str] = field(default_factory=list)
 
-    def saving_gangs(self, tables: Tables) -> list[Item]:
-        """Return the preempted gangs that are not back in the queue yet, and forget the others."""
-        items = (item for item in map(tables.item, self.preempted) if item and item.spec.shape.gang_size)
+    def saving(self, tables: Tables) -> list[Item]:
+        """Return the preempted items that are not back in the queue yet, and forget the others."""
+        items = filter(None, map(tables.item, self.preempted))
         saving = [item for item in items if item.state is WorkState.PENDING and item.wake_log_ms is not None]
         self.preempted = [item.spec.id for item in saving]
         return saving
@@ -82,7 +82,9 @@ class Snapshot:
     def __init__(self, tables: Tables, memory: Memory, log_ms: int, to_copy: Iterable[Item] = ()) -> None:
         self.tables, self.memory, self.log_ms = tables, memory, log_ms
         self.wall_ms = tables.wall_ms + log_ms - tables.log_ms
-        self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy, memory.saving_gangs(tables))}
+        self._saving = memory.saving(tables)
+        saving_gangs = (item for item in self._saving if item.spec.shape.gang_size)
+        self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy, saving_gangs)}
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
 
@@ -151,6 +153,11 @@ class Snapshot:
                 *sorted(self.memory.contacts.unlisted)[: WORKERS_MAX + queue.members],
             ]
         return list(dict.fromkeys(names))
+
+    def saving_on(self, names: Collection[str]) -> list[Item]:
+        """Return the preempted jobs that still save there. The state does not tell when a gang's member has ended."""
+        jobs = (item for item in self._saving if not item.spec.shape.gang_size)
+        return [item for item in jobs if item.grant is not None and item.grant.node_id.lower() in names]
 
     def is_exiting(self, engine: Item) -> bool:
         """Return whether an item's engine has been told to stop."""

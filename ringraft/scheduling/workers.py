@@ -349,14 +349,20 @@ class Worker:
 
     def would_crowd_engines(self, queue: Queue) -> bool:
         """Return whether a job without GPUs fits only because larger items have the engines' GPUs for now."""
+        if queue.kind.account[0] != CPU or not self._fleet.engine_queues or not self.room.fits(queue.kind.demand):
+            return False
+        beside = [one for one in (*self.running, *self._started) if one.account[0] == CPU]
+        return self.is_only_for_engines(queue, beside)
+
+    def is_only_for_engines(self, queue: Queue, beside: Collection[Occupant] = ()) -> bool:
+        """Return whether a job without GPUs would not fit here once the waiting engines had all GPUs."""
         if queue.kind.account[0] != CPU or queue.key.source or self._node is None:
             return False
-        demand = queue.kind.demand
-        for engines in filter(self.suits, self._fleet.engine_queues) if self.room.fits(demand) else ():
+        for engines in filter(self.suits, self._fleet.engine_queues):
             room = self._fleet.kinds.capacity.fill_worker(self._tables, self.name, engines.key.shape)[1].without()
-            for occupant in (one for one in (*self.running, *self._started) if one.account[0] == CPU):
+            for occupant in beside:
                 room.add(occupant.demand)
-            if not room.fits(demand):
+            if not room.fits(queue.kind.demand):
                 return True
         return False
 

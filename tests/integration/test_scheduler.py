@@ -179,14 +179,17 @@ def test_two_jobs_are_preempted_for_one_with_two_gpus(go):  # noqa: F811
 
 
 @pytest.mark.long
-def test_an_urgent_jobs_time_limit_does_not_begin_while_the_preempted_job_saves(go):  # noqa: F811
+@pytest.mark.parametrize(("options", "state"), [((), "ASSIGNED"), (("--nodes", "2"), "PENDING")])
+def test_an_urgent_jobs_time_limit_does_not_begin_while_the_preempted_job_saves(go, options, state):  # noqa: F811
     go.cli("config", "set", "queue.preempt_margin=10")
     machine(go, "w1", 1, slots=2)
     job(go, "slow", "--gpus", "1", "--grace-s", "300", first='trap "" TERM; echo 1 > "$RINGRAFT_CHECKPOINT_DIR/state"')
     eventually(lambda: "checkpoint" in go.item("slow"))
-    job(go, "urgent", "--gpus", "1", "--priority", "100")
-    eventually(lambda: "leave its GPUs" in why(go, "urgent"))
-    assert go.item("urgent")["state"] == "ASSIGNED"
+    if options:
+        machine(go, "w2", 1)
+    job(go, "urgent", "--gpus", "1", "--priority", "100", *options)
+    eventually(lambda: "to save and to" in why(go, "urgent"))
+    assert go.item("urgent")["state"] == state
     end(go, "slow")
     runs(go, "urgent")
 
