@@ -316,21 +316,22 @@ class RoomSearch:
             assert self.reservation is not None
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
         engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
-        if engine_harm is not None and not is_decided and self.first_run_left_ms(occupant) > 0:
+        is_backfill = backfill_since_ms is not None and self._started_log_ms(occupant) >= backfill_since_ms
+        if engine_harm is not None and not is_decided and self.first_run_left_ms(occupant, is_backfill=is_backfill) > 0:
             return None
         if backfill_since_ms is None and (engine_harm is None or self._spares_own_engine(worker, occupant)):
             return None
         if engine_harm is None:
-            is_backfill = self._started_log_ms(occupant) >= (backfill_since_ms or 0)
             if not (is_backfill and self._competes(occupant) and self._is_larger_than(occupant)):
                 return None
             engine_harm = Harm.BELOW_SHARE
         return Cost(engine_harm, -1, occupant.size * self._lost_ms(occupant.token, occupant.age_ms, occupant.account))
 
-    def first_run_left_ms(self, engine: Occupant) -> int:
-        """Return how long an engine that has gone before the item is safe from it, if its place was hard to get."""
+    def first_run_left_ms(self, engine: Occupant, *, is_backfill: bool = False) -> int:
+        """Return how long an engine that has gone before the item is safe: a larger one, or its loop's only one."""
         queue, snapshot = self.queue, self._snapshot
-        if engine.size <= queue.size and not snapshot.shares.has_one_confined_engine(engine.account):
+        is_last_place = snapshot.shares.engines[engine.account] == 1 and queue.kind.footprint == 1
+        if engine.size <= queue.size and (is_backfill or not is_last_place):
             return 0
         if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
             return 0

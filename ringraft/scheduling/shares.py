@@ -255,7 +255,7 @@ class Shares:
         if margin := self.priority_over(queue, victim):
             return Harm.NONE if margin > 0 else None
 
-        if self.has_one_confined_engine(victim) and self.held[other] > self.held[victim]:
+        if victim in self._confined and self.engines[victim] == 1 and self.held[other] > self.held[victim]:
             if self.is_running(queue) and queue.kind.footprint == 1:
                 return None  # A loop's last engine would soon be passed over, and get its place back.
 
@@ -276,9 +276,6 @@ class Shares:
         if any(self._has_richer_sibling(level) for level in levels_of(victim) if len(level) > len(other)):
             return Harm.UNEVEN if keeps_share else Harm.BELOW_SHARE_AND_UNEVEN
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
-
-    def has_one_confined_engine(self, account: Account) -> bool:
-        return account in self._confined and self.engines[account] == 1
 
     def _has_richer_sibling(self, account: Account) -> bool:
         """Return whether the account would get another engine from a sibling: by its priority, or by its share."""

@@ -777,3 +777,22 @@ def test_a_loop_plays_on_its_share_while_its_large_training_waits():
     loop = Loop("game", MINUTE_MS, training_gpus=4, training_ms=20_000, generation_ms=MINUTE_MS)
     run = played([FOUR], [jobs := Jobs("bob", DAY_MS, from_ms=80_000)], [loop], hours=0.2)
     assert count_starts(run, jobs) == 2
+
+
+def test_a_new_loops_only_engine_plays_before_the_jobs_that_it_passed_stop_it():
+    jobs = [Jobs(owner, 10 * MINUTE_MS) for owner in ("alice", "bob")]
+    run = played([TWO], jobs, [replace(ENGINES[0], from_ms=35 * MINUTE_MS)], hours=2, report_ms=3 * MINUTE_MS)
+    first = next(lease for lease in run.history.starts if lease.is_engine)
+    assert first.end_ms - first.start_ms >= 30 * MINUTE_MS
+
+
+def test_a_cpu_job_on_a_drained_worker_without_gpus_gets_no_gpu_time():
+    later = ((MINUTE_MS, ops.DrainNode("w2")),)
+    run = played([ONE, Machine(0, cpus=8)], [long_job("alice", 0, cpus=8)], ENGINES, hours=1, later_commands=later)
+    assert ("gpu", "alice") not in run.leader.scheduler.view(run.leader.tables, run.now_ms).recent_shares(SUBMITTER)
+
+
+def test_a_cpu_job_that_cannot_have_the_worker_is_not_named_as_a_rival():
+    machines = [Machine(1, slots=1, cpus=8), Machine(0, slots=1)]
+    jobs = [Jobs("alice", DAY_MS, 0, count=2, from_ms=1), Jobs("bob", DAY_MS, 0, cpus=8, count=2, from_ms=2)]
+    assert "alice" not in why(played(machines, jobs, ENGINES, hours=1))
