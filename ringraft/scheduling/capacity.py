@@ -65,7 +65,7 @@ class Capacity:
         return self._places.get(shape, Places())
 
     def displaced_gpus(self, tables: Tables, shape: ShapeKey, gpu_shapes: frozenset[ShapeKey]) -> float:
-        """Return the fewest GPUs that an item without any leaves idle, by taking their slots, CPUs or memory."""
+        """Return the fewest GPUs that an item keeps from other work, by taking their slots, CPUs or memory."""
         key = shape, gpu_shapes
         if key not in self._displaced:
             workers = self.places(tables, shape).workers
@@ -77,12 +77,17 @@ class Capacity:
                 workers = tuple(one for one in known if not worker_refused_because(tables, shape, tables.nodes[one]))
             self._checks_left -= len(workers) * len(gpu_shapes)
             counts = sorted(self._displaced_on(tables, name, shape, gpu_shapes) for name in workers)
-            self._displaced[key] = max(counts[: shape.gang_size or 1], default=1)
+            self._displaced[key] = max(
+                counts[: shape.gang_size or 1], default=int(not demand_of(tables, shape).has_gpu)
+            )
         return self._displaced[key]
 
     def _displaced_on(self, tables: Tables, name: str, shape: ShapeKey, gpu_shapes: Collection[ShapeKey]) -> float:
         demand, most = demand_of(tables, shape), 0.0
         suited = [one for one in gpu_shapes if worker_refused_because(tables, one, tables.nodes[name]) is None]
+        if demand.has_gpu:
+            others = frozenset(demand_of(tables, one) for one in suited)
+            return _gpus_taken(tables.nodes[name].capabilities, self._slots_of(tables, name), others, demand)
         unlimited = (one for one in suited if limit_of(tables, name, one.work_type) is None)
         mix = tuple(sorted({demand_of(tables, one) for one in unlimited}))
         if not _fits_beside_mixes(tables.nodes[name].capabilities, self._slots_of(tables, name), mix, demand):
@@ -142,6 +147,19 @@ def _fill(
     while room.fits(demand):
         room.add(demand)
     return free_slots - room.slots, room
+
+
+@lru_cache(maxsize=4096)
+def _gpus_taken(capabilities: bytes, slots: int, others: frozenset[Demand], demand: Demand) -> float:
+    """Return an item's GPUs, with those that its CPUs or memory leave idle whichever of the others runs beside it."""
+    idled = []
+    for other in others - {demand}:
+        beside_gpus, beside_all = (
+            _fill(capabilities, slots, None, other, one)[0] for one in (demand.only_gpus(), demand)
+        )
+        idled.append((beside_gpus - beside_all) * gpus_of(other.requirements))
+    like_it, _ = _fill(capabilities, slots, None, demand, None)
+    return min(gpus_of(demand.requirements) + min(idled, default=0), gpu_count(capabilities) / max(1, like_it))
 
 
 @lru_cache(maxsize=4096)

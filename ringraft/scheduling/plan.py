@@ -270,7 +270,13 @@ class _Planner:
             submitter, has_chance = queue.kind.account[:SUBMITTER], self._has_chance(queue)
             seen[submitter, has_chance] += 1
             ranks[has_chance][queue] = seen[submitter, has_chance], standing(submitter)
-        return [queue for group in ranks.values() for queue in sorted(group, key=group.__getitem__)[:QUEUES_MAX]]
+        hopeful, others = (sorted(group, key=group.__getitem__) for group in ranks.values())
+        if self._claimer is None and len(hopeful) > QUEUES_MAX:
+            # No stop may help the first ones, so the later ones take turns in half of the list.
+            half = QUEUES_MAX // 2
+            start = half * (1 + self._snapshot.memory.rounds % ((len(hopeful) - 1) // half))
+            del hopeful[half:start]
+        return hopeful[:QUEUES_MAX] + others[:QUEUES_MAX]
 
     # -- starting ----------------------------------------------------------------------------------------------
 

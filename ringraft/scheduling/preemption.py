@@ -333,6 +333,8 @@ class RoomSearch:
         is_last_place = snapshot.shares.engines[engine.account] == 1 and queue.kind.footprint == 1
         if engine.size <= queue.size and (is_backfill or not is_last_place):
             return 0
+        if is_backfill and self._is_larger_than(engine):
+            return 0
         if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
             return 0
         started_ms = self._started_log_ms(engine)

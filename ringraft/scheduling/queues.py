@@ -73,7 +73,7 @@ def count_running(tables: Tables, submitter: str) -> int:
 class Kinds:
     """Sorts work into accounts, for one pass.
 
-    GPUs and CPUs are shared apart. Work without a GPU that can run only by leaving some idle counts as holding those.
+    GPUs and CPUs are shared apart. Work that can run only by leaving GPUs idle counts as holding those.
     """
 
     def __init__(self, tables: Tables, capacity: Capacity, shapes: Iterable[ShapeKey]) -> None:
@@ -89,6 +89,8 @@ class Kinds:
             gpus = gpus_of(demand.requirements)
             if self._gpu_shapes and not gpus:
                 gpus = self.capacity.displaced_gpus(tables, shape, self._gpu_shapes)
+            elif len(self._gpu_shapes) > 1 and not source and demand.has_cpus_or_memory:
+                gpus = max(gpus, self.capacity.displaced_gpus(tables, shape, self._gpu_shapes))
             is_engine = plays_continuously(tables, shape.work_type, shape.variant)
             kind = _kind(shape, source, demand, gpus, is_engine)
             if need_of(demand.requirements).fraction:

@@ -50,6 +50,14 @@ class Demand(NamedTuple):
     def has_gpu(self) -> bool:
         return need_of(self.requirements).gpus > 0
 
+    @property
+    def has_cpus_or_memory(self) -> bool:
+        need = need_of(self.requirements)
+        return need.cpus > 0 or need.memory > 0
+
+    def only_gpus(self) -> Demand:
+        return self._replace(requirements=msgpack.packb({"gpu": unpack_map(self.requirements).get("gpu")}))
+
     def without_gpus(self) -> Demand:
         return self._replace(requirements=msgpack.packb(unpack_map(self.requirements) | {"gpu": None}))
 

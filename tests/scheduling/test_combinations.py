@@ -796,3 +796,15 @@ def test_a_cpu_job_that_cannot_have_the_worker_is_not_named_as_a_rival():
     machines = [Machine(1, slots=1, cpus=8), Machine(0, slots=1)]
     jobs = [Jobs("alice", DAY_MS, 0, count=2, from_ms=1), Jobs("bob", DAY_MS, 0, cpus=8, count=2, from_ms=2)]
     assert "alice" not in why(played(machines, jobs, ENGINES, hours=1))
+
+
+def test_an_engine_is_stopped_for_a_job_behind_many_kinds_that_have_no_room():
+    blocked = [job("bob", model="H100", cpus=cpus, from_ms=2) for cpus in range(1, 41)]
+    jobs = [long_job("alice", model="H100"), *blocked, job("bob", priority=50, from_ms=3)]
+    assert has_started(played([TWO, replace(H100, cpus=64)], jobs, [replace(ENGINES[0], from_ms=1)], hours=1))
+
+
+def test_a_job_with_all_cpus_counts_for_the_gpus_that_it_leaves_idle():
+    usual = Jobs("bob", HOUR_MS, cpus=2)
+    run = played([FOUR], [Jobs("alice", HOUR_MS, 0.25, cpus=16), usual], hours=20)
+    assert run.history.gpu_ms[usual] > 0.4 * 4 * 20 * HOUR_MS
