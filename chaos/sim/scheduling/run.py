@@ -9,7 +9,7 @@ import heapq
 import math
 import random
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import count
@@ -386,7 +386,7 @@ class Run:
         lease.left_workers = self._vacate_all(lease.work_id)
         if self.world.upload_ms and not lease.is_gang and lease.work_id not in self.leader.tables.copies:
             self.leader.do(ops.Renew(lease.worker, (ops.LeaseRef(lease.work_id, lease.token, has_exited=True),)))
-            self.busy_until_ms[lease.worker] = self.now_ms + self.world.upload_ms
+            self._note_busy([lease.worker], self.world.upload_ms)
             self._after(self.world.upload_ms, partial(self._finish, lease))
         else:
             self._finish(lease)
@@ -400,11 +400,15 @@ class Run:
             return
         if not lease.work.has_end:
             if lease.work.max_lag == 0:
-                self.busy_until_ms |= dict.fromkeys(lease.left_workers, self.now_ms + MINUTE_MS)
+                self._note_busy(lease.left_workers, MINUTE_MS)
             self._judge(lease.work)
         elif loops.due_steps(self.leader.tables, f"{lease.work.name}_2p", self.now_ms):
-            self.busy_until_ms |= dict.fromkeys(lease.left_workers, self.now_ms + STEP_MS)
+            self._note_busy(lease.left_workers, STEP_MS)
             self._after(STEP_MS, partial(self._add_stage, lease.work, NEXT_STAGES[lease.work_type]))
+
+    def _note_busy(self, workers: Iterable[str], time_ms: int) -> None:
+        for worker in workers:
+            self.busy_until_ms[worker] = max(self.busy_until_ms.get(worker, 0), self.now_ms + time_ms)
 
     def _complete(self, lease: Lease) -> None:
         grant, sha256 = self.leader.tables.items[lease.work_id].grant, f"{next(self._numbers):064x}"
