@@ -280,7 +280,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
             return f"{message}: it waits for {names} to exit, which can take the stage's grace_s"
         if slow := _slow_victims(snapshot, hold):
             message += f": it takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
-            return f"{message}: wait, or start another worker; a smaller games_per_item shortens such waits"
+            return f"{message}: wait, or start another worker; items with fewer games shorten such waits"
         if reservation.is_stopping:
             return f"{message}: the stops have begun, and it waits for {names} to stop at the next report or renewal"
         return f"{message}: it takes the place of {names} at the next report or renewal"

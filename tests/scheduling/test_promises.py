@@ -27,6 +27,8 @@ from ringraft.scheduling.workers import Worker
 ENGINE = Loop("game", warm_up_ms=40 * MINUTE_MS)
 ONE, FOUR = Machine(1), Machine(4)
 REPORT_MS = 10 * MINUTE_MS
+COMBINED_SEEDS = [1, 20, 48, 50, 52, 60, 71, 75, 84, 114, 126, 168, 199, 205, 303, 304, 375, 376]
+COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218]
 
 
 def world(machines, jobs=(), loops=(), hours=4):
@@ -137,35 +139,7 @@ def test_the_promises_hold_on_drawn_fleets(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "seed",
-    [
-        1,
-        20,
-        48,
-        50,
-        52,
-        60,
-        71,
-        75,
-        84,
-        114,
-        126,
-        168,
-        199,
-        205,
-        303,
-        304,
-        375,
-        376,
-        6001,
-        6023,
-        7005,
-        7029,
-        8033,
-        8218,
-    ],
-)
+@pytest.mark.parametrize("seed", COMBINED_SEEDS)
 def test_the_promises_hold_where_features_meet(seed):
     assert Checker(draw_combined(seed), seed).check() == {}
 

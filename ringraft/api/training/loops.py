@@ -358,11 +358,12 @@ class Loops(plans.Plans):
         machine = call.node.replica.machine
         stuck = self._why_stuck(call, config_of(record)) if record.state == ACTIVE else None
         view = loop_view(machine.tables, record, machine.item, stuck, current_league(machine.tables, record))
-        if "why" not in view and (why := why_waits_for_training(machine.tables, record, call.service.wall_ms())):
-            view["why"] = why
-        if "why" not in view and record.state == ACTIVE:
-            if why := why_loop_waits(call.node.replica.scheduling_view(), record.loop_id):
-                view["why"] = why
+        if "why" not in view:
+            reasons = [why_waits_for_training(machine.tables, record, call.service.wall_ms())]
+            if record.state == ACTIVE:
+                reasons.insert(0, why_loop_waits(call.node.replica.scheduling_view(), record.loop_id))
+            if any(reasons):
+                view["why"] = "; ".join(filter(None, reasons))
         return view
 
     def _why_stuck(self, call: Call, config: Body) -> str | None:
