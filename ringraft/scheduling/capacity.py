@@ -71,10 +71,6 @@ class Capacity:
             workers = self.places(tables, shape).workers
             if self._checks_left <= 0:
                 return 0
-            if not workers:
-                # Its items may still run on workers that are drained or down.
-                known = (name for name, node in islice(tables.nodes.items(), WORKERS_MAX) if node.is_worker)
-                workers = tuple(one for one in known if not worker_refused_because(tables, shape, tables.nodes[one]))
             self._checks_left -= len(workers) * len(gpu_shapes)
             counts = sorted(self._displaced_on(tables, name, shape, gpu_shapes) for name in workers)
             self._displaced[key] = max(

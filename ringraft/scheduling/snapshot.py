@@ -18,6 +18,7 @@ from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, level
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
 from ringraft.state.model import Purpose, WorkState
 from ringraft.state.queue.decide.restarts import may_restart
+from ringraft.state.queue.scheduling.policy import is_drained
 from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
@@ -121,6 +122,11 @@ class Snapshot:
         tables, leases = self.tables, Counter[Kind]()
         for (shape, source), count in tables.indexes.running.items():
             leases[self.kinds.of(shape, source)] += count
+        if any(kind.as_cpu_work for kind in leases):
+            for kind in self._kinds_on_drained_workers():
+                if kind.as_cpu_work is not None:  # There it keeps no GPU from other work.
+                    leases.update({kind: -1, kind.as_cpu_work: 1})
+            leases = +leases
         for work_id in tables.copies:
             if (item := tables.items.get(work_id)) is not None:
                 leases[self.kinds.of(item.spec.shape, source_of(item.spec))] += 1
@@ -134,6 +140,10 @@ class Snapshot:
                 if key in self.queues:
                     self.queues[key].skip(count)
         return leases
+
+    def _kinds_on_drained_workers(self) -> list[Kind]:
+        drained = (self.fleet[name] for name in self.tables.indexes.leases if is_drained(self.tables, name))
+        return [self.kinds.of(item.spec.shape, source_of(item.spec)) for worker in drained for item in worker.items]
 
     def workers_for(self, queue: Queue) -> list[Worker]:
         return [worker for worker in self.candidates_for(queue) if worker.suits(queue)]

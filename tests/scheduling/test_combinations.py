@@ -786,9 +786,11 @@ def test_a_new_loops_only_engine_plays_before_the_jobs_that_it_passed_stop_it():
     assert first.end_ms - first.start_ms >= 30 * MINUTE_MS
 
 
-def test_a_cpu_job_on_a_drained_worker_without_gpus_gets_no_gpu_time():
+@pytest.mark.parametrize("other", [ONE, Machine(1, slots=1, cpus=8)], ids=["unsuitable", "without a spare slot"])
+def test_a_cpu_job_on_a_drained_worker_without_gpus_gets_no_gpu_time(other):
     later = ((MINUTE_MS, ops.DrainNode("w2")),)
-    run = played([ONE, Machine(0, cpus=8)], [long_job("alice", 0, cpus=8)], ENGINES, hours=1, later_commands=later)
+    jobs = [long_job("alice", 0, cpus=8, from_ms=1)]
+    run = played([other, Machine(0, cpus=8)], jobs, ENGINES, hours=1, later_commands=later)
     assert ("gpu", "alice") not in run.leader.scheduler.view(run.leader.tables, run.now_ms).recent_shares(SUBMITTER)
 
 
