@@ -73,8 +73,9 @@ async def shutdown(target: Target, graceful: bool, yes: bool) -> None:
 
 NODE_ID = click.argument("node_id", shell_complete=completion.node_ids)
 drain = commands.write(
-    "drain", Nodes.drain, "Stop giving work to a node.\n\nIts running items continue, but engines are stopped. If it is the leader, it "
-    "transfers leadership.", "{node_id} is {status}", example="node drain gpu-1", options=[NODE_ID],
+    "drain", Nodes.drain, "Stop giving work to a node.\n\nIts running items continue, but engines are stopped. "
+    "If it is the leader, it transfers leadership.", "{node_id} is {status}",
+    example="node drain gpu-1", options=[NODE_ID],
 )  # fmt: skip
 undrain = commands.write("undrain", Nodes.undrain, "Give work again to a node that is drained or out of service.",
                          "{node_id} is {status}", example="node undrain gpu-1", options=[NODE_ID])  # fmt: skip
