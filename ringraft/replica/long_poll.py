@@ -9,7 +9,7 @@ the fastest workers' claims are woken first.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol
 
@@ -151,10 +151,10 @@ class WaitingClaims:
             if claim.was_woken:
                 self._wake_next()
 
-    def applied(self, replica: Ready, applied: Applied, *, timers_fired: bool) -> None:
-        """Wake as many claims as the applied entry could serve."""
+    def applied(self, replica: Ready, applied: Applied, *, timers_fired: bool, exits_on: Iterable[str] = ()) -> None:
+        """Wake as many claims as the applied entry could serve. The workers in ``exits_on`` have more room."""
         credits = TIMER_CREDITS if timers_fired else 0
-        freed: dict[str, None] = {}
+        freed = dict.fromkeys(sorted(exits_on))
         order: Callable[[Claim], Any] | None = None
         # A campaign adds its items in the entry that grants them.
         granted = {event.data["work_id"] for event in applied.events if event.type == "WORK_CLAIMED"}

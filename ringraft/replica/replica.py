@@ -195,13 +195,16 @@ class Replica:
         has_contacts = contacts.engines or contacts.claims or contacts.absent
         if memory.proposals or memory.reservations or has_contacts or machine.tables.shares:
             self.scheduler.applied(entry, applied)
+        revoked, freed = self.scheduler.revoked, None
+        if machine.revoked or revoked.by_worker:
+            freed = revoked.follow(machine.tables, entry, machine.revoked)
         self._notify_archive(index, applied)
         if self._finals:
             self._wake_final(applied)
         if self._indexes:
             self._wake_index(index)
         if self._waiting_claims.any:
-            self._waiting_claims.applied(self, applied, timers_fired=may_ready)
+            self._waiting_claims.applied(self, applied, timers_fired=may_ready, exits_on=freed or ())
         for listener in self._listeners:
             listener(applied)
         return applied

@@ -311,8 +311,6 @@ class _Planner:
             return []
         if queue.is_saving or snapshot.quotas.left(queue, is_reserved=bool(held)) < queue.members:
             return None
-        if snapshot.saving_on(held):
-            return None  # The other members would start, and use up its time limit.
         names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
         others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)
         ready = [one for one in others if has_asked_since(one, queue) and one.can_start(queue, reservation)]

@@ -29,7 +29,7 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     """Return the scheduler's part of the answer to why an item waits."""
     queue = snapshot.queues.get(QueueKey(item.spec.shape, source_of(item.spec))) if item.is_ready else None
     if queue is None:
-        return Standing({}, "every suitable worker that is up has too few free resources for it", ())
+        return Standing({}, "once it is ready, it needs room: every suitable worker is busy now", ())
     if _is_being_granted(snapshot, queue, item):
         return Standing({}, "a worker is claiming it", ())
     only_worker, queue.only_worker = queue.only_worker, None
@@ -87,7 +87,7 @@ def _rejection(snapshot: Snapshot, queue: Queue, worker: Worker) -> str | None:
     own = (hold.reservation for hold in _holds_of(queue, worker.holds))
     if any(RoomSearch(snapshot, queue, reservation).can_start(worker) for reservation in (None, *own)):
         return None
-    if worker.room.fits(queue.kind.demand):
+    if worker.fits_now(queue.kind.demand):
         return GANG if worker.holds and worker.holds[0].queue.members > 1 else RESERVED
     if worker.room.slots > 0 or _lacks_slot_for_gpu(queue, worker):
         return BUSY
@@ -139,6 +139,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         names = _names(snapshot, (one.worker.name for one in ready))
         taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
         if taker is queue and work_id in ("", queue.first_id):
+            if sum(not one.worker.revoked_in_way_of(queue.kind.demand) for one in ready) < queue.members:
+                return _about_revoked(queue, (one.worker for one in ready))
             return f"it gets room when one of these workers next claims or reports: {names}"
         return f"the next room on {names} goes to {taker.first_name(snapshot.tables)}, which goes first"
     if lacks_quota and not queue.may_take_leases:
@@ -292,9 +294,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
         if exiting := sorted(item.spec.work_id for item in items if snapshot.is_exiting(item)):
             return f"{message}: it waits for {listed(exiting)} to exit, which can take the stage's grace_s"
-        if queue.key.shape.gang_size and (saving := snapshot.saving_on(reservation.workers)):
-            names = listed([item.spec.work_id for item in saving])
-            return f"{message}: it waits for {names} to save and to exit, which can take its grace_s"
+        if why := _about_revoked(queue, workers):
+            return f"{message}: {why}"
         is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
         if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
             return f"{message}: it waits for an exit or an upload that still counts against its quota or limit"
@@ -306,6 +307,11 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _about_revoked(queue: Queue, workers: Iterable[Worker]) -> str:
+    names = sorted({name for worker in workers for name in worker.revoked_in_way_of(queue.kind.demand)})
+    return f"it waits for {listed(names)} to save and to exit, which can take its grace_s" if names else ""
 
 
 def _how_many(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> str:

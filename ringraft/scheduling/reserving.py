@@ -26,7 +26,7 @@ RESERVATIONS_MAX: Final = 256
 CLAIM_MS_MAX: Final = 30_000
 """A reserved worker that has room must claim within this time. For a gang it is the item's ``gang.timeout_s``."""
 SAVE_MS_MAX: Final = 600_000
-"""The same after a stop. A preempted job has lost its lease, but keeps its slot until its checkpoint is stored."""
+"""The same after a stop. An earlier release's worker does not tell for how long a preempted job keeps its slot."""
 STAY_MS_MIN: Final = 10_000
 
 
@@ -208,7 +208,7 @@ class Reserver:
         free = (one.worker for one in chosen if not one.stops and not (before.stops and one.worker.is_between_claims))
         is_in_doubt = not is_stopping and any(_is_silent(worker, queue) for worker in free)
         after = after._replace(stops=() if is_in_doubt else tuple(sorted(stops)), is_stopping=is_stopping)
-        has_room = all(one.worker.room.fits(queue.kind.demand) for one in chosen)
+        has_room = all(one.worker.fits_now(queue.kind.demand) for one in chosen)
         if not is_in_doubt and (stops or not has_room or snapshot.quotas.left(queue, is_reserved=True) < queue.members):
             return after
         is_timed = before.free_log_ms is not None and workers == before.workers
@@ -224,7 +224,7 @@ def _by_cost(opening: Opening) -> tuple[object, ...]:
 
 
 def _is_silent(worker: Worker, queue: Queue) -> bool:
-    return worker.room.fits(queue.kind.demand) and not has_asked_since(worker, queue)
+    return worker.fits_now(queue.kind.demand) and not has_asked_since(worker, queue)
 
 
 def has_asked_since(worker: Worker, queue: Queue) -> bool:

@@ -11,6 +11,7 @@ from ringraft.scheduling import affinity, claims, copies, upgrade
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.plan import Plan, plan
 from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
@@ -32,7 +33,7 @@ REFUSALS_MAX: Final = 64
 
 class Scheduler:
     def __init__(self) -> None:
-        self.memory = Memory()
+        self.memory, self.revoked = Memory(), RevokedPrograms()
         self._epoch: Epoch | None = None
         self._hung: list[str] = []
         self._timed_out: list[Reservation] = []
@@ -45,6 +46,8 @@ class Scheduler:
         """Return whether claims need a pass. They do not while all waiting items are alike, and nothing is reserved."""
         indexes = tables.indexes
         if indexes.kept_classes or indexes.loop_items or indexes.deciding_items or indexes.gangs:
+            return True
+        if self.revoked.by_worker:
             return True
         if self.memory.reservations or self.memory.loop_places or self.memory.preempted or tables.reservation_lists:
             return True
@@ -267,7 +270,8 @@ class Scheduler:
         memory.ledger.advance(log_ms)
         copied_ids = (*self._hung, *(work_id for work_id, _ in (claim.copies if claim else ())))
         uncopied = (tables.items.get(work_id) for work_id in copied_ids if work_id not in tables.copies)
-        snapshot = Snapshot(tables, memory, log_ms, [item for item in uncopied if item is not None and item.is_leased])
+        to_copy = [item for item in uncopied if item is not None and item.is_leased]
+        snapshot = Snapshot(tables, memory, self.revoked, log_ms, to_copy)
         memory.ledger.note_work(snapshot.shares.weights)
         memory.waiting_since_ms = {key: queue.since_log_ms for key, queue in snapshot.queues.items()}
         memory.trainer_unready_since_ms = affinity.bind_trainings(snapshot)

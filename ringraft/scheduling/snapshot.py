@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from bisect import insort
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
 from ringraft.scheduling.quotas import Quotas
+from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length
 from ringraft.scheduling.shares import Shares
 from ringraft.scheduling.starvation import mark_restricted
@@ -80,11 +81,12 @@ class Memory:
 class Snapshot:
     """A pass tries out its decisions on this view. Nothing that it does here changes the state."""
 
-    def __init__(self, tables: Tables, memory: Memory, log_ms: int, to_copy: Iterable[Item] = ()) -> None:
+    def __init__(
+        self, tables: Tables, memory: Memory, revoked: RevokedPrograms, log_ms: int, to_copy: Iterable[Item]
+    ) -> None:
         self.tables, self.memory, self.log_ms = tables, memory, log_ms
         self.wall_ms = tables.wall_ms + log_ms - tables.log_ms
-        self._saving = memory.saving(tables)
-        saving_gangs = (item for item in self._saving if item.spec.shape.gang_size)
+        saving_gangs = (item for item in memory.saving(tables) if item.spec.shape.gang_size)
         self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy, saving_gangs)}
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
@@ -92,7 +94,7 @@ class Snapshot:
         memory.capacity.begin_pass(tables, memory.contacts.slots)
         shapes = [*(shape for shape, _ in tables.indexes.running), *(key.shape for key in self.queues)]
         self.kinds = Kinds(tables, memory.capacity, shapes)
-        self.fleet = Fleet(tables, memory.contacts, self.kinds, log_ms)
+        self.fleet = Fleet(tables, memory.contacts, revoked, self.kinds, log_ms)
         for key, queue in self.queues.items():
             queue.kind = self.kinds.of(key.shape, key.source)
         self._leases = self._count_leases()
@@ -163,11 +165,6 @@ class Snapshot:
                 *sorted(self.memory.contacts.unlisted)[: WORKERS_MAX + queue.members],
             ]
         return list(dict.fromkeys(names))
-
-    def saving_on(self, names: Collection[str]) -> list[Item]:
-        """Return the preempted jobs that still save there. The state does not tell when a gang's member has ended."""
-        jobs = (item for item in self._saving if not item.spec.shape.gang_size)
-        return [item for item in jobs if item.grant is not None and item.grant.node_id.lower() in names]
 
     def is_exiting(self, engine: Item) -> bool:
         """Return whether an item's engine has been told to stop."""

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from ringraft.base.setup_wait import setup_wait_in
 from ringraft.scheduling import copies, setups, speeds
 from ringraft.scheduling.queues import Kind, Kinds, Queue
+from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
 from ringraft.scheduling.usage import CPU, GPU
 from ringraft.state.commands import Claim
@@ -103,8 +104,9 @@ class KeptRoom(NamedTuple):
 class Fleet:
     """Builds a worker's view when a pass first asks for it, so a pass costs nothing for the others."""
 
-    def __init__(self, tables: Tables, contacts: Contacts, kinds: Kinds, log_ms: int) -> None:
+    def __init__(self, tables: Tables, contacts: Contacts, revoked: RevokedPrograms, kinds: Kinds, log_ms: int) -> None:
         self.tables, self.contacts, self.kinds, self.log_ms = tables, contacts, kinds, log_ms
+        self.revoked = revoked.by_worker
         self.holds: defaultdict[str, list[Hold]] = defaultdict(list)
         self.starting: defaultdict[str, list[Kind]] = defaultdict(list)
         """What the claims that are on their way through the log will start."""
@@ -194,7 +196,7 @@ class Worker:
 
     @cached_property
     def room(self) -> Room:
-        """What is free now."""
+        """What no lease holds."""
         tables, name, starting = self._tables, self.name, self._fleet.starting.get(self.name, ())
         limits = {
             work_type: limit - tables.indexes.held_types.get((name, work_type), 0)
@@ -213,6 +215,20 @@ class Worker:
         room = Room(self.capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits)
         self._started = [_add(room, kind) for kind in starting]
         return room
+
+    def fits_now(self, demand: Demand) -> bool:
+        return self.room.fits(demand) and not self.revoked_in_way_of(demand)
+
+    def revoked_in_way_of(self, demand: Demand) -> list[str]:
+        """Return the items whose programs have lost their leases here, if they still have the room for this one."""
+        if not (programs := self._fleet.revoked.get(self.name)):
+            return []
+        room = self.room.without()
+        for program in programs.values():
+            room.add(program.demand, program.shared_gpu)
+        if room.has_resources(demand) and (room.slots > 0 or self.open_claim is not None):
+            return []
+        return [program.work_id for program in programs.values()]
 
     @cached_property
     def gpus_within_reach(self) -> float:
@@ -310,7 +326,7 @@ class Worker:
     def can_start(self, queue: Queue, own: Reservation | None = None) -> bool:
         """Return whether the queue's first item fits now, and takes nothing that is reserved for an earlier one."""
         demand = queue.kind.demand
-        if not self.room.fits(demand):
+        if not self.fits_now(demand):
             return False
         for hold in (hold for hold in self.holds_before(own) if not hold.reservation.awaits):
             room, _ = self.future(own, apart_from=hold)

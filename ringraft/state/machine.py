@@ -38,6 +38,7 @@ from ringraft.state.model import (
     Outcome,
     Rejected,
     Stored,
+    WorkState,
 )
 from ringraft.state.queue.decide import claim, finish, idempotency, lock, time, workers
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId
@@ -53,6 +54,7 @@ log = logging.getLogger(__name__)
 
 EVENTS_ROOM = EVENTS_PER_ENTRY // 2
 """An entry that has emitted more events than this rejects further commands, which could overflow the event numbers."""
+REVOKING_VERDICTS = frozenset({"cancelled", "timeout", "preempted"})
 
 
 class StateMachine:
@@ -70,6 +72,8 @@ class StateMachine:
         self._snapshots: WeakSet[snapshot.FrozenState] = WeakSet()
         """The snapshots that are still being written."""
         self._events: list[Event] = []
+        self.revoked: list[Item] = []
+        """The running items whose leases the last entry has ended from outside, as they were before. Not state."""
         self.alarms = 0
         """Number of decider exceptions caught since the process started."""
         self.voter_table = self._tables.voter_table()
@@ -82,7 +86,7 @@ class StateMachine:
         """Apply one entry. ``index`` must increase from call to call."""
         tables = self._tables
         assert index > tables.index, f"entry {index} comes after {tables.index}"
-        tables.index = index
+        tables.index, self.revoked = index, []
         if entry.epoch < tables.epoch:
             message = f"the entry is from epoch {tuple(entry.epoch)}, but epoch {tuple(tables.epoch)} has begun"
             return Applied(tuple(Rejected("stale_epoch", message) for _ in entry.commands), ())
@@ -235,6 +239,9 @@ class StateMachine:
                 changes.append((old, new))
                 if new.end is not None and time.notifies_dependents(tables, old, new):
                     finished.append(work_id)
+                if old is not None and old.state is WorkState.RUNNING and new.state is not WorkState.RUNNING:
+                    if old.members or (new.grant is not None and new.grant.verdict in REVOKING_VERDICTS):
+                        self.revoked.append(old)
             indexes.replace(old, new)
         triggers_hooks = concerns_hooks(tables, changes)
         if triggers_hooks and decision.added:

@@ -179,8 +179,8 @@ def test_two_jobs_are_preempted_for_one_with_two_gpus(go):  # noqa: F811
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("options", "state"), [((), "ASSIGNED"), (("--nodes", "2"), "PENDING")])
-def test_an_urgent_jobs_time_limit_does_not_begin_while_the_preempted_job_saves(go, options, state):  # noqa: F811
+@pytest.mark.parametrize("options", [(), ("--nodes", "2")])
+def test_an_urgent_jobs_time_limit_does_not_begin_while_the_preempted_job_saves(go, options):  # noqa: F811
     go.cli("config", "set", "queue.preempt_margin=10")
     machine(go, "w1", 1, slots=2)
     job(go, "slow", "--gpus", "1", "--grace-s", "300", first='trap "" TERM; echo 1 > "$RINGRAFT_CHECKPOINT_DIR/state"')
@@ -189,9 +189,27 @@ def test_an_urgent_jobs_time_limit_does_not_begin_while_the_preempted_job_saves(
         machine(go, "w2", 1)
     job(go, "urgent", "--gpus", "1", "--priority", "100", *options)
     eventually(lambda: "to save and to" in why(go, "urgent"))
-    assert go.item("urgent")["state"] == state
+    assert go.item("urgent")["state"] == "PENDING"
     end(go, "slow")
     runs(go, "urgent")
+
+
+@pytest.mark.long
+def test_no_item_is_placed_behind_a_cancelled_gang_that_still_saves(go):  # noqa: F811
+    for name in ("w1", "w2"):
+        machine(go, name, 1, slots=2)
+    first = f'trap "" TERM; touch {go.directory}/began.$RANK'
+    job(go, "slow", "--gpus", "1", "--nodes", "2", "--grace-s", "300", first=first)
+    eventually(lambda: len(list(go.directory.glob("began.*"))) == 2)
+    job(go, "first", "--gpus", "1")
+    job(go, "second", "--gpus", "1")
+    go.cli("work", "cancel", "slow")
+    assert "it waits for slow to save and to exit" in why(go, "first")
+    machine(go, "w3", 1)
+    runs(go, "first")
+    assert go.item("second")["state"] == "PENDING"
+    end(go, "slow")
+    runs(go, "second")
 
 
 @pytest.mark.long

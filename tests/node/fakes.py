@@ -75,6 +75,8 @@ def sealed(fields: dict[str, Any]) -> ArchiveRow:
 class FakeMachine:
     """A state machine whose items are pending, claimed or completed. ``not_before_wall_ms`` delays an item."""
 
+    revoked = ()
+
     def __init__(self) -> None:
         self.log_ms = 0
         self.wall_ms = 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ringraft.scheduling import engines, reasons
+from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.scheduler import Scheduler
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
@@ -16,19 +17,21 @@ class Leader:
         self.machine = StateMachine(strict=True, version=COMMAND_VERSION)
         self.tables = self.machine.tables
         self.now_ms = 0
-        self._term = 0
+        self._term, self._revoked = 0, RevokedPrograms()
         self.elect()
 
     def elect(self) -> None:
         """Begin a new leader, which knows only what is in the log."""
         self._term += 1
         self.scheduler = Scheduler()
+        self.scheduler.revoked = self._revoked
         self.do(ops.Begin("voter"))
 
     def do(self, op: ops.Op) -> dict[str, Any]:
         entry = Entry(self.now_ms, self.now_ms, Epoch(1, self._term), (Command(op),))
         applied = self.machine.apply(self.machine.index + 1, entry)
         self.scheduler.applied(entry, applied)
+        self._revoked.follow(self.tables, entry, self.machine.revoked)
         [outcome] = applied.outcomes
         assert isinstance(outcome, Done), (op, outcome)
         return outcome.value

@@ -206,7 +206,7 @@ class Run:
         """Its items wait again, and another machine takes its place. Nobody tells the cluster that it is down."""
         for lease in list(self.running[worker]):
             self.leader.do(ops.Release(lease.work_id, lease.token))
-            self._vacate_all(lease.work_id)
+            self._revoke(lease.work_id)
             if isinstance(lease.work, Jobs):
                 self.waiting[lease.work_id] = lease.work
         del self.running[worker]
@@ -322,8 +322,19 @@ class Run:
                 renewal = ops.LeaseRef(lease.work_id, lease.token, msgpack.packb({"files": ["ab"]}))
                 if not self.leader.do(ops.Renew(lease.worker, (renewal,)))["leases"][0]["ok"]:
                     self.history.preempted_after_ms.append(self.now_ms - lease.start_ms)
-                    self._vacate_all(lease.work_id)
+                    self._revoke(lease.work_id, self.world.exit_ms)
                     self.waiting[lease.work_id] = lease.work
+
+    def _revoke(self, work_id: str, exit_ms: int = 0) -> None:
+        """End an item's programs, whose lease is over. Their workers report the exits."""
+        for lease in (lease for leases in self.running.values() for lease in leases if lease.work_id == work_id):
+            report = ops.Renew(lease.worker, (ops.LeaseRef(work_id, lease.token, has_exited=True),))
+            if exit_ms:
+                self._note_busy([lease.worker], exit_ms)
+                self._after(exit_ms, partial(self.leader.do, report))
+            else:
+                self.leader.do(report)
+        self._vacate_all(work_id)
 
     def _claim(self, worker: str) -> None:
         if (free := self.slots_of(worker) - len(self.running[worker])) <= 0:
@@ -383,8 +394,12 @@ class Run:
     def _exit(self, lease: Lease) -> None:
         if lease not in self.running.get(lease.worker, ()):
             return
+        if lease.is_gang:
+            self._complete(lease)
+            self._revoke(lease.work_id)
+            return
         lease.left_workers = self._vacate_all(lease.work_id)
-        if self.world.upload_ms and not lease.is_gang and lease.work_id not in self.leader.tables.copies:
+        if self.world.upload_ms and lease.work_id not in self.leader.tables.copies:
             self.leader.do(ops.Renew(lease.worker, (ops.LeaseRef(lease.work_id, lease.token, has_exited=True),)))
             self._note_busy([lease.worker], self.world.upload_ms)
             self._after(self.world.upload_ms, partial(self._finish, lease))

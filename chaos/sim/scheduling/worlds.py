@@ -91,7 +91,7 @@ class World:
     """Quotas and limits, which are set at the start."""
     later_commands: tuple[tuple[int, Op], ...] = ()
     exit_ms: int = 0
-    """From an engine's stop until its exit."""
+    """From the stop of an engine or a job until its exit."""
     upload_ms: int = 0
     """From the exit of a program, unless it is a gang's, until its item is complete."""
 

@@ -97,6 +97,7 @@ from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError
 logger = logging.getLogger(__name__)
 
 START_RETRY_S: Final = 0.5
+ANNOUNCE_S_MAX: Final = 3.0
 REPLICATE_RETRY_S: Final = 1.0
 RETRIES_PER_NOTE: Final = 300
 """A refused upload is noted on the item at first, and again after this many retries."""
@@ -243,6 +244,8 @@ class Attempt:
     def renewal(self, progress: Any) -> dict[str, Any]:
         """The attempt's entry in a renewal request, given the program's latest progress."""
         lease = {"work_id": self.work_id, "token": self.token}
+        if self._is_counted and not self.state.has_slot:
+            lease["has_exited"] = True  # The announcement may have been lost.
         progress = self._progress.to_send(self._redactor.value(progress))
         return lease if progress is None else lease | {"progress": progress}
 
@@ -736,21 +739,25 @@ class Attempt:
             self._log.note(f"ringraft: {fault}; {RUNS_AGAIN}")
             self.handle(Stop("gpu_failed", release=True))
 
+    @property
+    def _is_counted(self) -> bool:
+        """Whether the leader must hear of the program's exit. It counts resources, and the slots of engines."""
+        has_resources = not RESOURCES.isdisjoint(self._item.get("requirements") or ())
+        return (has_resources or self.is_continuous) and not self.has_successor
+
     def _free_slot(self) -> None:
         assert self._process is not None
         self._process.release()
-        # The leader also counts the slots of engines.
-        is_counted = self.is_continuous or not RESOURCES.isdisjoint(self._item.get("requirements") or ())
-        if self.state.phase is not Phase.REPORTING and is_counted and not self.has_successor:
+        if self.state.phase is not Phase.REPORTING and self._is_counted:
             self._closers.append(asyncio.create_task(self._announce_exit()).cancel)
         self._on_slot_free(self.token)
 
     async def _announce_exit(self) -> None:
-        """Let the cluster grant this item's resources to the next. If that fails, the report frees them."""
+        """Let the cluster grant this item's resources to the next. Else a renewal or the report does."""
         leases = [{"work_id": self.work_id, "token": self.token, "has_exited": True}]
         with contextlib.suppress(ClientError):
             await self._services.cluster.post(
-                "/work/renew", {"node_id": self._item["lease"]["node_id"], "leases": leases}
+                "/work/renew", {"node_id": self._item["lease"]["node_id"], "leases": leases}, deadline_s=ANNOUNCE_S_MAX
             )
 
     @property
@@ -837,6 +844,8 @@ class Attempt:
             after = capture.close if capture.has_content else None
             await services.batches.report(verb, self.work_id, self.token, body, after=after)
         else:
+            if verb is None and self._is_counted:
+                await self._announce_exit()
             await capture.close()
             if verb is not None:
                 await services.reports.put(verb, self.work_id, self.token, body)

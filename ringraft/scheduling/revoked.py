@@ -1,0 +1,88 @@
+"""The programs that have lost their leases, and have not exited yet.
+
+A cancel, a time-out, a preemption or the end of a gang frees resources in the state at once. But the program hears of
+it only at its next renewal, and then has its ``grace_s`` to save. The scheduler plans with that room, and starts
+nothing in it until the exit. Every voter follows this from the log, so a new leader knows it too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from ringraft.scheduling.room import Demand
+from ringraft.state.commands import Complete, CompleteBatch, Fail, Op, RegisterNode, Release, Renew
+from ringraft.state.matching import need_of
+from ringraft.state.model import Entry
+from ringraft.state.records import Grant, Item, Member
+from ringraft.state.tables import Tables
+from ringraft.state.training.releases import FIRST_THAT_REPORTS_ALL_EXITS, release_of
+
+SILENCE_MS_MAX: Final = 120_000
+"""A program counts as gone when its worker has not named it in a renewal for a lease's length, or for this long."""
+SWEEP_MS: Final = 1000
+
+
+class Program(NamedTuple):
+    work_id: str
+    demand: Demand
+    shared_gpu: int | None
+    silence_ms: int
+    heard_log_ms: int
+
+
+class RevokedPrograms:
+    def __init__(self) -> None:
+        self.by_worker: dict[str, dict[int, Program]] = {}
+        """By lower-case node id, and then by token."""
+        self._workers: dict[int, str] = {}
+        self._swept_log_ms = 0
+
+    def follow(self, tables: Tables, entry: Entry, revoked: Iterable[Item]) -> set[str]:
+        """Take an applied entry with its ``StateMachine.revoked``. Return the workers on which room has come free."""
+        for item in revoked:
+            self._add(tables, item)
+        exited = {token for command in entry.commands for token in self._exits_in(command.op, tables.log_ms)}
+        if tables.log_ms - self._swept_log_ms >= SWEEP_MS:
+            self._swept_log_ms = tables.log_ms
+            exited.update(self._silent(tables.log_ms))
+        return {self._remove(token) for token in exited if token in self._workers}
+
+    def _add(self, tables: Tables, item: Item) -> None:
+        assert item.grant is not None
+        if item.has_exited or not any(need_of(item.held_requirements)):
+            return
+        demand = Demand(item.spec.new.work_type, item.held_requirements)
+        leases: list[Grant | Member] = [one for one in item.members if one.is_told and not one.is_done]
+        for lease in leases if item.members else [item.grant]:
+            name, silence_ms = lease.node_id.lower(), min(lease.lease_ms, SILENCE_MS_MAX)
+            if name in tables.nodes and (release_of(tables.nodes[name].version) or 0) >= FIRST_THAT_REPORTS_ALL_EXITS:
+                program = Program(item.spec.work_id, demand, item.shared_gpu_on(name), silence_ms, tables.log_ms)
+                self.by_worker.setdefault(name, {})[lease.token] = program
+                self._workers[lease.token] = name
+
+    def _exits_in(self, op: Op, log_ms: int) -> Iterator[int]:
+        """Yield the tokens of the programs that have ended, and note those that go on. A refused report counts too."""
+        if isinstance(op, Renew):
+            programs = self.by_worker.get(op.node_id.lower(), {})
+            for lease in (one for one in op.leases if one.token in programs):
+                programs[lease.token] = programs[lease.token]._replace(heard_log_ms=log_ms)
+                if lease.has_exited:
+                    yield lease.token
+        elif isinstance(op, Complete | Fail | Release):
+            yield op.token
+        elif isinstance(op, CompleteBatch):
+            yield from (one.token for one in op.items)
+        elif isinstance(op, RegisterNode):
+            yield from self.by_worker.get(op.node_id.lower(), ())
+
+    def _silent(self, log_ms: int) -> Iterator[int]:
+        for programs in self.by_worker.values():
+            yield from (token for token, one in programs.items() if log_ms - one.heard_log_ms >= one.silence_ms)
+
+    def _remove(self, token: int) -> str:
+        name = self._workers.pop(token)
+        del self.by_worker[name][token]
+        if not self.by_worker[name]:
+            del self.by_worker[name]
+        return name
