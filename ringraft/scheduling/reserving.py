@@ -61,7 +61,8 @@ class Reserver:
         others = (one for one in snapshot.queues.values() if one.count > 0 and claimer and not claimer.asks_for(one))
         earlier = [queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue]
         earlier = [queue for queue in earlier if snapshot.quotas.left(queue) > 0 and queue.members == 1]
-        for worker in sorted(snapshot.candidates_for(gang), key=lambda one: (-one.gpus_within_reach, one.used_slots)):
+        unreserved = (one for one in snapshot.candidates_for(gang) if not one.blocking_holds(gang))
+        for worker in sorted(unreserved, key=lambda one: (-one.gpus_within_reach, one.used_slots)):
             if worker.suits(gang) and not any(worker.suits(one) and worker.would_delay(gang, one) for one in earlier):
                 yield worker
 
@@ -140,6 +141,8 @@ class Reserver:
         """Return the cheapest openings that need no waiting: one for each member, if there are as many."""
         promising = list(filter(search.is_promising, self._snapshot.candidates_for(search.queue, self._asking)))
         self.searched += len(promising)
+        if len(promising) < search.queue.members:
+            return []
         bounds = {worker: search.least_cost(worker) for worker in promising if worker.name not in self.absent}
         best: list[Opening] = []
         for worker in sorted(bounds, key=lambda one: (one.name != self._asking, bounds[one])):
