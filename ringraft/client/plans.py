@@ -120,7 +120,7 @@ class Loops(Plans["training.LoopRow", "training.Loop"]):
     kind = "loop"
 
     async def pause(self, plan_id: str, *, key: str | None = None) -> training.LoopChanged:
-        """Let the running items finish, and start no more."""
+        """Start no more items. Running ones finish, and engines stop."""
         return await self._write("/loop/pause", {"id": plan_id}, key)
 
     async def resume(self, plan_id: str, *, key: str | None = None) -> training.LoopChanged:

@@ -76,6 +76,18 @@ def _is_behind_in_setup(tables: Tables, shape: ShapeKey, trainer: str) -> bool:
     return any(setups.is_set_up(tables, name, shape.variant) and is_well(tables, shape, name) for name in tables.nodes)
 
 
+def note_large_trainings(snapshot: Snapshot) -> None:
+    """Set ``Fleet.large_trainings``. Long jobs that were spread over all workers would keep those from starting."""
+    tables = snapshot.tables
+    for loop_id, place in snapshot.memory.loop_places.items():
+        if (loop := tables.loops.get(loop_id)) is None or loop.state != ACTIVE:
+            continue
+        shape = place.training if loop.order is None else shape_of(tables, loop.order.train)
+        if shape is not None and gpus_of((demand := demand_of(tables, shape)).requirements) > 1:
+            dataset = tables.datasets.get(loop.key)
+            snapshot.fleet.large_trainings.setdefault(demand, set()).add(dataset.trainer if dataset else None)
+
+
 def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
     """Set ``Fleet.kept`` for the loops that are between two stages. Return ``loop_places``."""
     tables, log_ms, known = snapshot.tables, snapshot.log_ms, snapshot.memory.loop_places

@@ -48,6 +48,8 @@ class Plan:
     timed_out: list[Reservation] = field(default_factory=list)
     absent: set[str] = field(default_factory=set)
     """The workers that did not claim what was reserved on them."""
+    backfilled: set[tuple[int, str]] = field(default_factory=set)
+    """What the starts add to ``Memory.backfilled``."""
 
 
 def plan(snapshot: Snapshot, *, claiming: str | None = None, reporting: str | None = None) -> Plan:
@@ -96,6 +98,8 @@ class _Planner:
         """Start a reserved item if it can. Return whether it has started, or has lost its turn."""
         snapshot, (queue, reservation) = self._snapshot, hold
         if self._fits_claim(queue, reservation) and not self._yields_claimer(hold):
+            if not reservation.is_stopping and self._yields_to_gate(queue):
+                return False
             if not reservation.is_stopping and self._would_be_stopped(queue):
                 return True
             if not self._is_outranked(hold) and self._start(queue, reservation):
@@ -105,12 +109,12 @@ class _Planner:
         return self._has_lost_turn(hold)
 
     def _would_be_stopped(self, engine: Queue) -> bool:
-        """A job that waits on another worker would move its reservation here, and so counts as waiting work."""
+        """A reservation that waits could move here, or lapse once the engine runs. So it counts as waiting work."""
         snapshot = self._snapshot
         if engine.kind.length is not Length.ENGINE:
             return False
-        waiting = (hold for hold in snapshot.holds if hold.reservation.awaits and hold.queue.is_single_job)
-        movable = [hold for hold in waiting if self._fits_claim(*hold)]
+        waiting = (hold for hold in snapshot.holds if hold.reservation.awaits and hold.queue.members == 1)
+        movable = [hold for hold in waiting if hold.queue.kind.length is not Length.ENGINE and self._fits_claim(*hold)]
         for hold in movable:
             snapshot.release(hold)
         stoppers = self._stoppers_of(engine, snapshot.queues.values())
@@ -299,6 +303,9 @@ class _Planner:
         if (members := self._ready_members(queue, reservation)) is None:
             return False
         self._plan.members = members
+        if queue.kind.length is Length.ENGINE:
+            passed = (hold.reservation for hold in self._claimer.holds_before(reservation))
+            self._plan.backfilled.update((one.first_log_ms, self._claimer.name) for one in passed if one.awaits)
         snapshot.start(queue, [self._claimer, *self._plan.members])
         starts.append(queue)
         self._wanted = 0 if queue.key.shape.gang_size else self._wanted - 1

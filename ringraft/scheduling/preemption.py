@@ -36,6 +36,8 @@ class Cost(NamedTuple):
     harm: int = Harm.DECIDED
     priority: int = -1
     """That of a stopped job. Engines are stopped before any."""
+    barred: int = 0
+    """See ``Worker.count_barred_trainings``."""
     lost_ms: float = 0.0
 
 
@@ -168,8 +170,13 @@ class RoomSearch:
         cost = Cost()
         for harm, lost_ms, gpus in sorted(prices):
             if lacking > ROUNDING:
-                cost, lacking = Cost(harm, -1, cost.lost_ms + min(gpus, lacking) * lost_ms), lacking - gpus
-        return cost
+                cost, lacking = Cost(harm, lost_ms=cost.lost_ms + min(gpus, lacking) * lost_ms), lacking - gpus
+        return self._with_barred(worker, cost)
+
+    def _with_barred(self, worker: Worker, cost: Cost) -> Cost:
+        if cost.harm == Harm.DECIDED or self.queue.kind.length < Length.JOB or not self._snapshot.fleet.large_trainings:
+            return cost
+        return cost._replace(barred=worker.count_barred_trainings(self.queue.kind.demand))
 
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
@@ -222,7 +229,8 @@ class RoomSearch:
             own = {one: cost for one, cost in costs.items() if one.account[1] == submitter}
             stops = _cheapest(room, demand, own if own and room.without(own).fits(demand) else costs)
             lacks_lease = self.lacking_leases > 0 and own.keys().isdisjoint(stops)
-            return Opening(worker, room.without(stops), stops, _total(stops, costs), lacks_lease=lacks_lease)
+            cost = self._with_barred(worker, _total(stops, costs))
+            return Opening(worker, room.without(stops), stops, cost, lacks_lease=lacks_lease)
         # An engine that is only about to start can be stopped in a moment.
         starting = (one for one in occupants if one.length is Length.ENGINE and one.item is None)
         ending = [one for one in starting if is_held or self.harm_to(one.account) is not None]
@@ -290,7 +298,7 @@ class RoomSearch:
             elif is_due:
                 lost_ms = self._lost_ms(engine.token, engine.age_ms, engine.account)
                 if snapshot.log_ms - queue.since_log_ms >= lost_ms:
-                    costs[engine] = Cost(Harm.BELOW_SHARE, -1, engine.size * lost_ms)
+                    costs[engine] = self._cost_of_engine(engine, Harm.BELOW_SHARE)
         return costs
 
     # -- what a stop costs -------------------------------------------------------------------------------------
@@ -310,22 +318,26 @@ class RoomSearch:
                 return None
             saved_ms = occupant.age_ms if item.checkpoint is None else snapshot.wall_ms - item.checkpoint.wall_ms
             harm = Harm.DECIDED if is_decided else max(Harm)
-            return Cost(harm, item.priority, occupant.size * max(1, min(occupant.age_ms, saved_ms)))
+            return Cost(harm, item.priority, lost_ms=occupant.size * max(1, min(occupant.age_ms, saved_ms)))
         if is_decided and self.queue.kind.length is Length.ENGINE:
             # Stops for other work may since have taken the victim's surplus.
             assert self.reservation is not None
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
         engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
         is_backfill = backfill_since_ms is not None and self._started_log_ms(occupant) >= backfill_since_ms
-        if engine_harm is not None and not is_decided and self.first_run_left_ms(occupant, is_backfill=is_backfill) > 0:
-            return None
-        if backfill_since_ms is None and (engine_harm is None or self._spares_own_engine(worker, occupant)):
-            return None
+        if is_backfill and self._competes(occupant):
+            if self._is_larger_than(occupant) or (backfill_since_ms, worker.name) in snapshot.memory.backfilled:
+                return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if engine_harm is None:
-            if not (is_backfill and self._competes(occupant) and self._is_larger_than(occupant)):
-                return None
-            engine_harm = Harm.BELOW_SHARE
-        return Cost(engine_harm, -1, occupant.size * self._lost_ms(occupant.token, occupant.age_ms, occupant.account))
+            return None
+        if not is_decided and self.first_run_left_ms(occupant, is_backfill=is_backfill) > 0:
+            return None
+        if backfill_since_ms is None and self._spares_own_engine(worker, occupant):
+            return None
+        return self._cost_of_engine(occupant, engine_harm)
+
+    def _cost_of_engine(self, engine: Occupant, harm: Harm) -> Cost:
+        return Cost(harm, lost_ms=engine.size * self._lost_ms(engine.token, engine.age_ms, engine.account))
 
     def first_run_left_ms(self, engine: Occupant, *, is_backfill: bool = False) -> int:
         """Return how long an engine that has gone before the item is safe: a larger one, or its loop's only one."""
@@ -333,14 +345,14 @@ class RoomSearch:
         is_last_place = snapshot.shares.engines[engine.account] == 1 and queue.kind.footprint == 1
         if engine.size <= queue.size and (is_backfill or not is_last_place):
             return 0
-        if is_backfill and self._is_larger_than(engine):
-            return 0
         if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
             return 0
         started_ms = self._started_log_ms(engine)
         waited_ms = math.inf if snapshot.shares.is_running(queue) else snapshot.log_ms - queue.since_log_ms
         if queue.first_id:
-            waited_ms = snapshot.wall_ms - snapshot.tables.items[queue.peek(queue.served)[1]].spec.created_wall_ms
+            queued_ms = snapshot.log_ms - snapshot.memory.queued_since_ms[queue.key]
+            created_wall_ms = snapshot.tables.items[queue.peek(queue.served)[1]].spec.created_wall_ms
+            waited_ms = min(queued_ms, snapshot.wall_ms - created_wall_ms)
         if waited_ms <= snapshot.log_ms - started_ms:
             return 0
         return started_ms + FIRST_RUN_WARM_UPS * snapshot.shares.warm_up_ms(engine.account) - snapshot.log_ms
@@ -430,8 +442,8 @@ def _by_cost(costs: Mapping[Occupant, Cost]) -> list[Occupant]:
 def _total(stops: Sequence[Occupant], costs: Mapping[Occupant, Cost]) -> Cost:
     if not stops:
         return Cost()
-    harms, priorities, losses_ms = zip(*(costs[one] for one in stops), strict=True)
-    return Cost(max(harms), max(priorities), sum(losses_ms))
+    harms, priorities, _, losses_ms = zip(*(costs[one] for one in stops), strict=True)
+    return Cost(max(harms), max(priorities), lost_ms=sum(losses_ms))
 
 
 def _cheapest(room: Room, demand: Demand, costs: Mapping[Occupant, Cost]) -> list[Occupant]:

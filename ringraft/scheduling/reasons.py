@@ -22,6 +22,7 @@ from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
 
+ABOUT_TO_PREEMPT = f"it preempts less urgent jobs once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
 WEIGHT_COMMANDS = {SUBMITTER: "ringraft work shares", KIND: "ringraft work weights"}
 
 
@@ -109,7 +110,7 @@ def _lease_holder(snapshot: Snapshot, queue: Queue) -> Queue | None:
 def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     """Explain why an item of the queue has no worker yet. Without ``work_id`` it is the first."""
     if _is_about_to_preempt(snapshot, queue, work_id):
-        return f"it preempts less urgent jobs once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
+        return ABOUT_TO_PREEMPT
     if holds := _holds_of(queue, snapshot.holds):
         hold = next((one for one in holds if one.reservation.item == work_id), holds[0])
         is_own = work_id in ("", hold.reservation.item)
@@ -300,6 +301,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
             return f"{message}: it waits for an exit or an upload that still counts against its quota or limit"
         return f"{message}, and it starts at the next claim"
+    if _is_about_to_preempt(snapshot, queue, reservation.item):
+        return f"{message}: {ABOUT_TO_PREEMPT}"
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited := awaited_ids(snapshot, hold):
         names = _how_many(snapshot, hold, awaited) + listed(awaited)

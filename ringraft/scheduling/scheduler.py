@@ -274,8 +274,10 @@ class Scheduler:
         snapshot = Snapshot(tables, memory, self.revoked, log_ms, to_copy)
         memory.ledger.note_work(snapshot.shares.weights)
         memory.waiting_since_ms = {key: queue.since_log_ms for key, queue in snapshot.queues.items()}
+        memory.queued_since_ms = {key: memory.queued_since_ms.get(key, log_ms) for key in snapshot.queues}
         memory.trainer_unready_since_ms = affinity.bind_trainings(snapshot)
         memory.loop_places = affinity.keep_loop_places(snapshot)
+        affinity.note_large_trainings(snapshot)
         return snapshot
 
     def _adopt(self, snapshot: Snapshot, chosen: Plan) -> None:
@@ -283,6 +285,9 @@ class Scheduler:
         memory.reservations = chosen.reservations
         memory.ledger.holdings = snapshot.holdings(chosen.starts)
         memory.contacts.absent |= chosen.absent
+        if backfilled := memory.backfilled | chosen.backfilled:
+            held = {(one.first_log_ms, name) for one in chosen.reservations for name in one.workers}
+            memory.backfilled = backfilled & held
         self._timed_out += chosen.timed_out
 
 

@@ -59,8 +59,8 @@ class Shares:
         self.held: defaultdict[Account, float] = defaultdict(float)
         self._awaited: defaultdict[Account, float] = defaultdict(float)
         """The part of ``held`` that is only reserved, and waits for other items to end."""
-        self._in_steps: defaultdict[Account, float] = defaultdict(float)
-        """The part of ``held`` that runs loops' trainings and matches."""
+        self._ending: defaultdict[Account, float] = defaultdict(float)
+        """The part of ``held`` that goes back to self-play by itself: trainings, matches and outdated engines."""
         self.engines = Counter[Account]()
         self._engine_sizes: dict[Account, float] = {}
         self._running = Counter[Kind]()
@@ -76,16 +76,16 @@ class Shares:
             if queue.is_confined:
                 self._confined.add(queue.kind.account)
 
-    def add(self, kind: Kind, leases: int, *, is_awaited: bool = False) -> None:
+    def add(self, kind: Kind, leases: int, *, is_awaited: bool = False, is_outdated: bool = False) -> None:
         for level in levels_of(kind.account):
             self.held[level] += leases * kind.size
             if is_awaited:
                 self._awaited[level] += leases * kind.size
+            elif is_outdated or (kind.demand.work_type != SELFPLAY and is_loop(kind.account[-1])):
+                self._ending[level] += leases * kind.size
             elif kind.length is Length.ENGINE:
                 self.engines[level] += leases
                 self._engine_sizes[kind.account] = kind.size
-            elif kind.demand.work_type != SELFPLAY and is_loop(kind.account[-1]):
-                self._in_steps[level] += leases * kind.size
         self._running[kind] += leases
         if kind.demand.work_type == SELFPLAY:
             self._playing[kind.account] += leases
@@ -195,12 +195,23 @@ class Shares:
         free = max((queue.size for queue in wanted.values() if queue in fitting), default=min(sizes.values()))
         per_weight = (sum(held.values()) + free) / sum(self.weights[account] for account in wanted)
         lacking = {account: per_weight * self.weights[account] - held[account] for account in wanted}
-        if all(sizes[account] > lacking[account] + ROUNDING for account in wanted):
+        fits_share = any(sizes[account] <= lacking[account] + ROUNDING for account in wanted)
+        below = (account for account in wanted if lacking[account] > ROUNDING)
+        if not fits_share and not any(self._will_fit_share(wanted[account], account, held) for account in below):
             largest = max(sizes.values())
             lacking = {account: lacking[account] + largest - sizes[account] for account in wanted}
         satisfied = {account for account in wanted if lacking[account] <= ROUNDING}
         others = {account: queue for account, queue in wanted.items() if account not in satisfied}
         return satisfied | self._satisfied(others, fitting) if satisfied and len(others) > 1 else satisfied
+
+    def _will_fit_share(self, play: Queue, account: Account, held: Mapping[Account, float]) -> bool:
+        """Return whether self-play stays within the share when it takes over the place of its loop's smaller item."""
+        ending = self._ending[play.kind.account]
+        if play.is_loop_step or ending <= ROUNDING:
+            return False
+        growth = max(0.0, play.size - ending)
+        per_weight = (sum(held.values()) + growth) / sum(self.weights[one] for one in held)
+        return held[account] + growth <= per_weight * self.weights[account] + ROUNDING
 
     def _held_with_debts(self, siblings: Collection[Account]) -> dict[Account, float]:
         """An account that is ahead counts as holding more, until it has paid that back.
@@ -320,7 +331,7 @@ class Shares:
             return float("-inf")
         is_engine = queue.kind.length is Length.ENGINE
         if queue.kind.demand.work_type == SELFPLAY:
-            held[other] -= self._in_steps[other]  # Those places will come free without a stop.
+            held[other] -= self._ending[other]  # Those places will come free without a stop.
         lost = max(queue.size, self._engine_sizes.get(victim, 0))
         if (held[own] + queue.size) / own_weight <= (held[other] - lost) / other_weight + ROUNDING:
             # It stays within its share. The stops for the places that it still holds need not be paid back first.

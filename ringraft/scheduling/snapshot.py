@@ -17,6 +17,7 @@ from ringraft.scheduling.shares import Shares
 from ringraft.scheduling.starvation import mark_restricted
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
+from ringraft.state.matching import need_of
 from ringraft.state.model import Purpose, WorkState
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import is_drained
@@ -60,10 +61,14 @@ class Memory:
     contacts: Contacts = field(default_factory=Contacts)
     proposals: list[Proposal] = field(default_factory=list)
     waiting_since_ms: dict[QueueKey, int] = field(default_factory=dict)
+    queued_since_ms: dict[QueueKey, int] = field(default_factory=dict)
+    """Since when each queue has waited with nothing running, and since when it has had ready items."""
     trainer_unready_since_ms: dict[QueueKey, int] = field(default_factory=dict)
     loop_places: dict[str, LoopPlace] = field(default_factory=dict)
     capacity: Capacity = field(default_factory=Capacity)
     preempted: list[str] = field(default_factory=list)
+    backfilled: set[tuple[int, str]] = field(default_factory=set)
+    """The reservations, by ``first_log_ms`` and worker, that have let an engine pass because they can stop it."""
 
     def saving(self, tables: Tables) -> list[Item]:
         """Return the preempted items that are not back in the queue yet, and forget the others."""
@@ -101,8 +106,9 @@ class Snapshot:
         kinds = (*self._leases, *(queue.kind for queue in self.queues.values()))
         accounts = dict.fromkeys(one.account for kind in kinds for one in kind.charged)
         self.shares = Shares(tables, memory.ledger, accounts, log_ms)
+        self.fleet.outdated = self._find_outdated()
         for kind, count in self._leases.items():
-            self.shares.add(kind, count)
+            self.shares.add(kind, count, is_outdated=kind in self.fleet.outdated)
         for key, queue in self.queues.items():
             is_served = self.shares.is_running(queue)
             queue.since_log_ms = log_ms if is_served else memory.waiting_since_ms.get(key, log_ms)
@@ -142,6 +148,15 @@ class Snapshot:
                 if key in self.queues:
                     self.queues[key].skip(count)
         return leases
+
+    def _find_outdated(self) -> set[Kind]:
+        wanted = {
+            key.source: need_of(queue.kind.demand.requirements)
+            for key, queue in self.queues.items()
+            if key.campaign and queue.kind.length is Length.ENGINE
+        }
+        engines = (kind for kind in self._leases if kind.length is Length.ENGINE and kind.account[-1] in wanted)
+        return {kind for kind in engines if need_of(kind.demand.requirements) != wanted[kind.account[-1]]}
 
     def _kinds_on_drained_workers(self) -> list[Kind]:
         drained = (self.fleet[name] for name in self.tables.indexes.leases if is_drained(self.tables, name))

@@ -112,6 +112,10 @@ class Fleet:
         """What the claims that are on their way through the log will start."""
         self.kept: dict[str, KeptRoom] = {}
         self.engine_queues: list[Queue] = []
+        self.outdated: set[Kind] = set()
+        """The engines whose loops now want another size. They end by themselves."""
+        self.large_trainings: dict[Demand, set[str | None]] = {}
+        """The loops' next trainings that need several GPUs, with the workers that have their files."""
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
         self._workers: dict[str, Worker] = {}
 
@@ -260,7 +264,7 @@ class Worker:
         spec, token, fleet = item.spec, item.grant.token, self._fleet
         kind, age_ms = fleet.kinds.of(spec.shape, source_of(spec)), speeds.ran_ms(item.grant, fleet.log_ms)
         length = max(kind.length, Length.SHORT)
-        if is_continuous(self._tables, item) and not setups.is_in_long_setup(item):
+        if is_continuous(self._tables, item) and kind not in fleet.outdated and not setups.is_in_long_setup(item):
             unheard = EngineReport(self.name, 0, max(fleet.log_ms - age_ms, fleet.contacts.since_log_ms))
             report = fleet.contacts.engines.get(token, unheard)
             is_silent = fleet.log_ms - report.log_ms > max(SILENT_ENGINE_MS, 2 * report.warm_up_ms)
@@ -358,6 +362,13 @@ class Worker:
             return False
         room, free = self.room_for_loop(loop_id, barred), self.room_for_loop(None, barred)
         return room.fits(kept) and free.fits(demand) and room.would_delay(demand, kept)
+
+    def count_barred_trainings(self, job: Demand) -> int:
+        """Return how many large trainings fit beside its jobs only without this one. Its own count twice."""
+        room = self.room_for_loop(None, Length.JOB)
+        barred = (one for one in self._fleet.large_trainings if room.fits(one) and room.would_delay(job, one))
+        able = (one for one in barred if gpus_of(one.requirements) <= gpu_count(self.capabilities))
+        return sum(1 + (self.name in self._fleet.large_trainings[one]) for one in able)
 
     def room_for_loop(self, loop_id: str | None, barred: Length) -> Room:
         """Return what is free once the loop's items have ended, and the work that may fill the time until then."""

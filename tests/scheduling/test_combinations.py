@@ -810,3 +810,38 @@ def test_a_job_with_all_cpus_counts_for_the_gpus_that_it_leaves_idle():
     usual = Jobs("bob", HOUR_MS, cpus=2)
     run = played([FOUR], [Jobs("alice", HOUR_MS, 0.25, cpus=16), usual], hours=20)
     assert run.history.gpu_ms[usual] > 0.4 * 4 * 20 * HOUR_MS
+
+
+@pytest.mark.parametrize(
+    ("machines", "play_gpus", "training_gpus"), [([FOUR], 2, 1), ([TWO], 1, 0.5), ([FOUR, FOUR], 4, 1)]
+)
+def test_long_jobs_do_not_get_what_a_small_training_leaves_of_its_engines_place(machines, play_gpus, training_gpus):
+    loop = replace(ENGINES[0], play_gpus=play_gpus, training_gpus=training_gpus, generation_ms=2 * HOUR_MS)
+    jobs = Jobs("alice", 9 * DAY_MS, training_gpus, from_ms=20 * MINUTE_MS)
+    starts = played(machines, [jobs], [loop], hours=7).history.starts
+    assert sum(lease.gpus for lease in starts if lease.work == jobs) == play_gpus
+    assert sum(lease.work_type == "training" for lease in starts) >= 2
+
+
+def test_long_jobs_stop_engines_where_they_leave_room_for_a_large_training():
+    loop = replace(ENGINES[0], training_gpus=2, generation_ms=8 * HOUR_MS)
+    before_young_engine = Jobs("bob", 5 * MINUTE_MS, model="A100", count=1)
+    jobs = [before_young_engine, long_job("alice", model="H100"), long_job("alice", from_ms=9 * MINUTE_MS)]
+    starts = played([TWO, Machine(2, "H100")], jobs, [loop], hours=6, report_ms=3 * MINUTE_MS).history.starts
+    assert len({lease.worker for lease in starts if lease.owner == "alice"}) == 1
+    assert any(lease.work_type == "training" for lease in starts)
+
+
+def test_the_reason_of_a_barred_job_says_that_the_reserved_one_is_about_to_preempt():
+    jobs = [long_job("bob", priority=30, has_checkpoints=True), job("eve", 2)]
+    run = played([TWO], [*jobs, job("ann", priority=30, from_ms=HOUR_MS + 1)], hours=1.001, preempt_margin=20)
+    assert "whose turn it is: it preempts less urgent jobs" in why(run)
+
+
+def test_a_job_that_was_not_ready_when_a_loops_only_engine_started_stops_it_at_once():
+    late = NewItem("job", b"\x80", "late", requirements=requirements(1), not_before_wall_ms=15 * MINUTE_MS)
+    run = Run(
+        World((ONE,), (), (replace(ENGINES[0], from_ms=MINUTE_MS),), HOUR_MS, commands=(ops.Add(late, by="bob"),))
+    )
+    run.history.added["late"] = job("bob")
+    assert run.play().stops[0].at_ms <= 20 * MINUTE_MS

@@ -392,3 +392,38 @@ def test_engines_make_room_in_the_order_of_priority_across_one_submitter_s_queue
         fleet.done(ops.Add(new_item(name, work_type="job", priority=priority, excluded_nodes=excluded), "bob"))
     fleet.run(3)
     assert [fleet.item(name)["state"] for name in ("high", "middle", "low")] == ["RUNNING", "RUNNING", "PENDING"]
+
+
+def add_version(fleet, bundle, gpu_count):
+    stored = declaration.encode(declaration.Declaration(is_continuous=True))
+    stages = (("selfplay", msgpack.packb({"gpu": {"count": gpu_count}}), None, 3),)
+    fleet.done(ops.AddGame("a", bundle * 32, ("random",), stages, stored, needs_release=8, is_continuous=True))
+
+
+def fleet_with_four_gpus():
+    fleet = Fleet(0)
+    fleet.join("w", capabilities=msgpack.packb({"gpus": [{"name": "A100", "vram_gb": 80}] * 4}), slots=8)
+    fleet.add_run("a")
+    add_version(fleet, b"1", 1)
+    return fleet
+
+
+def test_a_loop_keeps_its_gpus_for_the_larger_engine_of_a_new_version():
+    fleet = fleet_with_four_gpus()
+    old = [fleet.claim_on("w") for _ in range(2)]
+    for _ in range(4):
+        fleet.done(ops.Add(new_item(work_type="job", requirements=msgpack.packb({"gpu": {"count": 1}})), by="alice"))
+    assert len(fleet.start("w", "job", count=2)) == 2
+    first, second = map(fleet.report, old)
+    add_version(fleet, b"2", 2)
+    assert fleet.report(first) is None and fleet.claim_on("w") is None
+    assert fleet.report(second) is None and "play" in fleet.claim_on("w")[0]
+
+
+def test_a_lost_engine_starts_again_with_the_newest_code():
+    fleet = fleet_with_four_gpus()
+    lost = fleet.claim_on("w")
+    fleet.done(ops.Release(*lost))
+    add_version(fleet, b"2", 1)
+    again = fleet.claim_on("w")
+    assert again[0] == lost[0] and fleet.ask(again) == "next"

@@ -509,7 +509,9 @@ async def cancel(target: Target, plan_id: str, others: tuple[str, ...], selectio
     return ExitCode.OK
 
 
-@loop.command(help=with_examples("Let the running items finish, and start no more.", f"loop pause {EXAMPLE_RUN}"))
+@loop.command(
+    help=with_examples("Start no more items. Running ones finish, and engines stop.", f"loop pause {EXAMPLE_RUN}")
+)
 @ID_ARGUMENT
 @selecting()
 @cluster_command

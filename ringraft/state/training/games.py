@@ -42,6 +42,7 @@ FIRST_RELEASE_OFFER: bytes = msgpack.packb(
 TRUSTED_LABEL = {"ringraft": "trusted"}
 """It repeats ``base.item_fields``, because this package imports no other."""
 KEEPS_TRUST_SINCE = 10
+REPORTS_FOLLOW_SINCE = 13
 FOLLOWS_VERSIONS_SINCE = 11
 
 
@@ -220,21 +221,25 @@ def with_late_game(tables: TrainingTables, item: Item) -> Item:
     """The item to grant. If it was added before its game was registered, it is bound to the current version now."""
     spec = item.spec
     if spec.new.game is not None:
-        return _with_restored_game(tables, item, spec.new.game[0])
+        return _with_current_code(tables, item, spec.new.game[0])
     if not tables.games or (new := with_game(tables, spec.new)) is spec.new:
         return item
     new = replace(new, max_attempts=max(new.max_attempts, item.attempt + 1))
     return item._replace(spec=replace(spec, new=new))
 
 
-def _with_restored_game(tables: TrainingTables, item: Item, name: str) -> Item:
+def _with_current_code(tables: TrainingTables, item: Item, name: str) -> Item:
     """A loop's or a campaign's item that is older than its game's last restore runs the current code.
 
+    So does the retry of an engine's report, because an engine of other code would be stopped at once.
     It keeps its requirements, and so its place in the queue. A training that would gain or lose a state stays as it is,
     and so does any item if the trainer plays its own games in only one of the two versions.
     """
     game, spec = tables.games.get(name), item.spec
-    if game is None or game.restored_wall_ms is None or spec.created_wall_ms > game.restored_wall_ms:
+    if game is None:
+        return item
+    is_restored = game.restored_wall_ms is not None and spec.created_wall_ms <= game.restored_wall_ms
+    if not is_restored and not _is_outdated_report(tables, item, game):
         return item
     is_same_kind = spec.new.work_type != TRAINING or spec.new.has_state == game.has_state
     if tables.version >= FOLLOWS_VERSIONS_SINCE:
@@ -243,6 +248,14 @@ def _with_restored_game(tables: TrainingTables, item: Item, name: str) -> Item:
     if not is_same_kind or (spec.minted is None and loop_of(tables, item) is None):
         return item
     return item._replace(spec=replace(spec, new=replace(spec.new, game=(name, game.version, game.bundle))))
+
+
+def _is_outdated_report(tables: TrainingTables, item: Item, game: GameRecord) -> bool:
+    if tables.version < REPORTS_FOLLOW_SINCE or not game.is_continuous or version_of(item) == game.version:
+        return False
+    own = (version for version in versions_of(tables, game.name) if version.version == version_of(item))
+    is_alike = any(version.is_continuous and version.stages == game.stages for version in own)
+    return is_alike and item.spec.minted is not None and item.spec.new.work_type == "selfplay"
 
 
 def requirements_of(tables: TrainingTables, shape: ShapeKey) -> bytes:
