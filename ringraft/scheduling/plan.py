@@ -100,13 +100,22 @@ class _Planner:
         if self._fits_claim(queue, reservation) and not self._yields_claimer(hold):
             if not reservation.is_stopping and self._yields_to_gate(queue):
                 return False
-            if not reservation.is_stopping and self._would_be_stopped(queue):
+            if not reservation.is_stopping and (self._would_be_stopped(queue) or self._has_got_share(queue)):
                 return True
             if not self._is_outranked(hold) and self._start(queue, reservation):
                 for job in self._waiting_behind(hold) if queue.members > 1 else ():
                     snapshot.release(job)  # It has not had its turn against the next gang.
                 return True
         return self._has_lost_turn(hold)
+
+    def _has_got_share(self, job: Queue) -> bool:
+        """Return whether a job's owner no longer needs its reservation. A large one's has already cost idle time."""
+        waiting = (one for one in self._snapshot.queues.values() if one.count > 0 or one.awaiting)
+        rivals = self._overdrawn_by(job, islice(waiting, QUEUES_MAX)) if job.kind.footprint == 1 else ()
+        return any(map(self._fits_claim, rivals))
+
+    def _overdrawn_by(self, job: Queue, rivals: Iterable[Queue]) -> list[Queue]:
+        return [one for one in rivals if self._snapshot.shares.would_overdraw(job, one, max(job.size, one.size))]
 
     def _would_be_stopped(self, engine: Queue) -> bool:
         """A reservation that waits could move here, or lapse once the engine runs. So it counts as waiting work."""
@@ -176,6 +185,8 @@ class _Planner:
             while (queue := snapshot.shares.first(queues, hopeful if claimer else ())) not in hopeful:
                 queues.remove(queue)
                 passed.append(queue)
+            if claimer is not None and (poorer := self._overdrawn_by(queue, filter(hopeful.__contains__, queues))):
+                queue = snapshot.shares.first(poorer, hopeful)
             stoppers = self._stoppers_of(queue, queues)
             if hopeful.isdisjoint(stoppers):
                 passed += stoppers
@@ -246,6 +257,8 @@ class _Planner:
         """Reserve for the first passed queue that a later one would delay on this worker. Return whether one did."""
         for position, queue in enumerate(passed):
             if queue.count > 0 and worker.suits(queue) and worker.would_delay(later, queue):
+                if self._snapshot.shares.would_overdraw(queue, later, 0 if self._claimer is None else later.size):
+                    continue
                 is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
                 is_own = is_own and not (later.key.source or queue.key.source)
                 has_turn = is_own and not self._snapshot.shares.is_running(queue)

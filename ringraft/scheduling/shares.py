@@ -205,9 +205,9 @@ class Shares:
         return satisfied | self._satisfied(others, fitting) if satisfied and len(others) > 1 else satisfied
 
     def _will_fit_share(self, play: Queue, account: Account, held: Mapping[Account, float]) -> bool:
-        """Return whether self-play stays within the share when it takes over the place of its loop's smaller item."""
-        ending = self._ending[play.kind.account]
-        if play.is_loop_step or ending <= ROUNDING:
+        """Return whether self-play stays within the share when it takes over the place of a loop's smaller item."""
+        ending = self._ending[account]
+        if play.kind.demand.work_type != SELFPLAY or ending <= ROUNDING:
             return False
         growth = max(0.0, play.size - ending)
         per_weight = (sum(held.values()) + growth) / sum(self.weights[one] for one in held)
@@ -232,6 +232,23 @@ class Shares:
             is_far_ahead = debt_ms >= 2 * max(PATIENCE_MS, turn_ms)
             held[account] = self.held[account] + max(beside_large, int(is_far_ahead))
         return held
+
+    def would_overdraw(self, job: Queue, rival: Queue, free: float) -> bool:
+        """Return whether one more job would exceed its account's share against a rival, by more than that owes it.
+
+        Nothing takes a job's place back, so a moment's turn must not decide days. ``free`` is the room at stake.
+        """
+        if job.kind.length < Length.JOB or not (job.kind.demand.has_gpu and rival.kind.demand.has_gpu):
+            return False
+        if job.kind.account[:KIND] == rival.kind.account[:KIND] or rival.is_throttled:
+            return False
+        if self._running[job.kind] <= job.awaiting * job.members:
+            return False
+        own, other = rivals_of(job.kind.account, rival.kind.account)
+        mine, theirs = (self.held[one] - self._awaited[one] for one in (own, other))
+        share = (mine + theirs + free) * self.weights[own] / (self.weights[own] + self.weights[other])
+        owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
+        return mine >= share - ROUNDING and owed_ms < job.size * self._ledger.expected_item_ms(job.kind.account)
 
     def _turn_ms(self, siblings: Collection[Account]) -> int:
         return TURN_WARM_UPS * max(self._usage[account].warm_up_ms for account in siblings)

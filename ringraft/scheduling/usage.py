@@ -60,7 +60,8 @@ class Usage:
     """What is left of its siblings' leads from before it had work. They owe that to others, and not to it."""
     set_weight: float = 0.0
     started: float = 0.0
-    """The sizes of all items that it has started."""
+    held_ms: float = 0.0
+    """The sizes of all items that it has started under this leader, and all that it has held."""
 
 
 class Holdings(NamedTuple):
@@ -134,10 +135,14 @@ class Ledger:
             usage.started += count * size
 
     def expected_item_ms(self, account: Account) -> int:
-        """Return the age of the account's youngest running item, and at least an hour until one has ended."""
+        """Return the account's run time for each item that has ended, and at least the age of its youngest.
+
+        Until one has ended, that is all of its run time, and at least an hour.
+        """
         usage = self.accounts[account]
-        has_ended_any = round(usage.started - self.holdings.held.get(account, 0), 6) > 0
-        return max(self._log_ms - usage.started_log_ms, 0 if has_ended_any else HOUR_MS)
+        ended = round(usage.started - self.holdings.held.get(account, 0), 6)
+        mean_ms = usage.held_ms / ended if ended > 0 else max(usage.held_ms, HOUR_MS)
+        return max(self._log_ms - usage.started_log_ms, round(mean_ms))
 
     def note_stop(self, taker: Account, victim: Account, lost_ms: float) -> None:
         """Count what a stop loses as the usage of the work that takes the place, and not as that of its victim."""
@@ -160,7 +165,9 @@ class Ledger:
         recent_part, lead_part = 0.5 ** (elapsed_ms / RECENT_HALF_LIFE_MS), 0.5 ** (elapsed_ms / LEAD_HALF_LIFE_MS)
         families: defaultdict[Account, dict[Account, Usage]] = defaultdict(dict)
         for account, usage in self.accounts.items():
-            usage.recent_ms = usage.recent_ms * recent_part + self.holdings.held.get(account, 0) * elapsed_ms
+            held_ms = self.holdings.held.get(account, 0) * elapsed_ms
+            usage.recent_ms = usage.recent_ms * recent_part + held_ms
+            usage.held_ms += held_ms
             usage.lead_ms *= lead_part
             families[account[:-1]][account] = usage
         for siblings in families.values():

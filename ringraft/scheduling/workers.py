@@ -431,7 +431,8 @@ class Worker:
         demand = small.kind.demand
         if self.room.gets_other_gpus(demand, large.kind.demand):
             demand = demand.without_gpus()
-        if large.size > 1 and large.kind.account[0] == GPU and any(hold.queue is large for hold in self.holds):
+        stops_engines = large.size > 1 and large.kind.account[0] == GPU and large.kind.demand.work_type != SELFPLAY
+        if stops_engines and any(hold.queue is large for hold in self.holds):
             # It will stop the engines on its worker, so they leave no less room for others.
             room = room.without(one for one in occupants if one.length is Length.ENGINE)
             occupants = [one for one in occupants if one.length is not Length.ENGINE]

@@ -32,7 +32,7 @@ IDLE_MS: Final = 3_600_000
 """While it is unknown, a loop has stalled if nothing has run for it for this long."""
 ITEMS_READ_MAX: Final = 10_000
 MORE_GAMES: Final = "raise num_games if the trainer needs more games, or repair it"
-MAKE_ROOM: Final = "add a worker, or pause other work; see ringraft loop list"
+MAKE_ROOM: Final = "add a worker, or see what is in its way with ringraft loop status"
 
 
 class Stall(NamedTuple):
@@ -193,7 +193,7 @@ def _awaited(tables: Tables, loop: LoopRecord) -> tuple[str, str]:
     if cycle.is_training or not cycle.lacks_games:
         if why := idle_because(tables, tables.campaigns[name]):
             return why, _see_items(loop)
-        return "its training waits for a free worker", MAKE_ROOM
+        return "its training waits for a worker", MAKE_ROOM
     awaited = f"it waits for {cycle.games_per_training - cycle.new_games:,} more games of {source}"
     if _has_lost_source(tables, loop):
         own_games = f"ringraft loop set {run_or_id(tables, loop)} games_from=null"
