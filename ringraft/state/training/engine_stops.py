@@ -21,6 +21,7 @@ CAUSE_CHARS_MAX = 100
 WARM_UP_MS_MAX = 86_400_000
 MOVED_PREFIX = "its slot goes to "
 LOST, FAILED, OTHER = "its worker was lost", "it failed", "another cause"
+EARLY = "it was stopped before its item had a game"
 
 
 def count_attempt(usage: EngineUsage, leased: Item, after: Item, wall_ms: int) -> EngineUsage:
@@ -28,7 +29,10 @@ def count_attempt(usage: EngineUsage, leased: Item, after: Item, wall_ms: int) -
     assert leased.grant is not None
     if after.state is not COMPLETED:
         cause = _cause_without_result(leased, after)
-        return usage if cause is None else _add_stops(usage, cause, 1, usage.warm_up_ms)
+        lost_ms = usage.warm_up_ms
+        if cause == EARLY:
+            lost_ms = min(lost_ms or WARM_UP_MS_MAX, max(0, wall_ms - (leased.grant.started_wall_ms or 0)))
+        return usage if cause is None else _add_stops(usage, cause, 1, lost_ms)
     assert after.end is not None
     result = unpacked_map(after.end.result)
     engine = result.get("engine")
@@ -68,6 +72,8 @@ def _cause_without_result(leased: Item, after: Item) -> str | None:
     outcome = next((entry.outcome for entry in after.history if entry.token == leased.grant.token), "")
     if outcome == "failed":
         return FAILED
+    if outcome == "released" and leased.spec.campaign is None:
+        return EARLY
     if leased.has_exited:
         return None
     if after.state is WorkState.CANCELLED:
