@@ -5,8 +5,8 @@
 3. Otherwise it reserves the workers on which stops make room at the least cost.
 4. If no stops do, it waits. A later item that would delay it on some worker makes it reserve that worker instead.
 
-Nothing starts or reserves where waiting work would stop it at once. A stop for a quota's lease is one more of the
-item's stops.
+Nothing starts or reserves where waiting work would stop it at once, and a job that would overdraw its share gives its
+turn to the rival. A stop for a quota's lease is one more of the item's stops.
 
 Only a claim can start anything. A pass for a claim looks at other workers only to place a reservation, and a pass
 without a claim looks for stops on all of them.
@@ -97,6 +97,8 @@ class _Planner:
     def _is_done_with(self, hold: Hold) -> bool:
         """Start a reserved item if it can. Return whether it has started, or has lost its turn."""
         snapshot, (queue, reservation) = self._snapshot, hold
+        if self._was_made_before_victim_waited(hold):
+            return True
         if self._fits_claim(queue, reservation) and not self._yields_claimer(hold):
             if not reservation.is_stopping and self._yields_to_gate(queue):
                 return False
@@ -108,14 +110,22 @@ class _Planner:
                 return True
         return self._has_lost_turn(hold)
 
+    def _was_made_before_victim_waited(self, hold: Hold) -> bool:
+        """Return whether it has counted on the room of a preempted item that now goes first."""
+        snapshot, (queue, reservation) = self._snapshot, hold
+        if not snapshot.memory.preempted or reservation.awaits or reservation.stops or reservation.is_stopping:
+            return False
+        victims = (one for one in snapshot.queues.values() if one.is_saving and one.count > 0 and one is not queue)
+        return any(
+            snapshot.shares.first([queue, one]) is one and not RoomSearch(snapshot, queue).would_preempt(one)
+            for one in victims
+        )
+
     def _has_got_share(self, job: Queue) -> bool:
         """Return whether a job's owner no longer needs its reservation. A large one's has already cost idle time."""
         waiting = (one for one in self._snapshot.queues.values() if one.count > 0 or one.awaiting)
-        rivals = self._overdrawn_by(job, islice(waiting, QUEUES_MAX)) if job.kind.footprint == 1 else ()
-        return any(map(self._fits_claim, rivals))
-
-    def _overdrawn_by(self, job: Queue, rivals: Iterable[Queue]) -> list[Queue]:
-        return [one for one in rivals if self._snapshot.shares.would_overdraw(job, one, max(job.size, one.size))]
+        poorer = (one for one in islice(waiting, QUEUES_MAX) if self._snapshot.shares.would_overdraw(job, one))
+        return job.kind.footprint == 1 and any(map(self._fits_claim, poorer))
 
     def _would_be_stopped(self, engine: Queue) -> bool:
         """A reservation that waits could move here, or lapse once the engine runs. So it counts as waiting work."""
@@ -185,8 +195,11 @@ class _Planner:
             while (queue := snapshot.shares.first(queues, hopeful if claimer else ())) not in hopeful:
                 queues.remove(queue)
                 passed.append(queue)
-            if claimer is not None and (poorer := self._overdrawn_by(queue, filter(hopeful.__contains__, queues))):
-                queue = snapshot.shares.first(poorer, hopeful)
+            poorer = [one for one in queues if claimer is not None and snapshot.shares.would_overdraw(queue, one)]
+            if hopeful.isdisjoint(poorer):
+                passed += (one for one in poorer if one.key.source and one not in passed)
+            else:
+                queue = snapshot.shares.first([one for one in poorer if one in hopeful], hopeful)
             stoppers = self._stoppers_of(queue, queues)
             if hopeful.isdisjoint(stoppers):
                 passed += stoppers
@@ -327,9 +340,11 @@ class _Planner:
     def _ready_members(self, queue: Queue, reservation: Reservation | None = None) -> list[Worker] | None:
         """Return a gang's workers besides the claiming one; None if too few could start it now."""
         snapshot, held = self._snapshot, () if reservation is None else reservation.workers
+        if queue.is_saving:
+            return None
         if not queue.key.shape.gang_size:
             return []
-        if queue.is_saving or snapshot.quotas.left(queue, is_reserved=bool(held)) < queue.members:
+        if snapshot.quotas.left(queue, is_reserved=bool(held)) < queue.members:
             return None
         names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
         others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)

@@ -130,7 +130,7 @@ class Queue:
     is_throttled: bool = False
     """Whether it is a campaign that gets only what no other work wants."""
     is_saving: bool = False
-    """Whether it is a preempted gang whose members still save. It keeps its turn, but cannot start yet."""
+    """Whether it is a preempted item that still saves. It keeps its turn, but cannot start yet."""
     kind: Kind = field(init=False)
     since_log_ms: int = 0
     """Since when it has waited with nothing running."""
@@ -216,7 +216,8 @@ def waiting_queues(tables: Tables, to_copy: Iterable[Item], saving: Iterable[Ite
     queued = {queue.key: queue for queue in _queued(tables)}
     for item in saving:
         key = QueueKey(item.spec.shape, source_of(item.spec))
-        if key not in queued or sort_key(item) < queued[key].place:
+        # Other single items of its shape keep the turn for it, and can use a free worker meanwhile.
+        if key not in queued or (key.shape.gang_size and sort_key(item) < queued[key].place):
             queued[key] = Queue(key, 1, sort_key(item), item.spec.id, is_saving=True)
     for queue in (*queued.values(), *_of_campaigns(tables)):
         shape = queue.key.shape

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
@@ -169,7 +169,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
 
 def _earlier_takers(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> Iterator[Queue]:
     """Yield the queues that go first, and could take or reserve the queue's room on each of these workers."""
-    for other in _earlier_queues(snapshot, queue):
+    poorer = (one for one in _rival_queues(snapshot, queue) if snapshot.shares.would_overdraw(queue, one))
+    for other in chain(_earlier_queues(snapshot, queue), poorer):
         openings = map(RoomSearch(snapshot, other).on, workers)
         if all(one is not None and _is_rival_for(one, other, queue) for one in openings):
             yield other
@@ -184,14 +185,8 @@ def _is_rival_for(opening: Opening, earlier: Queue, later: Queue) -> bool:
 def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Iterable[Opening]) -> str:
     """Explain the wait of an item from which no quota or reservation keeps a worker."""
     workers = snapshot.workers_for(queue)
-    for other in _rival_queues(snapshot, queue):
-        is_alike = other.kind.account[:KIND] == queue.kind.account[:KIND] and other.key.source != queue.key.source
-        if (
-            is_alike
-            and other.priority > queue.priority
-            and not (is_loop(queue.key.source) and is_loop(other.key.source))
-        ):
-            return _outranked_by(other.kind.account)
+    if urgent := [other for other in _rival_queues(snapshot, queue) if _outranks_source(other, queue)]:
+        return _outranked_by(max(urgent, key=lambda other: other.priority).kind.account)
     demand = queue.kind.demand
     roomy = (worker for worker in workers if worker.room.slots > 0 and worker.room.has_resources(demand))
     if limited := [worker.name for worker in roomy if not worker.room.fits(demand)]:
@@ -209,7 +204,9 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     if any(_hides_gpus(worker, queue) for worker in workers):
         message += " (a gang that names no GPU model counts against each model of a mixed worker)"
     message += _about_preemption(snapshot, work_id, workers)
-    for other in _earlier_queues(snapshot, queue):
+    # The nearest rival is named: what other submitters hold does not matter while its owner's work goes first.
+    submitter = queue.key.shape.submitter
+    for other in sorted(_earlier_queues(snapshot, queue), key=lambda one: one.key.shape.submitter != submitter):
         if (accounts := _accounts_of(queue, other)) and accounts[0] != accounts[1]:
             own, rival = rivals_of(*accounts)
             if other.is_loop_step and snapshot.memory.ledger.lead_over(own, rival) <= 0:
@@ -229,6 +226,12 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     if queue.kind.account[0] == CPU and any(account[0] == GPU for account in in_the_way):
         return f"{message}: work with GPUs goes first there, so wait for room beside that, or start another worker"
     return f"{message}: wait for running work to end, or start another worker"
+
+
+def _outranks_source(other: Queue, queue: Queue) -> bool:
+    if other.key.source == queue.key.source or (is_loop(queue.key.source) and is_loop(other.key.source)):
+        return False
+    return other.kind.account[:KIND] == queue.kind.account[:KIND] and other.priority > queue.priority
 
 
 def _awaited_in(snapshot: Snapshot, queue: Queue, openings: Iterable[Opening]) -> list[str]:
@@ -290,6 +293,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     for name in reservation.workers if reservation.awaits else ():
         for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):
             return f"{message}, but first {about_reservation(snapshot, earlier, earlier.reservation.item)}"
+    if queue.is_saving and reservation.awaits <= Length.SHORT:
+        return f"{message}: it was preempted, and goes on when it has saved"
     if not reservation.awaits:
         workers = [snapshot.fleet[name] for name in reservation.workers]
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
@@ -429,6 +434,9 @@ def _goes_before(snapshot: Snapshot, other: Queue, queue: Queue) -> bool:
         shares.add(one.kind, -one.members)
     fitting = [one for one in (queue, other) if any(one.size <= ended.size for ended in ending)]
     first = shares.first([queue, other], fitting)
+    second = queue if first is other else other
+    if (second in fitting or second.key.source) and shares.would_overdraw(first, second):
+        first = second
     for one in ending:
         shares.add(one.kind, one.members)
     return first is other

@@ -195,23 +195,12 @@ class Shares:
         free = max((queue.size for queue in wanted.values() if queue in fitting), default=min(sizes.values()))
         per_weight = (sum(held.values()) + free) / sum(self.weights[account] for account in wanted)
         lacking = {account: per_weight * self.weights[account] - held[account] for account in wanted}
-        fits_share = any(sizes[account] <= lacking[account] + ROUNDING for account in wanted)
-        below = (account for account in wanted if lacking[account] > ROUNDING)
-        if not fits_share and not any(self._will_fit_share(wanted[account], account, held) for account in below):
+        if all(sizes[account] > lacking[account] + ROUNDING for account in wanted):
             largest = max(sizes.values())
             lacking = {account: lacking[account] + largest - sizes[account] for account in wanted}
         satisfied = {account for account in wanted if lacking[account] <= ROUNDING}
         others = {account: queue for account, queue in wanted.items() if account not in satisfied}
         return satisfied | self._satisfied(others, fitting) if satisfied and len(others) > 1 else satisfied
-
-    def _will_fit_share(self, play: Queue, account: Account, held: Mapping[Account, float]) -> bool:
-        """Return whether self-play stays within the share when it takes over the place of a loop's smaller item."""
-        ending = self._ending[account]
-        if play.kind.demand.work_type != SELFPLAY or ending <= ROUNDING:
-            return False
-        growth = max(0.0, play.size - ending)
-        per_weight = (sum(held.values()) + growth) / sum(self.weights[one] for one in held)
-        return held[account] + growth <= per_weight * self.weights[account] + ROUNDING
 
     def _held_with_debts(self, siblings: Collection[Account]) -> dict[Account, float]:
         """An account that is ahead counts as holding more, until it has paid that back.
@@ -233,10 +222,11 @@ class Shares:
             held[account] = self.held[account] + max(beside_large, int(is_far_ahead))
         return held
 
-    def would_overdraw(self, job: Queue, rival: Queue, free: float) -> bool:
+    def would_overdraw(self, job: Queue, rival: Queue, free: float | None = None) -> bool:
         """Return whether one more job would exceed its account's share against a rival, by more than that owes it.
 
-        Nothing takes a job's place back, so a moment's turn must not decide days. ``free`` is the room at stake.
+        Nothing takes a job's place back, so a moment's turn must not decide days. ``free`` is the room at stake:
+        by default enough for either item, with what the rival's loops are about to give up.
         """
         if job.kind.length < Length.JOB or not (job.kind.demand.has_gpu and rival.kind.demand.has_gpu):
             return False
@@ -246,9 +236,12 @@ class Shares:
             return False
         own, other = rivals_of(job.kind.account, rival.kind.account)
         mine, theirs = (self.held[one] - self._awaited[one] for one in (own, other))
+        if free is None:
+            free = max(job.size, rival.size - self._ending[other])
         share = (mine + theirs + free) * self.weights[own] / (self.weights[own] + self.weights[other])
         owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
-        return mine >= share - ROUNDING and owed_ms < job.size * self._ledger.expected_item_ms(job.kind.account)
+        has_share = mine + job.awaiting * job.size >= share - ROUNDING
+        return has_share and owed_ms < job.size * self._ledger.expected_item_ms(job.kind.account)
 
     def _turn_ms(self, siblings: Collection[Account]) -> int:
         return TURN_WARM_UPS * max(self._usage[account].warm_up_ms for account in siblings)

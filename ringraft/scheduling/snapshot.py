@@ -91,8 +91,7 @@ class Snapshot:
     ) -> None:
         self.tables, self.memory, self.log_ms = tables, memory, log_ms
         self.wall_ms = tables.wall_ms + log_ms - tables.log_ms
-        saving_gangs = (item for item in memory.saving(tables) if item.spec.shape.gang_size)
-        self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy, saving_gangs)}
+        self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy, memory.saving(tables))}
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
 

@@ -543,7 +543,7 @@ def test_urgent_jobs_take_no_turn_in_the_name_of_a_job_that_they_would_preempt()
     plain = Jobs("bob", 5 * MINUTE_MS, priority=40, count=1, from_ms=HOUR_MS)
     loop = Loop("game", warm_up_ms=MINUTE_MS)
     run = played([TWO], [low, urgent, plain], [loop], hours=3, report_ms=3 * MINUTE_MS, preempt_margin=20)
-    assert has_started(run) and run.history.gpu_ms[loop] > 2 * HOUR_MS
+    assert has_started(run) and run.history.gpu_ms[loop] == pytest.approx(2 * HOUR_MS, rel=0.1)  # A third.
     assert "alice" not in run.leader.why(next(name for name, work in run.waiting.items() if work == urgent))
 
 
@@ -845,3 +845,30 @@ def test_a_job_that_was_not_ready_when_a_loops_only_engine_started_stops_it_at_o
     )
     run.history.added["late"] = job("bob")
     assert run.play().stops[0].at_ms <= 20 * MINUTE_MS
+
+
+def held_by(history, jobs):
+    return sum(lease.gpus for lease in history.starts if lease.work == jobs)
+
+
+def test_long_jobs_do_not_get_what_a_guests_job_leaves_of_an_engines_place():
+    jobs = Jobs("alice", 9 * DAY_MS, from_ms=20 * MINUTE_MS)
+    history = played([FOUR], [jobs, job("bob")], [replace(ENGINES[0], play_gpus=2)]).history
+    assert held_by(history, jobs) == 2 and history.starts[-1].is_engine
+
+
+def test_long_jobs_get_no_more_than_their_half_while_engines_of_two_sizes_take_turns():
+    jobs = Jobs("alice", 9 * DAY_MS, from_ms=20 * MINUTE_MS)
+    loops = [Loop(f"game{gpus}", warm_up_ms=5 * MINUTE_MS, play_gpus=gpus) for gpus in (1, 2)]
+    assert held_by(played([FOUR], [jobs], loops, hours=10, exit_ms=20_000).history, jobs) == 2
+
+
+def test_the_reason_names_the_most_urgent_campaign():
+    run = played([ONE], [], ENGINES, hours=1, later_commands=((1, campaign(60)), (1, campaign(90))))
+    assert "campaign c90 has work" in why_loop_waits(run.leader.scheduler.view(run.leader.tables, HOUR_MS), "loop-game")
+
+
+def test_a_preempted_job_keeps_its_turn_against_its_owners_less_urgent_jobs():
+    large = long_job("alice", 4, has_checkpoints=True)
+    jobs = [large, Jobs("alice", DAY_MS, priority=40, from_ms=1), job("bob")]
+    assert [lease.work for lease in played([FOUR], jobs, preempt_margin=20).history.starts] == [large, jobs[2], large]

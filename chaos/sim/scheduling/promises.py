@@ -249,7 +249,7 @@ class Checker:
             elif worker not in reserved and not self._awaits_large_training(worker):
                 for work_id, jobs in run.waiting.items():
                     if jobs.members == 1 and jobs.gpus and self._has_room(worker, jobs):
-                        if jobs.is_backlog or not reserved:
+                        if (jobs.is_backlog or not reserved) and run.leader.tables.items[work_id].is_ready:
                             yield f"{worker} has {free} free GPUs beside {work_id}"
 
     def _awaits_large_training(self, worker: str) -> bool:

@@ -23,6 +23,7 @@ from ringraft import __version__
 from ringraft.scheduling.engines import Engine
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits, NewItem, Origin, Purpose
+from ringraft.state.queue.decide.checkpoint import SAVE_DELAY_MS
 from ringraft.state.queue.decide.reservations import has_checkpoint
 from ringraft.state.records import CampaignOrder, EndlessOrder
 from ringraft.state.training import campaigns, declaration, loops
@@ -232,6 +233,7 @@ class Run:
             work_id,
             priority=jobs.priority,
             requirements=requirements(jobs.gpus, jobs.model, jobs.cpus),
+            grace_ms=MINUTE_MS if jobs.has_checkpoints else None,
             gang_size=gang_size,
             gang_timeout_ms=MINUTE_MS if gang_size else 0,
         )
@@ -323,6 +325,7 @@ class Run:
                 if not self.leader.do(ops.Renew(lease.worker, (renewal,)))["leases"][0]["ok"]:
                     self.history.preempted_after_ms.append(self.now_ms - lease.start_ms)
                     self._revoke(lease.work_id, self.world.exit_ms)
+                    self._after(SAVE_DELAY_MS, partial(self.leader.do, ops.Tick()))
                     self.waiting[lease.work_id] = lease.work
 
     def _revoke(self, work_id: str, exit_ms: int = 0) -> None:
