@@ -196,7 +196,7 @@ class Replica:
         if memory.proposals or memory.reservations or has_contacts or machine.tables.shares:
             self.scheduler.applied(entry, applied)
         revoked, freed = self.scheduler.revoked, None
-        if machine.revoked or revoked.by_worker:
+        if machine.revoked or revoked.by_worker or revoked.returning:
             freed = revoked.follow(machine.tables, entry, machine.revoked)
         self._notify_archive(index, applied)
         if self._finals:

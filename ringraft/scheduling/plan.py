@@ -113,9 +113,9 @@ class _Planner:
     def _was_made_before_victim_waited(self, hold: Hold) -> bool:
         """Return whether it has counted on the room of a preempted item that now goes first."""
         snapshot, (queue, reservation) = self._snapshot, hold
-        if not snapshot.memory.preempted or reservation.awaits or reservation.stops or reservation.is_stopping:
+        if reservation.awaits or reservation.stops or reservation.is_stopping:
             return False
-        victims = (one for one in snapshot.queues.values() if one.is_saving and one.count > 0 and one is not queue)
+        victims = (one for one in snapshot.returning if one.count > 0 and one is not queue)
         return any(
             snapshot.shares.first([queue, one]) is one and not RoomSearch(snapshot, queue).would_preempt(one)
             for one in victims
@@ -263,8 +263,20 @@ class _Planner:
         """Make a reservation, or else that of a passed queue which it would delay. Return whether it was this one."""
         if any(self._protect(passed, queue, self._snapshot.fleet[name]) for name in reservation.workers):
             return False
+        earlier = [hold for name in reservation.workers for hold in self._snapshot.fleet[name].holds]
         self._snapshot.hold(queue, reservation)
+        for hold in earlier if reservation.stops else ():
+            self._spare_victims_of(hold)
         return True
+
+    def _spare_victims_of(self, hold: Hold) -> None:
+        """A later stop on its worker may leave room for this item too."""
+        snapshot, (queue, before) = self._snapshot, hold
+        if before.stops and not before.is_stopping and queue.members == 1:
+            snapshot.release(hold)
+            worker = snapshot.fleet[before.workers[0]]
+            after = self._reserver.on(worker, queue) if worker.has_room_beside_holds(queue) else None
+            snapshot.hold(queue, before if after is None or after.stops or after.awaits else after)
 
     def _protect(self, passed: list[Queue], later: Queue, worker: Worker) -> bool:
         """Reserve for the first passed queue that a later one would delay on this worker. Return whether one did."""
@@ -340,7 +352,7 @@ class _Planner:
     def _ready_members(self, queue: Queue, reservation: Reservation | None = None) -> list[Worker] | None:
         """Return a gang's workers besides the claiming one; None if too few could start it now."""
         snapshot, held = self._snapshot, () if reservation is None else reservation.workers
-        if queue.is_saving:
+        if queue.is_returning:
             return None
         if not queue.key.shape.gang_size:
             return []

@@ -90,7 +90,7 @@ class RoomSearch:
         item = self._snapshot.tables.items.get(other.first_id)
         if item is None or item.priority > self._preempts_up_to:
             return False
-        return (item.is_ready or other.is_saving) and has_checkpoint(item) and may_restart(item)
+        return (item.is_ready or other.is_returning) and has_checkpoint(item) and may_restart(item)
 
     def would_stop(self, engine: Queue, worker: Worker) -> bool:
         """Return whether the item would take the place of an engine that is about to start there, and is counted."""

@@ -129,8 +129,8 @@ class Queue:
     following: Iterator[tuple[int, str]] | None = None
     is_throttled: bool = False
     """Whether it is a campaign that gets only what no other work wants."""
-    is_saving: bool = False
-    """Whether it is a preempted item that still saves. It keeps its turn, but cannot start yet."""
+    is_returning: bool = False
+    """Whether it is an item that saves or backs off (``revoked``). It keeps its turn, but cannot start yet."""
     kind: Kind = field(init=False)
     since_log_ms: int = 0
     """Since when it has waited with nothing running."""
@@ -207,24 +207,30 @@ class Queue:
         return f"a copy of {work_id}" if self.key.copy_of else work_id
 
 
-def waiting_queues(tables: Tables, to_copy: Iterable[Item], saving: Iterable[Item]) -> Iterator[Queue]:
+def waiting_queues(tables: Tables, to_copy: Iterable[Item], returning: Iterable[Item]) -> Iterator[Queue]:
     """Yield the queues whose first item lacks only a worker, or a lease within its submitter's quota."""
     for item in to_copy:
         key = QueueKey(item.spec.shape, source_of(item.spec), copy_of=item.spec.id)
         if not _is_halted(tables, key.shape):
             yield Queue(key, 1, sort_key(item), item.spec.id)
     queued = {queue.key: queue for queue in _queued(tables)}
-    for item in saving:
+    for item in returning:
         key = QueueKey(item.spec.shape, source_of(item.spec))
-        # Other single items of its shape keep the turn for it, and can use a free worker meanwhile.
-        if key not in queued or (key.shape.gang_size and sort_key(item) < queued[key].place):
-            queued[key] = Queue(key, 1, sort_key(item), item.spec.id, is_saving=True)
+        if key not in queued or _hides(item, queued[key]):
+            queued[key] = Queue(key, 1, sort_key(item), item.spec.id, is_returning=True)
     for queue in (*queued.values(), *_of_campaigns(tables)):
         shape = queue.key.shape
         if shape.work_type == TRAINING and tables.states_needed(shape) is not None:
             queue.count = int(tables.state_holder(shape) is None)
         if queue.count and not _is_halted(tables, shape):
             yield queue
+
+
+def _hides(returning: Item, queue: Queue) -> bool:
+    """Return whether the ready items of its queue wait for an item. Otherwise they keep the turn for it."""
+    if queue.key.shape.gang_size:
+        return sort_key(returning) < queue.place
+    return returning.priority > queue.priority and returning.grant is not None and returning.grant.verdict == "retry"
 
 
 def _is_halted(tables: Tables, shape: ShapeKey) -> bool:

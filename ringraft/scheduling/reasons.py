@@ -86,7 +86,9 @@ def _rejection(snapshot: Snapshot, queue: Queue, worker: Worker) -> str | None:
     if not worker.suits(queue):
         return KEPT
     own = (hold.reservation for hold in _holds_of(queue, worker.holds))
-    if any(RoomSearch(snapshot, queue, reservation).can_start(worker) for reservation in (None, *own)):
+    if not queue.is_returning and any(
+        RoomSearch(snapshot, queue, reservation).can_start(worker) for reservation in (None, *own)
+    ):
         return None
     if worker.fits_now(queue.kind.demand):
         return GANG if worker.holds and worker.holds[0].queue.members > 1 else RESERVED
@@ -161,6 +163,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             return f"{name} has a higher priority, and would preempt it at once: wait, or start another worker"
         if worker in slow:
             return about_reservation(snapshot, slow[worker], f"{slow[worker].reservation.item}, whose turn it is")
+        if worker.holds and worker.fits_now(queue.kind.demand) and not worker.can_start(queue):
+            hold = (worker.blocking_holds(queue) or worker.holds)[0]
+            return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
         if worker.blocking_holds(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
             hold = worker.blocking_holds(queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
@@ -293,8 +298,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     for name in reservation.workers if reservation.awaits else ():
         for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):
             return f"{message}, but first {about_reservation(snapshot, earlier, earlier.reservation.item)}"
-    if queue.is_saving and reservation.awaits <= Length.SHORT:
-        return f"{message}: it was preempted, and goes on when it has saved"
+    if queue.is_returning and reservation.awaits <= Length.SHORT:
+        return f"{message}: it starts again when it has saved, or after its backoff"
     if not reservation.awaits:
         workers = [snapshot.fleet[name] for name in reservation.workers]
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)

@@ -191,7 +191,7 @@ class Reserver:
             if before is None and queue.members > 1 and snapshot.quotas.earlier_than(queue):
                 return None
             awaits = int(Length.JOB)
-        if queue.is_saving and (victims or for_leases):
+        if queue.is_returning and (victims or for_leases):
             awaits = max(awaits, int(Length.SHORT))  # Nothing is stopped for it before it can start.
         if awaits == Length.JOB and queue.awaiting and self._has_reserved_enough(search, chosen):
             return None

@@ -1,8 +1,9 @@
-"""The programs that have lost their leases, and have not exited yet.
+"""The programs that have lost their leases and still run, and the items that are about to return to the queue.
 
 A cancel, a time-out, a preemption or the end of a gang frees resources in the state at once. But the program hears of
 it only at its next renewal, and then has its ``grace_s`` to save. The scheduler plans with that room, and starts
-nothing in it until the exit. Every voter follows this from the log, so a new leader knows it too.
+nothing in it until the exit. An item that is out of the queue for a moment keeps its turn, because a job that took its
+place might run for days. Every voter follows both from the log, so a new leader knows them too.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from ringraft.scheduling.room import Demand
 from ringraft.state.commands import Complete, CompleteBatch, Fail, Op, RegisterNode, Release, Renew
 from ringraft.state.matching import need_of
 from ringraft.state.model import Entry
+from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.records import Grant, Item, Member
 from ringraft.state.tables import Tables
 from ringraft.state.training.releases import FIRST_THAT_REPORTS_ALL_EXITS, release_of
@@ -21,6 +23,8 @@ from ringraft.state.training.releases import FIRST_THAT_REPORTS_ALL_EXITS, relea
 SILENCE_MS_MAX: Final = 120_000
 """A program counts as gone when its worker has not named it in a renewal for a lease's length, or for this long."""
 SWEEP_MS: Final = 1000
+BACKOFF_MS_MAX: Final = 10_000
+"""A retry with GPUs keeps its turn during a backoff of up to this length."""
 
 
 class Program(NamedTuple):
@@ -35,6 +39,7 @@ class RevokedPrograms:
     def __init__(self) -> None:
         self.by_worker: dict[str, dict[int, Program]] = {}
         """By lower-case node id, and then by token."""
+        self.returning: set[str] = set()
         self._workers: dict[int, str] = {}
         self._swept_log_ms = 0
 
@@ -42,11 +47,18 @@ class RevokedPrograms:
         """Take an applied entry with its ``StateMachine.revoked``. Return the workers on which room has come free."""
         for item in revoked:
             self._add(tables, item)
+            if _keeps_turn(tables, tables.items.get(item.spec.id)):
+                self.returning.add(item.spec.id)
         exited = {token for command in entry.commands for token in self._exits_in(command.op, tables.log_ms)}
         if tables.log_ms - self._swept_log_ms >= SWEEP_MS:
             self._swept_log_ms = tables.log_ms
+            self.returning = {item.spec.id for item in self.returning_items(tables)}
             exited.update(self._silent(tables.log_ms))
         return {self._remove(token) for token in exited if token in self._workers}
+
+    def returning_items(self, tables: Tables) -> list[Item]:
+        items = filter(None, map(tables.items.get, sorted(self.returning)))
+        return [item for item in items if item.wake_log_ms is not None]
 
     def _add(self, tables: Tables, item: Item) -> None:
         assert item.grant is not None
@@ -56,7 +68,7 @@ class RevokedPrograms:
         leases: list[Grant | Member] = [one for one in item.members if one.is_told and not one.is_done]
         for lease in leases if item.members else [item.grant]:
             name, silence_ms = lease.node_id.lower(), min(lease.lease_ms, SILENCE_MS_MAX)
-            if name in tables.nodes and (release_of(tables.nodes[name].version) or 0) >= FIRST_THAT_REPORTS_ALL_EXITS:
+            if _is_recent(tables, name):
                 program = Program(item.spec.work_id, demand, item.shared_gpu_on(name), silence_ms, tables.log_ms)
                 self.by_worker.setdefault(name, {})[lease.token] = program
                 self._workers[lease.token] = name
@@ -86,3 +98,17 @@ class RevokedPrograms:
         if not self.by_worker[name]:
             del self.by_worker[name]
         return name
+
+
+def _is_recent(tables: Tables, name: str) -> bool:
+    """Older workers, and users' own, get their next items at once, as they always have."""
+    return name in tables.nodes and (release_of(tables.nodes[name].version) or 0) >= FIRST_THAT_REPORTS_ALL_EXITS
+
+
+def _keeps_turn(tables: Tables, item: Item | None) -> bool:
+    if item is None or item.grant is None or item.wake_log_ms is None:
+        return False
+    if item.grant.verdict == PREEMPTED:
+        return True
+    is_soon = item.wake_log_ms - tables.log_ms <= BACKOFF_MS_MAX
+    return is_soon and need_of(item.held_requirements).gpus > 0 and _is_recent(tables, item.grant.node_id.lower())

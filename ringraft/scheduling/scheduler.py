@@ -47,9 +47,9 @@ class Scheduler:
         indexes = tables.indexes
         if indexes.kept_classes or indexes.loop_items or indexes.deciding_items or indexes.gangs:
             return True
-        if self.revoked.by_worker:
+        if self.revoked.by_worker or self.revoked.returning:
             return True
-        if self.memory.reservations or self.memory.loop_places or self.memory.preempted or tables.reservation_lists:
+        if self.memory.reservations or self.memory.loop_places or tables.reservation_lists:
             return True
         return len(indexes.shapes) > 1 and sum(len(of_class.shapes) for of_class in indexes.classes.values()) > 1
 
@@ -157,7 +157,6 @@ class Scheduler:
         for event in applied.events if memory.reservations else ():
             if event.type == "WORK_RELEASED" and event.data.get("reason") == PREEMPTED:
                 self._begin_stop(event.data["token"])
-                memory.preempted.append(event.data["work_id"])
 
     # -- engines -----------------------------------------------------------------------------------------------
 

@@ -61,6 +61,8 @@ class Shares:
         """The part of ``held`` that is only reserved, and waits for other items to end."""
         self._ending: defaultdict[Account, float] = defaultdict(float)
         """The part of ``held`` that goes back to self-play by itself: trainings, matches and outdated engines."""
+        self._idled: defaultdict[Account, float] = defaultdict(float)
+        """The part of that which idles, because those items have no GPU and leave too little for self-play."""
         self.engines = Counter[Account]()
         self._engine_sizes: dict[Account, float] = {}
         self._running = Counter[Kind]()
@@ -83,6 +85,7 @@ class Shares:
                 self._awaited[level] += leases * kind.size
             elif is_outdated or (kind.demand.work_type != SELFPLAY and is_loop(kind.account[-1])):
                 self._ending[level] += leases * kind.size
+                self._idled[level] += 0 if kind.demand.has_gpu else leases * kind.size
             elif kind.length is Length.ENGINE:
                 self.engines[level] += leases
                 self._engine_sizes[kind.account] = kind.size
@@ -236,8 +239,9 @@ class Shares:
             return False
         own, other = rivals_of(job.kind.account, rival.kind.account)
         mine, theirs = (self.held[one] - self._awaited[one] for one in (own, other))
+        theirs -= self._idled[other]
         if free is None:
-            free = max(job.size, rival.size - self._ending[other])
+            free = max(job.size, rival.size - self._ending[other] + self._idled[other])
         share = (mine + theirs + free) * self.weights[own] / (self.weights[own] + self.weights[other])
         owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
         has_share = mine + job.awaiting * job.size >= share - ROUNDING

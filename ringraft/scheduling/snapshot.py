@@ -18,7 +18,7 @@ from ringraft.scheduling.starvation import mark_restricted
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
 from ringraft.state.matching import need_of
-from ringraft.state.model import Purpose, WorkState
+from ringraft.state.model import Purpose
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import is_drained
 from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
@@ -66,16 +66,8 @@ class Memory:
     trainer_unready_since_ms: dict[QueueKey, int] = field(default_factory=dict)
     loop_places: dict[str, LoopPlace] = field(default_factory=dict)
     capacity: Capacity = field(default_factory=Capacity)
-    preempted: list[str] = field(default_factory=list)
     backfilled: set[tuple[int, str]] = field(default_factory=set)
     """The reservations, by ``first_log_ms`` and worker, that have let an engine pass because they can stop it."""
-
-    def saving(self, tables: Tables) -> list[Item]:
-        """Return the preempted items that are not back in the queue yet, and forget the others."""
-        items = filter(None, map(tables.item, self.preempted))
-        saving = [item for item in items if item.state is WorkState.PENDING and item.wake_log_ms is not None]
-        self.preempted = [item.spec.id for item in saving]
-        return saving
 
     @classmethod
     def from_log(cls, tables: Tables, log_ms: int) -> Memory:
@@ -91,7 +83,8 @@ class Snapshot:
     ) -> None:
         self.tables, self.memory, self.log_ms = tables, memory, log_ms
         self.wall_ms = tables.wall_ms + log_ms - tables.log_ms
-        self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy, memory.saving(tables))}
+        self.queues = {queue.key: queue for queue in waiting_queues(tables, to_copy, revoked.returning_items(tables))}
+        self.returning = [queue for queue in self.queues.values() if queue.is_returning]
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
 

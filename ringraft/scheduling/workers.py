@@ -343,6 +343,12 @@ class Worker:
             return False
         return (own is not None and self.name in own.workers) or not self.is_kept_from(queue)
 
+    def has_room_beside_holds(self, queue: Queue) -> bool:
+        """Return whether the decided stops make room for all reserved items, and for the queue's first one."""
+        room, occupants = self.future()
+        arriving = [one for one in occupants if one not in self.running and one not in self._started]
+        return len(arriving) == len(self.holds) and room.fits(queue.kind.demand)
+
     def _would_overtake(self, own: Hold, other: Hold) -> bool:
         """Return whether an item would take the room that earlier stops have made, while its own are under way."""
         if own.queue is other.queue or other.reservation.first_log_ms > own.reservation.first_log_ms:

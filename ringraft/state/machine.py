@@ -54,7 +54,7 @@ log = logging.getLogger(__name__)
 
 EVENTS_ROOM = EVENTS_PER_ENTRY // 2
 """An entry that has emitted more events than this rejects further commands, which could overflow the event numbers."""
-REVOKING_VERDICTS = frozenset({"cancelled", "timeout", "preempted"})
+REVOKING_VERDICTS = frozenset({"cancelled", "timeout", "preempted", "retry"})
 
 
 class StateMachine:
@@ -73,7 +73,7 @@ class StateMachine:
         """The snapshots that are still being written."""
         self._events: list[Event] = []
         self.revoked: list[Item] = []
-        """The running items whose leases the last entry has ended from outside, as they were before. Not state."""
+        """The running items that the last entry has stopped or sent back for a retry, as they were. Not state."""
         self.alarms = 0
         """Number of decider exceptions caught since the process started."""
         self.voter_table = self._tables.voter_table()

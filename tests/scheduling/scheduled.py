@@ -40,6 +40,7 @@ class Scheduled(Queue):
     def apply(self, commands, step_ms=0):
         outcomes = super().apply(commands, step_ms)
         self.scheduler.applied(self.entries[-1], self.applied)
+        self.scheduler.revoked.follow(self.tables, self.entries[-1], self.machine.revoked)
         return outcomes
 
     def check_invariants(self):

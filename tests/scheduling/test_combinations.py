@@ -872,3 +872,9 @@ def test_a_preempted_job_keeps_its_turn_against_its_owners_less_urgent_jobs():
     large = long_job("alice", 4, has_checkpoints=True)
     jobs = [large, Jobs("alice", DAY_MS, priority=40, from_ms=1), job("bob")]
     assert [lease.work for lease in played([FOUR], jobs, preempt_margin=20).history.starts] == [large, jobs[2], large]
+
+
+def test_a_small_job_is_spared_when_a_large_one_makes_room_for_all_urgent_jobs():
+    jobs = [long_job("alice", gpus, has_checkpoints=True) for gpus in (3, 1)]
+    history = played([FOUR], [*jobs, job("bob", count=3)], preempt_margin=20, hours=1.5).history
+    assert len(history.preempted_after_ms) == 1 and len(history.starts) == 5

@@ -427,3 +427,16 @@ def test_a_lost_engine_starts_again_with_the_newest_code():
     add_version(fleet, b"2", 1)
     again = fleet.claim_on("w")
     assert again[0] == lost[0] and fleet.ask(again) == "next"
+
+
+def test_a_loop_keeps_its_gpu_while_a_stage_without_one_has_the_cpus():
+    fleet = Fleet(0)
+    fleet.join("w", capabilities=msgpack.packb({"gpus": [{"name": "A100", "vram_gb": 80}] * 2, "cpus": 8}), slots=8)
+    fleet.add_run("a", requirements=msgpack.packb({"gpu": {"count": 1}, "cpus": 4}))
+    engine = fleet.claim_on("w")
+    for _ in range(3):
+        fleet.done(ops.Add(new_item(work_type="job", requirements=msgpack.packb({"gpu": {"count": 1}})), by="alice"))
+    assert len(fleet.start("w", "job")) == 1
+    fleet.done(ops.Add(match(requirements=msgpack.packb({"cpus": 6}))))
+    assert fleet.report(engine) is None and fleet.claim_on("w") is not None
+    assert fleet.claim_on("w") is None

@@ -77,3 +77,23 @@ def test_a_worker_that_may_never_report_the_exit_gets_the_next_item_at_once(vers
     leader, _ = running(version=version)
     leader.do(ops.Cancel("old"))
     assert "next" in claim(leader)
+
+
+@pytest.mark.parametrize("other_gpus", [1, 0.5])
+def test_a_retry_keeps_its_gpu_from_its_owners_less_urgent_job(other_gpus):
+    leader, token = running()
+    leader.do(ops.Cancel("next"))
+    leader.do(ops.Add(NewItem("job", b"\x80", "low", priority=10, requirements=requirements(other_gpus))))
+    leader.do(ops.Fail("old", token, "crashed", True))
+    assert not claim(leader) and "reserved for old" in leader.why("low")
+    leader.now_ms += 1000
+    leader.do(ops.Tick())
+    assert "old" in claim(leader)
+
+
+def test_a_retry_names_the_worker_that_it_avoids_when_the_others_are_drained():
+    leader, token = running()
+    leader.do(registration("w2"))
+    leader.do(ops.Fail("old", token, "crashed", True))
+    leader.do(ops.DrainNode("w2"))
+    assert "it avoids w1, and every other suitable worker is drained (w2)" in leader.why("old")

@@ -54,7 +54,8 @@ def submitter_warnings(tables: Tables, names: Iterable[str]) -> Iterator[str]:
     known = _submitters(tables)
     for name in sorted({name or OPERATOR for name in names} - known - {EVERYBODY}):
         choices = first_few(match_submitters(known, name) or sorted(known))
-        yield f"{name} has no effect so far, because no token or item has that submitter; give one of {choices}"
+        later = "" if ":" in name else f"; a token that you create later needs its role here, as in developer:{name}"
+        yield f"{name} has no effect so far, because no token or item has that submitter; give one of {choices}{later}"
 
 
 def _types_in_use(tables: Tables) -> set[str]:

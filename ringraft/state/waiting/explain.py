@@ -275,6 +275,8 @@ def _lease_reason(tables: Tables, one: Item, next_lease: str) -> str:
     message = f"{whose} has a quota of {most} leases"
     if size > most:
         return f"{message}, but the item needs {size}: raise the quota"
+    if not most:
+        return f"{message}: raise the quota"
     if size > 1:
         left = max(0, leases_left(tables, one.spec.submitter, shape))
         advice = next_lease or "wait for other items to end"
@@ -317,9 +319,10 @@ def _worker_reasons(
 ) -> Iterator[Reason]:
     """The reason why no registered worker can take the item now, if there is one."""
     workers = [node for node in tables.nodes.values() if node.is_worker]
+    of_pools = "; ringraft pool list shows whether a pool rents such a machine" if tables.pools else ""
     if one.spec.shape.gang_size and any(rejections.get(node.node_id) in (None, *TEMPORARY) for node in workers):
         if (why := unsatisfiable_because(tables, one.spec.shape)) is not None:
-            yield "Unsatisfiable", f"{why}: start more workers"
+            yield "Unsatisfiable", f"{why}: start more workers{of_pools}"
             return
     if any(rejections.get(node.node_id) in (None, STATE_TAKEN) for node in workers):
         return
@@ -347,7 +350,7 @@ def _worker_reasons(
         )
     elif not codes & TEMPORARY:
         message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
-        yield "Unsatisfiable", f"{message}: start a suitable worker, or add the item with other requirements"
+        yield "Unsatisfiable", f"{message}: start a suitable worker, or add the item with other requirements{of_pools}"
     elif codes & {BUSY, RESERVED}:
         yield "WorkersBusy", version_12.why_busy(tables, one, rejections) if standing is None else standing.why
     elif GANG in codes:
@@ -375,7 +378,11 @@ def _worker_reasons(
         if out and (record := suspension_of(tables, out[0].lower(), new.work_type)) is not None:
             states.append(f"out of service ({listed(out)}; {explanation(record)})")
         advice = "undrain one" if DRAINING in codes or out else "repair one" if problems else "restart one"
-        yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
+        if avoided := [name for name, of in rejections.items() if of in (FAILED_IT, AVOIDED)]:
+            message = f"it avoids {listed(avoided)}, and every other suitable worker is {' or '.join(states)}"
+            yield "WorkersUnhealthy", f"{message}: wait until it gives that up, {advice}, or start another"
+        else:
+            yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
 
 
 def _reservation(tables: Tables, shape: ShapeKey, node: NodeRecord, reserved: Mapping[str, ShapeKey]) -> str | None:

@@ -98,6 +98,8 @@ logger = logging.getLogger(__name__)
 
 START_RETRY_S: Final = 0.5
 ANNOUNCE_S_MAX: Final = 3.0
+FAILURE_FIRST_S: Final = 30.0
+"""A failed program's GPUs wait this long for its report, so that its retry has its turn for them."""
 REPLICATE_RETRY_S: Final = 1.0
 RETRIES_PER_NOTE: Final = 300
 """A refused upload is noted on the item at first, and again after this many retries."""
@@ -205,7 +207,7 @@ class Attempt:
         self._slot, self._engine = slot, engine
         self._closers.append(self._end_engine)
         self.is_continuous, self.has_successor = engine is not None, False
-        self._has_lost_lease = False
+        self._has_lost_lease = self._has_announced_exit = False
         self._reclaiming: asyncio.Task[None] | None = None
         self._is_aborted = False
         """Whether ``task`` has been cancelled only to end the current step."""
@@ -244,7 +246,7 @@ class Attempt:
     def renewal(self, progress: Any) -> dict[str, Any]:
         """The attempt's entry in a renewal request, given the program's latest progress."""
         lease = {"work_id": self.work_id, "token": self.token}
-        if self._is_counted and not self.state.has_slot:
+        if self._has_announced_exit:
             lease["has_exited"] = True  # The announcement may have been lost.
         progress = self._progress.to_send(self._redactor.value(progress))
         return lease if progress is None else lease | {"progress": progress}
@@ -754,6 +756,9 @@ class Attempt:
 
     async def _announce_exit(self) -> None:
         """Let the cluster grant this item's resources to the next. Else a renewal or the report does."""
+        if self.state.outcome.verb == "fail" and self.state.stop is None and self._gpus:
+            await asyncio.sleep(FAILURE_FIRST_S)
+        self._has_announced_exit = True
         leases = [{"work_id": self.work_id, "token": self.token, "has_exited": True}]
         with contextlib.suppress(ClientError):
             await self._services.cluster.post(
