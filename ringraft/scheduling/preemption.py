@@ -112,10 +112,15 @@ class RoomSearch:
         """Return a queue that would at once take this room from the job. So the job neither starts nor reserves."""
         demand = self.queue.kind.demand
         for urgent in self._preemptors:
-            if worker.suits(urgent) and room.fits(urgent.kind.demand) and room.would_delay(demand, urgent.kind.demand):
+            cleared = room if room.fits(urgent.kind.demand) else self._room_by_stops(urgent, worker)
+            if cleared and worker.suits(urgent) and cleared.would_delay(demand, urgent.kind.demand):
                 if not worker.is_kept_from(urgent) and self._has_other_members(urgent, worker):
                     return urgent
         return None
+
+    def _room_by_stops(self, urgent: Queue, worker: Worker) -> Room | None:
+        opening = RoomSearch(self._snapshot, urgent, has_waited=True)._find_opening(worker)
+        return opening.room if opening is not None and opening.stops else None
 
     def _has_other_members(self, gang: Queue, worker: Worker) -> bool:
         if gang.members == 1:

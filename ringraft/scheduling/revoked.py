@@ -15,6 +15,7 @@ from ringraft.scheduling.room import Demand
 from ringraft.state.commands import Complete, CompleteBatch, Fail, Op, RegisterNode, Release, Renew
 from ringraft.state.matching import need_of
 from ringraft.state.model import Entry
+from ringraft.state.queue.decide.checkpoint import RENEWALS_PER_LEASE
 from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.records import Grant, Item, Member
 from ringraft.state.tables import Tables
@@ -110,5 +111,6 @@ def _keeps_turn(tables: Tables, item: Item | None) -> bool:
         return False
     if item.grant.verdict == PREEMPTED:
         return True
-    is_soon = item.wake_log_ms - tables.log_ms <= BACKOFF_MS_MAX
+    notice_ms = item.grant.lease_ms // RENEWALS_PER_LEASE if item.members else 0  # Until all members have heard of it.
+    is_soon = item.wake_log_ms - tables.log_ms <= BACKOFF_MS_MAX + notice_ms
     return is_soon and need_of(item.held_requirements).gpus > 0 and _is_recent(tables, item.grant.node_id.lower())

@@ -28,7 +28,7 @@ ENGINE = Loop("game", warm_up_ms=40 * MINUTE_MS)
 ONE, FOUR = Machine(1), Machine(4)
 REPORT_MS = 10 * MINUTE_MS
 COMBINED_SEEDS = [1, 20, 48, 50, 52, 60, 71, 75, 84, 114, 126, 168, 199, 205, 303, 304, 375, 376]
-COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218, 11005]
+COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218, 11005, 31033]
 
 
 def world(machines, jobs=(), loops=(), hours=4):

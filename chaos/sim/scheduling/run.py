@@ -227,13 +227,15 @@ class Run:
 
     def _add_job(self, jobs: Jobs) -> None:
         work_id, gang_size = f"job-{next(self._numbers)}", jobs.members if jobs.members > 1 else 0
+        # A gang that loses a member would wait for a third of ``LEASE_MS``.
+        takes_time_to_save = jobs.has_checkpoints and not (gang_size and self.world.faults)
         new = NewItem(
             "job",
             b"\x80",
             work_id,
             priority=jobs.priority,
             requirements=requirements(jobs.gpus, jobs.model, jobs.cpus),
-            grace_ms=MINUTE_MS if jobs.has_checkpoints else None,
+            grace_ms=MINUTE_MS if takes_time_to_save else None,
             gang_size=gang_size,
             gang_timeout_ms=MINUTE_MS if gang_size else 0,
         )
