@@ -179,7 +179,8 @@ class _Planner:
         if not reservation.awaits or self._claimer is None or self._claimer.name not in reservation.workers:
             return False
         urgent = (one for one in self._snapshot.queues.values() if one.outranks_own(own) and one.count > 0)
-        passing = (one for one in urgent if one in self._plan.starts or (one.count > 1 and self._fits_claim(one)))
+        least = 1 if self._claimer.has_passed(own) else 2
+        passing = (one for one in urgent if one in self._plan.starts or (one.count >= least and self._fits_claim(one)))
         return any(self._claimer.would_delay(one, own) for one in passing)
 
     # -- steps 2 to 4 ------------------------------------------------------------------------------------------
@@ -285,6 +286,8 @@ class _Planner:
                 if self._snapshot.shares.would_overdraw(queue, later, 0 if self._claimer is None else later.size):
                     continue
                 is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
+                if not (is_own or queue.key.source) and worker.has_passed(queue):
+                    continue  # Its owner has given the turn to that job.
                 is_own = is_own and not (later.key.source or queue.key.source)
                 has_turn = is_own and not self._snapshot.shares.is_running(queue)
                 if (reservation := self._reserver.on(worker, queue, has_turn=has_turn)) is not None:

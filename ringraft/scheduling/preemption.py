@@ -37,7 +37,7 @@ class Cost(NamedTuple):
     priority: int = -1
     """That of a stopped job. Engines are stopped before any."""
     barred: int = 0
-    """See ``Worker.count_barred_trainings``."""
+    """The large trainings, and the whole GPUs, for which a job in that place would newly leave no room."""
     lost_ms: float = 0.0
 
 
@@ -181,7 +181,7 @@ class RoomSearch:
     def _with_barred(self, worker: Worker, cost: Cost) -> Cost:
         if cost.harm == Harm.DECIDED or self.queue.kind.length < Length.JOB or not self._snapshot.fleet.large_trainings:
             return cost
-        return cost._replace(barred=worker.count_barred_trainings(self.queue.kind.demand))
+        return cost._replace(barred=cost.barred + worker.count_barred_trainings(self.queue.kind.demand))
 
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
@@ -228,6 +228,9 @@ class RoomSearch:
         if room.fits(demand):
             return Opening(worker, room, lacks_lease=self.lacking_leases > 0)
         costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
+        if queue.kind.length is Length.JOB and need_of(demand.requirements).fraction:
+            with_jobs = {one.shared_gpu for one in occupants if one.length is Length.JOB} - {None}
+            costs = {one: cost._replace(barred=int(one.shared_gpu not in with_jobs)) for one, cost in costs.items()}
         cleared = room.without(costs)
         if cleared.fits(demand):
             submitter = queue.key.shape.submitter if self.lacking_leases else None
@@ -447,8 +450,8 @@ def _by_cost(costs: Mapping[Occupant, Cost]) -> list[Occupant]:
 def _total(stops: Sequence[Occupant], costs: Mapping[Occupant, Cost]) -> Cost:
     if not stops:
         return Cost()
-    harms, priorities, _, losses_ms = zip(*(costs[one] for one in stops), strict=True)
-    return Cost(max(harms), max(priorities), lost_ms=sum(losses_ms))
+    harms, priorities, barred, losses_ms = zip(*(costs[one] for one in stops), strict=True)
+    return Cost(max(harms), max(priorities), max(barred), sum(losses_ms))
 
 
 def _cheapest(room: Room, demand: Demand, costs: Mapping[Occupant, Cost]) -> list[Occupant]:

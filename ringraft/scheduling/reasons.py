@@ -142,8 +142,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         names = _names(snapshot, (one.worker.name for one in ready))
         taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
         if taker is queue and work_id in ("", queue.first_id):
-            if sum(not one.worker.revoked_in_way_of(queue.kind.demand) for one in ready) < queue.members:
-                return _about_revoked(queue, (one.worker for one in ready))
+            revoked = [one.worker.revoked_in_way_of(queue.kind.demand) for one in ready]
+            if revoked.count([]) < queue.members:
+                return _about_revoked(chain.from_iterable(revoked))
             return f"it gets room when one of these workers next claims or reports: {names}"
         return f"the next room on {names} goes to {taker.first_name(snapshot.tables)}, which goes first"
     if lacks_quota and not queue.may_take_leases:
@@ -285,6 +286,8 @@ def _about_preemption(snapshot: Snapshot, work_id: str, workers: Iterable[Worker
 def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     queue, reservation = hold
     message = f"{_names(snapshot, reservation.workers)} {'are' if queue.members > 1 else 'is'} reserved for {whom}"
+    if not reservation.awaits and (revoked := snapshot.revoked_before(hold)):
+        return f"{message}: {_about_revoked(revoked)}"
     if victims := snapshot.victims_of(reservation):
         names = listed(sorted({victim.spec.work_id for victim in victims}))
         if all(snapshot.is_exiting(victim) for victim in victims):
@@ -305,8 +308,6 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
         if exiting := sorted(item.spec.work_id for item in items if snapshot.is_exiting(item)):
             return f"{message}: it waits for {listed(exiting)} to exit, which can take the stage's grace_s"
-        if why := _about_revoked(queue, workers):
-            return f"{message}: {why}"
         is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
         if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
             return f"{message}: it waits for an exit or an upload that still counts against its quota or limit"
@@ -322,9 +323,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
 
 
-def _about_revoked(queue: Queue, workers: Iterable[Worker]) -> str:
-    names = sorted({name for worker in workers for name in worker.revoked_in_way_of(queue.kind.demand)})
-    return f"it waits for {listed(names)} to save and to exit, which can take its grace_s" if names else ""
+def _about_revoked(work_ids: Iterable[str]) -> str:
+    return f"it waits for {listed(sorted(set(work_ids)))} to save and to exit, which can take its grace_s"
 
 
 def _how_many(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> str:

@@ -107,7 +107,7 @@ def _is_recent(tables: Tables, name: str) -> bool:
 
 
 def _keeps_turn(tables: Tables, item: Item | None) -> bool:
-    if item is None or item.grant is None or item.wake_log_ms is None:
+    if item is None or item.grant is None or item.wake_log_ms is None or item.grant.verdict == "timeout":
         return False
     if item.grant.verdict == PREEMPTED:
         return True

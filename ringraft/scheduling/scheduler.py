@@ -291,10 +291,11 @@ class Scheduler:
 
 
 def _waits_for_slower_stops(snapshot: Snapshot, item: Item) -> bool:
-    """Return whether an engine plays on, because its GPU would idle until another one hears of the same stop."""
+    """Return whether an engine plays on, because its GPU would idle until another stop is heard of, or is over."""
     assert item.grant is not None
-    own = (reservation for _, reservation in snapshot.holds if item.grant.token in reservation.stops)
-    return any(slow and item not in slow for slow in map(snapshot.slow_victims_of, own))
+    own = [hold for hold in snapshot.holds if item.grant.token in hold.reservation.stops]
+    slower = (snapshot.slow_victims_of(hold.reservation) for hold in own)
+    return any(slow and item not in slow for slow in slower) or any(map(snapshot.revoked_before, own))
 
 
 def _is_trainer(tables: Tables, name: str) -> bool:

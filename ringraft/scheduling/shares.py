@@ -225,7 +225,7 @@ class Shares:
             held[account] = self.held[account] + max(beside_large, int(is_far_ahead))
         return held
 
-    def would_overdraw(self, job: Queue, rival: Queue, free: float | None = None) -> bool:
+    def would_overdraw(self, job: Queue, rival: Queue, free: float | None = None, *, is_reserved: bool = False) -> bool:
         """Return whether one more job would exceed its account's share against a rival, by more than that owes it.
 
         Nothing takes a job's place back, so a moment's turn must not decide days. ``free`` is the room at stake:
@@ -244,7 +244,7 @@ class Shares:
             free = max(job.size, rival.size - self._ending[other] + self._idled[other])
         share = (mine + theirs + free) * self.weights[own] / (self.weights[own] + self.weights[other])
         owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
-        has_share = mine + job.awaiting * job.size >= share - ROUNDING
+        has_share = mine + (job.awaiting - is_reserved) * job.size >= share - ROUNDING
         return has_share and owed_ms < job.size * self._ledger.expected_item_ms(job.kind.account)
 
     def _turn_ms(self, siblings: Collection[Account]) -> int:
@@ -347,13 +347,17 @@ class Shares:
         if queue.kind.demand.work_type == SELFPLAY:
             held[other] -= self._ending[other]  # Those places will come free without a stop.
         lost = max(queue.size, self._engine_sizes.get(victim, 0))
-        if (held[own] + queue.size) / own_weight <= (held[other] - lost) / other_weight + ROUNDING:
+        excess = (held[own] + queue.size) / own_weight - (held[other] - lost) / other_weight
+        if excess <= ROUNDING:
             # It stays within its share. The stops for the places that it still holds need not be paid back first.
             return self.held[own] * warm_up_ms * (1 / own_weight + 1 / other_weight) + ROUNDING
         if self.held[own] - uncounted <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
             return ROUNDING
         if is_engine:
             warm_up_ms = TURN_WARM_UPS * max(warm_up_ms, self.warm_up_ms(queue.kind.account))
+        elif queue.is_single_job and excess > held[other] / other_weight - held[own] / own_weight + ROUNDING:
+            # The shares would be further apart than they are, for as long as the job runs.
+            warm_up_ms = max(warm_up_ms, self._ledger.expected_item_ms(queue.kind.account) * self.is_running(queue))
         return -queue.size * warm_up_ms / min(own_weight, other_weight)
 
 

@@ -97,7 +97,7 @@ class Snapshot:
         self._leases = self._count_leases()
         kinds = (*self._leases, *(queue.kind for queue in self.queues.values()))
         accounts = dict.fromkeys(one.account for kind in kinds for one in kind.charged)
-        self.shares = Shares(tables, memory.ledger, accounts, log_ms)
+        self.shares = self.fleet.shares = Shares(tables, memory.ledger, accounts, log_ms)
         self.fleet.outdated = self._find_outdated()
         for kind, count in self._leases.items():
             self.shares.add(kind, count, is_outdated=kind in self.fleet.outdated)
@@ -211,6 +211,11 @@ class Snapshot:
     def victims_of(self, reservation: Reservation) -> list[Item]:
         """Return those of its stops that still run."""
         return self.fleet.items_with(reservation.stops, reservation.workers) if reservation.stops else []
+
+    def revoked_before(self, hold: Hold) -> list[str]:
+        """Return the items whose programs must exit, besides its stops, before a reserved item can start."""
+        workers, demand = map(self.fleet.__getitem__, hold.reservation.workers), hold.queue.kind.demand
+        return sorted({name for one in workers for name in one.revoked_in_way_of(demand, hold.reservation.stops)})
 
     def slow_victims_of(self, reservation: Reservation) -> list[Item]:
         """Return those of its stops whose engines hear of that only when their items have their games."""

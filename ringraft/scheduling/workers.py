@@ -13,10 +13,12 @@ from ringraft.scheduling import copies, setups, speeds
 from ringraft.scheduling.queues import Kind, Kinds, Queue
 from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
+from ringraft.scheduling.shares import Shares
 from ringraft.scheduling.usage import CPU, GPU
 from ringraft.state.commands import Claim
 from ringraft.state.matching import Load
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
+from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import Item, Reservation, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import shuns_worker
@@ -103,6 +105,9 @@ class KeptRoom(NamedTuple):
 
 class Fleet:
     """Builds a worker's view when a pass first asks for it, so a pass costs nothing for the others."""
+
+    shares: Shares
+    """The snapshot sets it once it has counted the leases."""
 
     def __init__(self, tables: Tables, contacts: Contacts, revoked: RevokedPrograms, kinds: Kinds, log_ms: int) -> None:
         self.tables, self.contacts, self.kinds, self.log_ms = tables, contacts, kinds, log_ms
@@ -223,11 +228,11 @@ class Worker:
     def fits_now(self, demand: Demand) -> bool:
         return self.room.fits(demand) and not self.revoked_in_way_of(demand)
 
-    def revoked_in_way_of(self, demand: Demand) -> list[str]:
+    def revoked_in_way_of(self, demand: Demand, stops: Collection[int] = ()) -> list[str]:
         """Return the items whose programs have lost their leases here, if they still have the room for this one."""
         if not (programs := self._fleet.revoked.get(self.name)):
             return []
-        room = self.room.without()
+        room = self.room.without(one for one in self.running if one.token in stops)
         for program in programs.values():
             room.add(program.demand, program.shared_gpu)
         if room.has_resources(demand) and (room.slots > 0 or self.open_claim is not None):
@@ -332,6 +337,8 @@ class Worker:
         demand = queue.kind.demand
         if not self.fits_now(demand):
             return False
+        if (own is None or own.awaits) and self._is_being_cleared(self.room.shared_gpu_for(demand)):
+            return False
         for hold in (hold for hold in self.holds_before(own) if not hold.reservation.awaits):
             room, _ = self.future(own, apart_from=hold)
             joined_gpu = self.room.shared_gpu_for(demand)
@@ -342,6 +349,13 @@ class Worker:
         if self.blocking_holds(queue, own):
             return False
         return (own is not None and self.name in own.workers) or not self.is_kept_from(queue)
+
+    def _is_being_cleared(self, shared_gpu: int | None) -> bool:
+        """What the stops on a shared GPU leave over is known only when all of them are done."""
+        if shared_gpu is None:
+            return False
+        stops = {token for hold in self.holds for token in hold.reservation.stops}
+        return bool(stops) and any(one.shared_gpu == shared_gpu and one.token in stops for one in self.running)
 
     def has_room_beside_holds(self, queue: Queue) -> bool:
         """Return whether the decided stops make room for all reserved items, and for the queue's first one."""
@@ -404,13 +418,20 @@ class Worker:
         return [hold for hold in self.holds_before(own) if hold.reservation.awaits and not self._may_pass(queue, hold)]
 
     def _may_pass(self, queue: Queue, hold: Hold) -> bool:
-        """It may if it should end before the awaited work (*backfill*), or is more urgent."""
+        """It may if it should end before the awaited work (*backfill*), is more urgent, or has less of its share."""
         large, reservation = hold
         if large is queue:
             return False
         if queue.outranks_own(large) or self._outranks_awaited_job(queue, large):
             return True
+        if large.kind.footprint == 1 and self._fleet.shares.would_overdraw(large, queue, large.size, is_reserved=True):
+            return True
         return queue.kind.length < reservation.awaits or not self.would_delay(queue, large)
+
+    def has_passed(self, queue: Queue) -> bool:
+        """Return whether it runs a job of the queue's owner that came after the first item, and is more urgent."""
+        own = filter(None, (one.item for one in self.running if one.account == queue.kind.account))
+        return any(item.priority > queue.priority and item.spec.seq > seq_at(queue.place) for item in own)
 
     def _outranks_awaited_job(self, urgent: Queue, large: Queue) -> bool:
         """With preemption, urgent work passes while jobs are in the way that are below it by the margin.

@@ -878,3 +878,44 @@ def test_a_small_job_is_spared_when_a_large_one_makes_room_for_all_urgent_jobs()
     jobs = [long_job("alice", gpus, has_checkpoints=True) for gpus in (3, 1)]
     history = played([FOUR], [*jobs, job("bob", count=3)], preempt_margin=20, hours=1.5).history
     assert len(history.preempted_after_ms) == 1 and len(history.starts) == 5
+
+
+QUARTERS = Loop("game", warm_up_ms=5 * MINUTE_MS, play_gpus=0.25)
+
+
+@pytest.mark.parametrize("fraction", [0.3, 0.5])
+def test_jobs_for_fractions_stop_the_engines_of_one_gpu_and_leave_the_other_whole(fraction):
+    jobs = Jobs("alice", DAY_MS, fraction, from_ms=20 * MINUTE_MS), job("bob")
+    run = Run(World((Machine(2, slots=16),), jobs, (QUARTERS,), 2 * HOUR_MS))
+    assert sum(stop.at_ms < HOUR_MS for stop in run.play().stops) == 4 and has_started(run)
+
+
+def test_a_stream_of_its_owners_urgent_jobs_ends_a_reservation():
+    stream = Jobs("bob", 30 * MINUTE_MS, priority=60, every_ms=20 * MINUTE_MS)
+    jobs = [stream, job("bob", 4, priority=50, from_ms=1), Jobs("carol", 10 * MINUTE_MS, from_ms=2)]
+    used_ms = played([FOUR], jobs).history.gpu_ms
+    assert used_ms[jobs[2]] > 0.8 * used_ms[stream]
+
+
+def test_an_engine_plays_on_until_a_cancelled_job_has_left_the_rest_of_the_room():
+    run = played([TWO], [long_job("alice"), job("bob", 2)], ENGINES, hours=2)
+    old, engine = sorted(run.history.starts, key=lambda lease: lease.is_engine)
+    report = Engine(1, False, True, True, MINUTE_MS, 6)
+    run.leader.do(ops.Cancel(old.work_id))
+    assert run.leader.report(engine.work_id, report)[0] == "keep" and "to save and to exit" in why(run)
+    run.leader.do(ops.Renew("w1", (ops.LeaseRef(old.work_id, old.token, has_exited=True),)))
+    assert run.leader.report(engine.work_id, report)[0] == "stop"
+
+
+def test_no_engine_takes_a_quarter_that_is_freed_for_jobs_whose_other_stops_are_to_come():
+    run = played([Machine(2, slots=16)], [], [QUARTERS], hours=0.5)
+    leader, report = run.leader, Engine(1, False, True, True, 5 * MINUTE_MS, 16)
+    for number in range(3):
+        leader.do(ops.Add(NewItem("job", b"\x80", f"job{number}", requirements=requirements(0.3)), by="alice"))
+    started = []
+    for engine in reversed(run.history.starts):
+        if leader.report(engine.work_id, report)[0] == "stop":
+            leader.do(ops.Cancel(engine.work_id))
+            leader.do(ops.Renew("w1", (ops.LeaseRef(engine.work_id, engine.token, has_exited=True),)))
+            started += dict(leader.claim(ops.Claim("w1", None, 8, None, None)) or ())
+    assert started == ["job0", "job1", "job2"]
