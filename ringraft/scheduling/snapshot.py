@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from bisect import insort
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
 from ringraft.scheduling.quotas import Quotas
 from ringraft.scheduling.revoked import RevokedPrograms
-from ringraft.scheduling.room import Demand, Length
-from ringraft.scheduling.shares import Shares
+from ringraft.scheduling.room import Demand, Length, gpu_count, gpus_of
+from ringraft.scheduling.shares import ROUNDING, Shares
 from ringraft.scheduling.starvation import mark_restricted
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
@@ -123,9 +124,8 @@ class Snapshot:
         for (shape, source), count in tables.indexes.running.items():
             leases[self.kinds.of(shape, source)] += count
         if any(kind.as_cpu_work for kind in leases):
-            for kind in self._kinds_on_drained_workers():
-                if kind.as_cpu_work is not None:  # There it keeps no GPU from other work.
-                    leases.update({kind: -1, kind.as_cpu_work: 1})
+            for kind in self._cpu_jobs_that_idle_no_gpu():
+                leases.update({kind: -1, kind.charged[-1]: 1})
             leases = +leases
         for work_id in tables.copies:
             if (item := tables.items.get(work_id)) is not None:
@@ -150,9 +150,16 @@ class Snapshot:
         engines = (kind for kind in self._leases if kind.length is Length.ENGINE and kind.account[-1] in wanted)
         return {kind for kind in engines if need_of(kind.demand.requirements) != wanted[kind.account[-1]]}
 
-    def _kinds_on_drained_workers(self) -> list[Kind]:
-        drained = (self.fleet[name] for name in self.tables.indexes.leases if is_drained(self.tables, name))
-        return [self.kinds.of(item.spec.shape, source_of(item.spec)) for worker in drained for item in worker.items]
+    def _cpu_jobs_that_idle_no_gpu(self) -> Iterator[Kind]:
+        """A worker's CPU jobs count for the GPUs that idle there, and for no more. A pass reads ``WORKERS_MAX``."""
+        for worker in map(self.fleet.__getitem__, islice(self.tables.indexes.leases, WORKERS_MAX)):
+            idle = gpu_count(worker.capabilities) - sum(gpus_of(item.spec.new.requirements) for item in worker.items)
+            idle = 0 if is_drained(self.tables, worker.name) else idle
+            for kind in (self.kinds.of(item.spec.shape, source_of(item.spec)) for item in worker.items):
+                if kind.as_cpu_work is not None:
+                    if idle <= ROUNDING:
+                        yield kind
+                    idle -= kind.size
 
     def workers_for(self, queue: Queue) -> list[Worker]:
         return [worker for worker in self.candidates_for(queue) if worker.suits(queue)]

@@ -919,3 +919,10 @@ def test_no_engine_takes_a_quarter_that_is_freed_for_jobs_whose_other_stops_are_
             leader.do(ops.Renew("w1", (ops.LeaseRef(engine.work_id, engine.token, has_exited=True),)))
             started += dict(leader.claim(ops.Claim("w1", None, 8, None, None)) or ())
     assert started == ["job0", "job1", "job2"]
+
+
+def test_cpu_jobs_that_share_the_place_of_one_gpus_job_count_for_one_gpu():
+    jobs = [Jobs("alice", DAY_MS, 0, count=4), Jobs("bob", DAY_MS, cpus=4, from_ms=1)]
+    run = played([FOUR], jobs, hours=2)
+    shares = run.leader.scheduler.view(run.leader.tables, run.now_ms).recent_shares(SUBMITTER)
+    assert shares["gpu", "alice"] == pytest.approx(0.25, abs=0.01)
