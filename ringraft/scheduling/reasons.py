@@ -10,7 +10,7 @@ from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX
-from ringraft.scheduling.room import Length
+from ringraft.scheduling.room import Demand, Length
 from ringraft.scheduling.shares import account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
@@ -357,9 +357,13 @@ def _in_the_way(snapshot: Snapshot, queue: Queue, worker: Worker, awaits: int) -
     if room.fits(demand) and (queue.members > 1 or queue.lacks_leases or worker.room.fits(demand)):
         return []
     longest = [one for one in worker.running if one.length == awaits and one not in gone]
-    with_gpu = [one for one in longest if one.demand.has_gpu]
+    with_gpu = [one for one in longest if one.demand.has_gpu and not _has_other_gpus(worker, one.demand, demand)]
     in_the_way = with_gpu if room.without(with_gpu).fits(demand) else longest
     return [one.item.spec.work_id for one in in_the_way if one.item is not None]
+
+
+def _has_other_gpus(worker: Worker, one: Demand, other: Demand) -> bool:
+    return need_other_gpus(one.requirements, other.requirements, worker.capabilities, COMMAND_VERSION)
 
 
 def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker]) -> Iterator[str]:
@@ -424,10 +428,9 @@ def _accounts_of(queue: Queue, other: Queue) -> tuple[Account, Account] | None:
 
 
 def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
-    wanted = queue.kind.demand.requirements, other.kind.demand.requirements
     if not worker.suits(other) or worker.is_only_for_engines(queue) or worker.is_only_for_engines(other):
         return False
-    return worker.room.slots <= 0 or not need_other_gpus(*wanted, worker.room.capabilities, COMMAND_VERSION)
+    return worker.room.slots <= 0 or not _has_other_gpus(worker, queue.kind.demand, other.kind.demand)
 
 
 def _goes_before(snapshot: Snapshot, other: Queue, queue: Queue) -> bool:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.room import Demand
+from ringraft.scheduling.speeds import ran_ms
 from ringraft.state.commands import Complete, CompleteBatch, Fail, Op, RegisterNode, Release, Renew
 from ringraft.state.matching import need_of
 from ringraft.state.model import Entry
@@ -25,7 +26,7 @@ SILENCE_MS_MAX: Final = 120_000
 """A program counts as gone when its worker has not named it in a renewal for a lease's length, or for this long."""
 SWEEP_MS: Final = 1000
 BACKOFF_MS_MAX: Final = 10_000
-"""A retry with GPUs keeps its turn during a backoff of up to this length."""
+"""A retry with GPUs keeps its turn during a backoff of up to this length, if it has run for at least as long."""
 
 
 class Program(NamedTuple):
@@ -112,5 +113,6 @@ def _keeps_turn(tables: Tables, item: Item | None) -> bool:
     if item.grant.verdict == PREEMPTED:
         return True
     notice_ms = item.grant.lease_ms // RENEWALS_PER_LEASE if item.members else 0  # Until all members have heard of it.
-    is_soon = item.wake_log_ms - tables.log_ms <= BACKOFF_MS_MAX + notice_ms
+    limit_ms = min(BACKOFF_MS_MAX + notice_ms, ran_ms(item.grant, tables.log_ms))
+    is_soon = item.wake_log_ms - tables.log_ms <= limit_ms
     return is_soon and need_of(item.held_requirements).gpus > 0 and _is_recent(tables, item.grant.node_id.lower())

@@ -926,3 +926,9 @@ def test_cpu_jobs_that_share_the_place_of_one_gpus_job_count_for_one_gpu():
     run = played([FOUR], jobs, hours=2)
     shares = run.leader.scheduler.view(run.leader.tables, run.now_ms).recent_shares(SUBMITTER)
     assert shares["gpu", "alice"] == pytest.approx(0.25, abs=0.01)
+
+
+def test_the_reason_names_no_job_on_another_model():
+    jobs = [long_job("alice", model=model) for model in ("A100", "H100")]
+    run = played([Machine(2, "A100,H100")], [*jobs, job("bob", model="H100")], hours=2)
+    assert [lease.work.model for lease in run.history.starts if lease.work_id in why(run)] == ["H100"]

@@ -84,11 +84,20 @@ def test_a_retry_keeps_its_gpu_from_its_owners_less_urgent_job(other_gpus):
     leader, token = running()
     leader.do(ops.Cancel("next"))
     leader.do(ops.Add(NewItem("job", b"\x80", "low", priority=10, requirements=requirements(other_gpus))))
+    leader.now_ms += 5000
     leader.do(ops.Fail("old", token, "crashed", True))
     assert not claim(leader) and "reserved for old" in leader.why("low")
     leader.now_ms += 1000
     leader.do(ops.Tick())
     assert "old" in claim(leader)
+
+
+def test_a_job_that_crashes_at_once_keeps_no_gpu_idle():
+    leader, token = running()
+    leader.do(ops.Cancel("next"))
+    leader.do(ops.Add(NewItem("job", b"\x80", "low", priority=10, requirements=requirements(1))))
+    leader.do(ops.Fail("old", token, "crashed", True))
+    assert "low" in claim(leader)
 
 
 def test_a_retry_names_the_worker_that_it_avoids_when_the_others_are_drained():
