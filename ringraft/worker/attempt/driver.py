@@ -246,8 +246,8 @@ class Attempt:
     def renewal(self, progress: Any) -> dict[str, Any]:
         """The attempt's entry in a renewal request, given the program's latest progress."""
         lease = {"work_id": self.work_id, "token": self.token}
-        if self._has_announced_exit:
-            lease["has_exited"] = True  # The announcement may have been lost.
+        if self._has_announced_exit and not self.wants_lease:
+            lease["has_exited"] = True  # The leader would take the renewal as a sign that the program still runs.
         progress = self._progress.to_send(self._redactor.value(progress))
         return lease if progress is None else lease | {"progress": progress}
 
