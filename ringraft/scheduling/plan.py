@@ -115,7 +115,8 @@ class _Planner:
         snapshot, (queue, reservation) = self._snapshot, hold
         if reservation.awaits or reservation.stops or reservation.is_stopping:
             return False
-        victims = (one for one in snapshot.returning if one.count > 0 and one is not queue)
+        victims = (one for one in snapshot.returning if one.count > 0 and one.size > queue.size)
+        victims = (one for one in victims if any(snapshot.fleet[name].suits(one) for name in reservation.workers))
         return any(
             snapshot.shares.first([queue, one]) is one and not RoomSearch(snapshot, queue).would_preempt(one)
             for one in victims
