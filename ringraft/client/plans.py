@@ -120,7 +120,7 @@ class Loops(Plans["training.LoopRow", "training.Loop"]):
     kind = "loop"
 
     async def pause(self, plan_id: str, *, key: str | None = None) -> training.LoopChanged:
-        """Start no more items. Running ones finish, and engines stop."""
+        """Stop the engines, let other items finish, and start none."""
         return await self._write("/loop/pause", {"id": plan_id}, key)
 
     async def resume(self, plan_id: str, *, key: str | None = None) -> training.LoopChanged:

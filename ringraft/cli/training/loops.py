@@ -510,7 +510,7 @@ async def cancel(target: Target, plan_id: str, others: tuple[str, ...], selectio
 
 
 @loop.command(
-    help=with_examples("Start no more items. Running ones finish, and engines stop.", f"loop pause {EXAMPLE_RUN}")
+    help=with_examples("Stop the engines, let other items finish, and start none.", f"loop pause {EXAMPLE_RUN}")
 )
 @ID_ARGUMENT
 @selecting()
