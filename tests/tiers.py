@@ -69,6 +69,7 @@ TIERS = {
         "properties", "chaos/test_sim_property.py", "chaos/test_sim_modes.py", "chaos/test_sim_commands.py",
         "chaos/test_live_run.py", "chaos/live/test_loopback.py", "chaos/live/test_netns.py", "test_sandbox.py",
         "chaos/test_sim_failpoints.py", "chaos/test_sim_error_detection.py", "chaos/test_sim_timeouts.py",
+        "chaos/test_sim.py",
         # Whole clusters for one subject, which the tier before tests in one process or with a mock.
         "integration/test_object_store.py", "integration/test_own_game_dev.py", "integration/test_proxy.py",
         "integration/test_operators.py", "integration/test_reproduce.py", "integration/test_relay.py",
@@ -78,6 +79,12 @@ TIERS = {
         "integration/test_upgrade.py",
         # Other tests once more: as an ordinary user, on a laptop, with generated requests, or with planted bugs.
         "worker/test_not_root.py", "cli/laptop/test_commands.py", "api/test_schemathesis.py", "chaos/test_mutants.py",
+        # Whole loops for one feature. The tiers before keep the controller, its versions and its rollbacks.
+        "api/training/test_safeguards.py", "api/training/test_league.py", "api/training/test_slow_machines.py",
+        "api/training/test_deleted_files.py", "api/training/test_isolation.py", "api/training/test_groups.py",
+        "api/training/test_points.py", "api/training/test_milestones.py", "api/training/test_lag.py",
+        "dashboard/test_training_pages.py", "problems/test_advice.py", "integration/test_notify.py",
+        "integration/test_own_game.py",
         # Statistics over many simulated runs.
         "bench/test_circle.py", "bench/test_variants.py", "bench/test_verdicts.py",
     ),
