@@ -244,7 +244,8 @@ class Shares:
             free = max(job.size, rival.size - self._ending[other] + self._idled[other])
         share = (mine + theirs + free) * self.weights[own] / (self.weights[own] + self.weights[other])
         owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
-        has_share = mine + (job.awaiting - is_reserved) * job.size >= share - ROUNDING
+        other_reservations = job.awaiting - 1 if is_reserved else job.awaiting
+        has_share = mine + other_reservations * job.size >= share - ROUNDING
         return has_share and owed_ms < job.size * self._ledger.expected_item_ms(job.kind.account)
 
     def _turn_ms(self, siblings: Collection[Account]) -> int:
@@ -353,11 +354,12 @@ class Shares:
             return self.held[own] * warm_up_ms * (1 / own_weight + 1 / other_weight) + ROUNDING
         if self.held[own] - uncounted <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
             return ROUNDING
+        shortfall = held[other] / other_weight - held[own] / own_weight
         if is_engine:
             warm_up_ms = TURN_WARM_UPS * max(warm_up_ms, self.warm_up_ms(queue.kind.account))
-        elif queue.is_single_job and excess > held[other] / other_weight - held[own] / own_weight + ROUNDING:
+        elif queue.is_single_job and self.is_running(queue) and excess > shortfall + ROUNDING:
             # The shares would be further apart than they are, for as long as the job runs.
-            warm_up_ms = max(warm_up_ms, self._ledger.expected_item_ms(queue.kind.account) * self.is_running(queue))
+            warm_up_ms = max(warm_up_ms, self._ledger.expected_item_ms(queue.kind.account))
         return -queue.size * warm_up_ms / min(own_weight, other_weight)
 
 
