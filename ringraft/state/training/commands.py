@@ -206,6 +206,20 @@ class RetryLoop(Op):
         return GROUP_WEIGHT
 
 
+@command("rebind_items", since=13)
+class RebindItems(Op):
+    """Give a loop's items that still wait this version of their game, and all their attempts. Result: ``{}``."""
+
+    loop_id: str
+    revision: int
+    game_version: int
+    items: tuple[tuple[str, bytes], ...]
+    """Each one's lower-case id, and the requirements that its loop sets besides those of the game."""
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
+
+
 @command("drop_states", since=9)
 class DropStates(Op):
     """Let go of the trainer's states of these generations. Result: ``{}``."""

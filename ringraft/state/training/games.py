@@ -217,6 +217,11 @@ def with_game(tables: TrainingTables, new: NewItem) -> NewItem:
     return new
 
 
+def rebound(tables: TrainingTables, new: NewItem, requirements: bytes) -> NewItem:
+    """Return a loop's item with its game's current version and limits, and with the loop's ``requirements``."""
+    return with_game(tables, replace(new, requirements=requirements, timeout_ms=None, grace_ms=None))
+
+
 def with_late_game(tables: TrainingTables, item: Item) -> Item:
     """The item to grant. If it was added before its game was registered, it is bound to the current version now."""
     spec = item.spec

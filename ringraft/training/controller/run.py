@@ -18,6 +18,7 @@ from ringraft.training.controller import (
     short_windows,
     steps,
     versions,
+    waiting_items,
 )
 
 
@@ -34,6 +35,7 @@ def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
             continue
         reaction: Op | None = versions.follow(tables, loop)
         reaction = reaction or safeguards.react(tables, loop, now_wall_ms) or failures.react(tables, loop, now_wall_ms)
+        reaction = reaction or waiting_items.rebind(tables, loop)
         if reaction is not None:
             commands.append(reaction)
             troubled_loops.add(loop.loop_id)

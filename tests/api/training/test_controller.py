@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from ringraft import __version__
 from ringraft.problems.work import stuck_loops
 from ringraft.state import invariants
 from ringraft.state.commands import Configure
@@ -290,3 +291,41 @@ async def test_a_best_model_that_can_no_longer_play_a_match_is_replaced(run, kin
     assert (status["best"], status["warning"]) == (run.model(2), Naming(run.model(1), "no engine"))
     await work(run, lambda: promotions(run) == 10, cannot_load_the_first)
     assert record(run).state == ("ACTIVE" if kind == "endless" else "DONE")
+
+
+@pytest.mark.parametrize("stage", ["selfplay", "train", "match"])
+@pytest.mark.parametrize("mistake", ["game.yaml", "loop set"])
+async def test_corrected_requirements_reach_the_items_that_wait(run, add, kind, stage, mistake):
+    async def require(needs):
+        if mistake == "game.yaml":
+            await add("train", stage, f"requirements: {needs}, ")
+        else:
+            await run.post("/loop/set", id=run.loop, stage_requirements={stage: needs})
+
+    await start(run, kind, max_lag=1)
+    await work(run, lambda: promotions(run) == 1)
+    await require({"cpus": 999})
+    for _ in range(20):
+        if item := await run.claim():
+            await run.post("/work/complete", **await run.report(item))
+    assert promotions(run) < 4
+    await require({})
+    await work(run, lambda: promotions(run) == 4)
+    assert promotions(run) == 4
+
+
+async def test_a_failed_training_gets_the_fix_and_its_worker_back(run, add, kind):
+    for name in ("w1", "w2"):
+        await run.post(
+            "/nodes/register", node_id=name, incarnation=1, roles=["worker"], allow_code=True, version=__version__
+        )
+    await start(run, kind)
+    failed = await run.until(lambda item: item["work_type"] == "training")
+    await run.post("/work/start", **lease(failed))
+    await run.post("/work/fail", **lease(failed), error="a typo")
+    pass_time(run, 5000)
+    assert run.tables.items[failed["work_id"]].spec.retries.avoided == ("w1",)
+    fixed = await add("corrected")
+    again = await run.claim()
+    assert (again["work_id"], again["game"]["version"]) == (failed["work_id"], fixed["version"])
+    invariants.check(run.api.node.replica.machine)

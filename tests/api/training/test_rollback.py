@@ -142,8 +142,8 @@ async def run(request, tmp_path):
 def add(run, tmp_path_factory):
     """Adds a version of the game whose trainer has this name."""
 
-    async def add(name):
-        text = (GAME % "state").replace("[train,", f"[{name},")
+    async def add(name, stage="train", fields=""):
+        text = (GAME % "state").replace("[train,", f"[{name},").replace(f"{stage}: {{", f"{stage}: {{{fields}")
         return await ok(run.api.post("/games", await upload(run.api.node, tmp_path_factory.mktemp(name), text=text)))
 
     return add

@@ -293,6 +293,7 @@ OF_SCHEDULER = (
 EVERY_OP_SINCE_13 = (
     ops.SaveCheckpoint("a", 4096, 2, output_files=(bytes(32),), output_bytes=7),
     *OF_SCHEDULER,
+    ops.RebindItems("loop-1", 4, 2, (("train", b"\x80"),)),
     ops.ExplainLoss("w1", "OOMKilled", True, 5),
     ops.ClearSuspect("a", 4096),
     ops.Renew("w1", (ops.LeaseRef("a", 4096, gpu_name="T4"),)),

@@ -275,6 +275,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.Refound: effects.INTERNAL,
     ops.RentMachine: effects.INTERNAL,
     ops.ResealReceiver: effects.INTERNAL,
+    ops.RebindItems: effects.INTERNAL,
     ops.ResealSecret: effects.INTERNAL,
     ops.RetryLoop: effects.INTERNAL,
     ops.SealGames: effects.INTERNAL,

@@ -11,6 +11,7 @@ from dataclasses import replace
 from ringraft.state.model import COMPLETED, PENDING, Done, Rejected, WorkState
 from ringraft.state.queue.decide.add import NewItems
 from ringraft.state.queue.decide.item import failed_event, item_event_data
+from ringraft.state.queue.decide.retries import avoiding
 from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.queue.records import ACTIVE, End, Item
 from ringraft.state.training import commands as ops
@@ -20,6 +21,7 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.generation import Ledger, with_promoted
 from ringraft.state.training.decide.loop import LoopChanges
 from ringraft.state.training.decide.promotion import promoted
+from ringraft.state.training.games import rebound
 from ringraft.state.training.generations import ancestry_of
 from ringraft.state.training.milestones import with_milestone
 from ringraft.state.training.records import FAILED, TrainingTables
@@ -111,6 +113,20 @@ def retry_loop(tables: TrainingTables, op: ops.RetryLoop, at: EntryContext) -> D
     if loop is None:
         return OUTDATED
     loop.retry_starts()
+    return loop.decision(Done({}))
+
+
+@decides(ops.RebindItems)
+def rebind_items(tables: TrainingTables, op: ops.RebindItems, at: EntryContext) -> Decision | Rejected:
+    loop = unchanged_loop(tables, op.loop_id, op.revision, at)
+    if loop is None or op.game_version != loops.game_version(tables, loop.record):
+        return OUTDATED
+    for work_id, requirements in op.items:
+        if (item := tables.items.get(work_id)) is not None and item.state is PENDING:
+            spec = replace(item.spec, new=rebound(tables, item.spec.new, requirements), retries=None)
+            # Without its last grant, a late result of the old code cannot count as one of the new.
+            item = item._replace(spec=spec, attempt=0, grant=None)
+            loop.items[work_id] = avoiding(tables, item, at) if spec.new.avoided_nodes else item
     return loop.decision(Done({}))
 
 
