@@ -37,6 +37,8 @@ RECENT_MS: Final = 86_400_000
 """A loop that failed longer ago is only a warning, because its owner may have given it up."""
 COPY_STARTS_S: Final = 60.0
 """A hang is told only if no copy starts within this time, or if the copy hangs too."""
+EXIT_WAIT_MS: Final = 600_000
+"""A stopped program is stuck this long after its item's ``grace_s``. That is well beyond the defaults."""
 LOOP_WAIT_MS: Final = 60_000
 ENDS_SOON_MS: Final = 86_400_000
 """Nor is it told if the item's time limit is shorter than this."""
@@ -234,6 +236,17 @@ def long_reservations(snapshot: Snapshot) -> Iterator[Problem]:
         )
         fix = f"wait, add a worker of that size, or cancel one of these items; see ringraft work list --node {name}"
         yield Problem(Kind.WORKER_RESERVED, name, INFO, cause, fix, page_of("machines", node=name))
+
+
+def stuck_programs(snapshot: Snapshot) -> Iterator[Problem]:
+    """The workers whose stopped programs keep their room, although they should have been killed."""
+    for node_id, programs in snapshot.fleet.revoked.items():
+        stuck = sorted(one.work_id for one in programs.values() if snapshot.log_ms - one.due_log_ms >= EXIT_WAIT_MS)
+        if stuck and node_id in snapshot.tables.nodes:
+            name = snapshot.tables.nodes[node_id].node_id
+            cause = f"{name} has not reported the exit of {listed(stuck)} long after the stop, so that room stays taken"
+            fix = f"a driver or a disk may hang, so restart that machine after ringraft node drain {name}"
+            yield Problem(Kind.PROGRAM_STUCK, name, WARNING, cause, fix, page_of("machines", node=name))
 
 
 def waiting_loops(snapshot: Snapshot) -> Iterator[Problem]:

@@ -35,6 +35,8 @@ class Program(NamedTuple):
     shared_gpu: int | None
     silence_ms: int
     heard_log_ms: int
+    due_log_ms: int
+    """When its own ``grace_s`` is over, if it has one."""
 
 
 class RevokedPrograms:
@@ -71,7 +73,8 @@ class RevokedPrograms:
         for lease in leases if item.members else [item.grant]:
             name, silence_ms = lease.node_id.lower(), min(lease.lease_ms, SILENCE_MS_MAX)
             if _is_recent(tables, name):
-                program = Program(item.spec.work_id, demand, item.shared_gpu_on(name), silence_ms, tables.log_ms)
+                shared_gpu, due_log_ms = item.shared_gpu_on(name), tables.log_ms + (item.spec.new.grace_ms or 0)
+                program = Program(item.spec.work_id, demand, shared_gpu, silence_ms, tables.log_ms, due_log_ms)
                 self.by_worker.setdefault(name, {})[lease.token] = program
                 self._workers[lease.token] = name
 

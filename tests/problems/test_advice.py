@@ -40,6 +40,7 @@ from tests.api.training.test_rollback import KEY, TOY
 from tests.api.training.test_safeguards import Toy
 from tests.pools.world import POOL, simulated
 from tests.problems import test_failing_items, test_gpu_load, test_matches, test_stalls
+from tests.scheduling import test_revoked
 from tests.scheduling.leader import Leader, gpus
 from tests.state.queue.scheduling import test_reservations
 from tests.state.support import new_item
@@ -312,6 +313,17 @@ async def long_reservation(run):
     assert not list(work.long_reservations(fleet.scheduler.view(fleet.tables, fleet.log_ms + 3_500_000)))
     [problem] = work.long_reservations(fleet.scheduler.view(fleet.tables, fleet.log_ms + 7_200_000))
     assert all(words in problem.cause for words in ("w1", "2 hours", "large", "small-1"))
+    yield [problem]
+
+
+@example("program_stuck")
+async def stuck_program(run):
+    await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"])
+    leader, _ = test_revoked.running()
+    leader.do(ops.Cancel("old"))
+    assert not list(work.stuck_programs(leader.scheduler.view(leader.tables, 500_000)))
+    [problem] = work.stuck_programs(leader.scheduler.view(leader.tables, 700_000))
+    assert "w1 has not reported the exit of old" in problem.cause
     yield [problem]
 
 
