@@ -16,7 +16,7 @@ from ringraft.scheduling.queues import Queue, plays_in_rounds
 from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS
-from ringraft.scheduling.workers import KeptRoom
+from ringraft.scheduling.workers import KeptRoom, NextTraining
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
@@ -76,16 +76,20 @@ def _is_behind_in_setup(tables: Tables, shape: ShapeKey, trainer: str) -> bool:
     return any(setups.is_set_up(tables, name, shape.variant) and is_well(tables, shape, name) for name in tables.nodes)
 
 
-def note_large_trainings(snapshot: Snapshot) -> None:
-    """Set ``Fleet.large_trainings``. Long jobs that were spread over all workers would keep those from starting."""
-    tables = snapshot.tables
+def note_next_trainings(snapshot: Snapshot) -> None:
+    """Set ``Fleet.next_trainings``. Long jobs in the wrong places would keep those from starting."""
+    tables, capacity = snapshot.tables, snapshot.memory.capacity
     for loop_id, place in snapshot.memory.loop_places.items():
         if (loop := tables.loops.get(loop_id)) is None or loop.state != ACTIVE:
             continue
         shape = place.training if loop.order is None else shape_of(tables, loop.order.train)
-        if shape is not None and gpus_of((demand := demand_of(tables, shape)).requirements) > 1:
-            dataset = tables.datasets.get(loop.key)
-            snapshot.fleet.large_trainings.setdefault(demand, set()).add(dataset.trainer if dataset else None)
+        if shape is None:
+            continue
+        demand, places = demand_of(tables, shape), capacity.places(tables, shape)
+        own = (running for running, source in tables.indexes.running if source == loop_id)
+        if gpus_of(demand.requirements) > 1 or any(0 < places.gpus < capacity.places(tables, one).gpus for one in own):
+            trainer = tables.datasets[loop.key].trainer if loop.key in tables.datasets else None
+            snapshot.fleet.next_trainings.append(NextTraining(demand, places.workers, trainer))
 
 
 def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:

@@ -23,7 +23,8 @@ from ringraft.state.matching import need_of
 from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.reservations import has_checkpoint, is_preemptible
 from ringraft.state.queue.decide.restarts import may_restart
-from ringraft.state.records import SCHEDULER_SINCE, Reservation, source_of
+from ringraft.state.queue.storage.indexes import sort_key
+from ringraft.state.records import SCHEDULER_SINCE, QueueKey, Reservation, source_of
 
 PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
@@ -37,7 +38,7 @@ class Cost(NamedTuple):
     priority: int = -1
     """That of a stopped job. Engines are stopped before any."""
     barred: int = 0
-    """The large trainings, and the whole GPUs, for which a job in that place would newly leave no room."""
+    """The loops' trainings, and the whole GPUs, for which a job in that place would newly leave no room."""
     lost_ms: float = 0.0
 
 
@@ -79,11 +80,9 @@ class RoomSearch:
 
     @property
     def may_stop_any(self) -> bool:
-        engines = self._snapshot.shares.engines
-        victims = [account for account, count in engines.items() if count > 0 and len(account) == SOURCE]
         if self._preempts_up_to >= 0 or self.queue.may_take_leases:
             return True
-        return any(self.harm_to(account) is not None for account in victims)
+        return any(self.harm_to(account) is not None for account in self._playing_accounts())
 
     def would_preempt(self, other: Queue) -> bool:
         """Return whether the other queue's first item could be stopped for this one as soon as it had started."""
@@ -179,7 +178,7 @@ class RoomSearch:
         return self._with_barred(worker, cost)
 
     def _with_barred(self, worker: Worker, cost: Cost) -> Cost:
-        if cost.harm == Harm.DECIDED or self.queue.kind.length < Length.JOB or not self._snapshot.fleet.large_trainings:
+        if cost.harm == Harm.DECIDED or self.queue.kind.length < Length.JOB or not self._snapshot.fleet.next_trainings:
             return cost
         return cost._replace(barred=cost.barred + worker.count_barred_trainings(self.queue.kind.demand))
 
@@ -228,9 +227,8 @@ class RoomSearch:
         if room.fits(demand):
             return Opening(worker, room, lacks_lease=self.lacking_leases > 0)
         costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
-        if queue.kind.length is Length.JOB and need_of(demand.requirements).fraction:
-            with_jobs = {one.shared_gpu for one in occupants if one.length is Length.JOB} - {None}
-            costs = {one: cost._replace(barred=int(one.shared_gpu not in with_jobs)) for one, cost in costs.items()}
+        if queue.kind.length is Length.JOB:
+            self._note_barred_gpus(worker, occupants, costs)
         cleared = room.without(costs)
         if cleared.fits(demand):
             submitter = queue.key.shape.submitter if self.lacking_leases else None
@@ -249,6 +247,15 @@ class RoomSearch:
             if cleared.fits(demand):
                 return Opening(worker, cleared, awaits=int(max(Length.SHORT, occupant.length)), age_ms=occupant.age_ms)
         return None
+
+    def _note_barred_gpus(self, worker: Worker, occupants: Sequence[Occupant], costs: dict[Occupant, Cost]) -> None:
+        """A job avoids the GPUs that a training depends on, and a job for a fraction those that have no job yet."""
+        demand = self.queue.kind.demand
+        is_fraction = need_of(demand.requirements).fraction > 0
+        with_jobs = {one.shared_gpu for one in occupants if one.length is Length.JOB} - {None}
+        for one in costs if is_fraction or self._snapshot.fleet.next_trainings else ():
+            barred = (is_fraction and one.shared_gpu not in with_jobs) + worker.has_model_of_training(one, demand)
+            costs[one] = costs[one]._replace(barred=barred)
 
     # -- leases of a quota -------------------------------------------------------------------------------------
 
@@ -393,6 +400,26 @@ class RoomSearch:
             harm = shares.harm_of_stop(self.queue, victim, is_reserved=is_reserved) if is_worth_it else None
             self._harms[victim] = harm
         return self._harms[victim]
+
+    def sparing(self, job: Occupant) -> RoomSearch | None:
+        """Return a search that may also stop the engines which a preempted job would stop in return; None if none."""
+        assert job.item is not None
+        snapshot, shares, spec = self._snapshot, self._snapshot.shares, job.item.spec
+        returning = Queue(QueueKey(spec.shape, source_of(spec)), 1, sort_key(job.item), since_log_ms=snapshot.log_ms)
+        returning.kind = snapshot.kinds.of(spec.shape, source_of(spec))
+        safe = [account for account in self._playing_accounts() if self.harm_to(account) is None]
+        shares.add(returning.kind, -returning.members)
+        victims = [account for account in safe if shares.harm_of_stop(returning, account) is not None]
+        shares.add(returning.kind, returning.members)
+        if not victims or self.queue.kind.account[0] == CPU:
+            return None
+        search = RoomSearch(snapshot, self.queue, self.reservation)
+        search._harms = dict.fromkeys(victims, Harm.BELOW_SHARE)
+        return search
+
+    def _playing_accounts(self) -> list[Account]:
+        engines = self._snapshot.shares.engines
+        return [account for account, count in engines.items() if count > 0 and len(account) == SOURCE]
 
     @cached_property
     def _match_wait_ms(self) -> int | None:

@@ -10,19 +10,19 @@ from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX
-from ringraft.scheduling.room import Demand, Length
+from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
-from ringraft.state.matching import is_suspect, may_take_rarer_gpu, need_other_gpus
+from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
 
-ABOUT_TO_PREEMPT = f"it preempts less urgent jobs once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
+ABOUT_TO_PREEMPT = f"it preempts less urgent work once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
 WEIGHT_COMMANDS = {SUBMITTER: "ringraft work shares", KIND: "ringraft work weights"}
 
 
@@ -47,7 +47,8 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     # While a worker is reserved for its submitter, the order says nothing about what follows.
     held_for = {hold.queue.key.shape.submitter for worker in suitable for hold in worker.holds}
     has_turn = len(suitable) >= queue.members and not queue.lacks_leases and own.submitter not in held_for
-    has_turn = has_turn and not _is_about_to_preempt(snapshot, queue, item.spec.work_id)
+    is_preempting = _is_about_to_preempt(snapshot, queue, item.spec.work_id)
+    has_turn = has_turn and not is_preempting
     ahead = tuple(key for key in dict.fromkeys(earlier) if key != own and (has_turn or key.submitter == own.submitter))
     why = why_waits(snapshot, queue, item.spec.work_id)
     if queue.kind.account[0] == GPU and not queue.kind.demand.has_gpu:
@@ -55,7 +56,9 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     if item.spec.retries is not None and item.spec.retries.avoided:
         why = f"it waits for {_wanted_worker(snapshot, item)}: {why}"
     is_full = bool(suitable) and all(worker.room.slots <= 0 for worker in suitable)
-    return Standing(rejections, why, ahead, _next_lease(snapshot, queue), is_full)
+    has_stops = any(hold.reservation.stops for hold in _holds_of(queue, snapshot.holds))
+    next_lease = ABOUT_TO_PREEMPT if is_preempting else _next_lease(snapshot, queue)
+    return Standing(rejections, why, ahead, next_lease, is_full, is_preempting or has_stops)
 
 
 def _is_being_granted(snapshot: Snapshot, queue: Queue, item: Item) -> bool:
@@ -357,13 +360,9 @@ def _in_the_way(snapshot: Snapshot, queue: Queue, worker: Worker, awaits: int) -
     if room.fits(demand) and (queue.members > 1 or queue.lacks_leases or worker.room.fits(demand)):
         return []
     longest = [one for one in worker.running if one.length == awaits and one not in gone]
-    with_gpu = [one for one in longest if one.demand.has_gpu and not _has_other_gpus(worker, one.demand, demand)]
+    with_gpu = [one for one in longest if one.demand.has_gpu and not worker.has_other_gpus(one.demand, demand)]
     in_the_way = with_gpu if room.without(with_gpu).fits(demand) else longest
     return [one.item.spec.work_id for one in in_the_way if one.item is not None]
-
-
-def _has_other_gpus(worker: Worker, one: Demand, other: Demand) -> bool:
-    return need_other_gpus(one.requirements, other.requirements, worker.capabilities, COMMAND_VERSION)
 
 
 def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker]) -> Iterator[str]:
@@ -395,7 +394,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                     span = _span(excess_ms / rate)
                     yield (
                         f"it is the turn of {_name(rival)} for {span}, and then an engine is stopped: "
-                        f"{_name(own)} has had its share, counting the games that its stops lost{_advice(own)}"
+                        f"{_name(own)} has had its share, counting any games that were lost for it{_advice(own)}"
                     )
 
 
@@ -430,7 +429,7 @@ def _accounts_of(queue: Queue, other: Queue) -> tuple[Account, Account] | None:
 def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
     if not worker.suits(other) or worker.is_only_for_engines(queue) or worker.is_only_for_engines(other):
         return False
-    return worker.room.slots <= 0 or not _has_other_gpus(worker, queue.kind.demand, other.kind.demand)
+    return worker.room.slots <= 0 or not worker.has_other_gpus(queue.kind.demand, other.kind.demand)
 
 
 def _goes_before(snapshot: Snapshot, other: Queue, queue: Queue) -> bool:

@@ -130,12 +130,20 @@ class Reserver:
         return absent
 
     def earlier_on(self, worker: Worker, queue: Queue, reservation: Reservation) -> list[Queue]:
-        """Return the queues that go before a reserved item on another worker, because its own are of no use to them."""
+        """Return the queues that go before a reserved item on another worker.
+
+        Either its own workers are of no use to them, or its owner has got its share since.
+        """
         snapshot, own = self._snapshot, [self._snapshot.fleet[name] for name in reservation.workers]
         waiting = (one for one in snapshot.queues.values() if one.count > 0 and one is not queue)
-        bound = (one for one in islice(waiting, QUEUES_MAX) if not any(other.suits(one) for other in own))
-        delayed = (one for one in bound if worker.suits(one) and worker.would_delay(queue, one))
-        return [one for one in delayed if snapshot.quotas.left(one) > 0 and snapshot.shares.first([queue, one]) is one]
+
+        def goes_first(rival: Queue) -> bool:
+            if reservation.awaits == Length.JOB and snapshot.shares.would_overdraw(queue, rival, 0):
+                return True
+            return not any(one.suits(rival) for one in own) and snapshot.shares.first([queue, rival]) is rival
+
+        earlier = (one for one in islice(waiting, QUEUES_MAX) if worker.suits(one) and goes_first(one))
+        return [one for one in earlier if snapshot.quotas.left(one) > 0 and worker.would_delay(queue, one)]
 
     def _ready_openings(self, search: RoomSearch) -> list[Opening]:
         """Return the cheapest openings that need no waiting: one for each member, if there are as many."""
@@ -151,6 +159,15 @@ class Reserver:
             if (opening := search.on(worker)) is not None and not opening.awaits:
                 best = sorted((*best, opening), key=_by_cost)[: search.queue.members]
         return best
+
+    def _with_engines_for_jobs(self, search: RoomSearch, chosen: Sequence[Opening]) -> Sequence[Opening]:
+        """A preempted job may stop engines to start again. Stopping those at once gives the same result for less."""
+        job = next((one for opening in chosen for one in opening.stops if one.length is not Length.ENGINE), None)
+        has_begun = search.reservation is not None and search.reservation.is_stopping
+        if job is None or has_begun or search.lacking_leases or (sparing := search.sparing(job)) is None:
+            return chosen
+        openings = [one for one in self._ready_openings(sparing) if one.cost.priority < 0]
+        return openings if len(openings) == len(chosen) else chosen
 
     def _has_reserved_enough(self, search: RoomSearch, chosen: Sequence[Opening]) -> bool:
         """A queue's further workers idle for as long as their jobs last, so they stay within the quota and the share.
@@ -185,6 +202,7 @@ class Reserver:
         log_ms, chosen = snapshot.log_ms, openings[: queue.members]
         if len(chosen) < queue.members or len(snapshot.holds) >= RESERVATIONS_MAX:
             return None
+        chosen = self._with_engines_for_jobs(search, chosen)
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
         victims = [one for opening in chosen for one in opening.stops]
         if (for_leases := search.lease_stops(victims)) is None:

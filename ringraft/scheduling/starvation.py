@@ -1,6 +1,6 @@
 """Finds the queues that their submitters' other work could starve.
 
-That work can use up the share in places that are of no use to them, such as other GPU models or leftover GPUs.
+That work can use up the share in places that are of no use to them, such as other GPU models, leftovers or backfill.
 ``shares.py`` lets such a queue go first once it has been passed over for long.
 """
 
@@ -31,6 +31,7 @@ def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[Sh
         one for one in queues if log_ms - one.since_log_ms > FIRST_PATIENCE_MS or one.kind.length is Length.ENGINE
     ]
     submitters = {queue.key.shape.submitter for queue in marked}
+    playing = {queue.key.shape.submitter for queue in queues if queue.kind.length <= Length.SHORT}
     workers: defaultdict[tuple[str, bool], set[str]] = defaultdict(set)
     least: dict[str, Need] = {}
     most_gpus = Counter[str]()
@@ -44,10 +45,11 @@ def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[Sh
         own, other = need_of(queue.kind.demand.requirements), least[shape.submitter]
         needs_more = own.cpus > other.cpus or own.memory > other.memory or own.gpus > other.gpus == 0
         needs_more |= shape.work_type in fleet.limited_types
+        lacks_leftovers = needs_more or own.gpus > other.gpus or (queue.is_single_job and shape.submitter in playing)
         queue.is_confined = len(places.workers) < len(workers[shape.submitter, own.gpus > 0])
         queue.is_confined |= 0 < places.gpus < most_gpus[shape.submitter]
         queue.is_confined |= needs_more and not queue.key.source
-        queue.is_restricted |= queue.is_confined or ((needs_more or own.gpus > other.gpus) and is_late(queue, log_ms))
+        queue.is_restricted |= queue.is_confined or (lacks_leftovers and is_late(queue, log_ms))
         queue.is_behind_own = not queue.key.source and _is_behind_own(fleet, queue, queues)
 
 

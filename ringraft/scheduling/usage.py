@@ -34,6 +34,7 @@ FORGOTTEN_MS: Final = 6 * HOUR_MS
 IDLE_ACCOUNTS_MAX: Final = 64
 START_MS: Final = 10
 """What a start counts for, so that items which end between two passes are not free."""
+MEAN_ROUNDS: Final = 8
 RECORDED_MAX: Final = 256
 EARLIER_LEADS_MAX: Final = 8
 
@@ -61,7 +62,14 @@ class Usage:
     set_weight: float = 0.0
     started: float = 0.0
     held_ms: float = 0.0
-    """The sizes of all items that it has started under this leader, and all that it has held."""
+    """The sizes of the recent items that it has started under this leader, and what those have held."""
+
+    def forget_old_items(self, held: float, size: float) -> None:
+        """Keep the mean run time, and give it the weight of ``MEAN_ROUNDS`` items in each place at most."""
+        ended, most = self.started - held, MEAN_ROUNDS * max(held, size)
+        if ended > most:
+            self.started, self.held_ms = held + most, self.held_ms * most / ended
+        self.started = max(self.started, held)  # Earlier leaders, and claims without a choice, have started some.
 
 
 class Holdings(NamedTuple):
@@ -133,6 +141,7 @@ class Ledger:
             usage = self.accounts[level]
             usage.started_log_ms, usage.largest = self._log_ms, max(usage.largest, footprint)
             usage.started += count * size
+            usage.forget_old_items(self.holdings.held.get(level, 0), size)
 
     def expected_item_ms(self, account: Account) -> int:
         """Return the account's run time for each item that has ended, and at least the age of its youngest.

@@ -16,7 +16,8 @@ from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, 
 from ringraft.scheduling.shares import Shares
 from ringraft.scheduling.usage import CPU, GPU
 from ringraft.state.commands import Claim
-from ringraft.state.matching import Load
+from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
+from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
 from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import Item, Reservation, source_of
@@ -103,6 +104,15 @@ class KeptRoom(NamedTuple):
     """Shorter work can use it meanwhile."""
 
 
+class NextTraining(NamedTuple):
+    """A loop's next training, if not every GPU of its self-play is enough for it (``affinity``)."""
+
+    demand: Demand
+    workers: Collection[str]
+    trainer: str | None
+    """The worker that has its files."""
+
+
 class Fleet:
     """Builds a worker's view when a pass first asks for it, so a pass costs nothing for the others."""
 
@@ -119,8 +129,7 @@ class Fleet:
         self.engine_queues: list[Queue] = []
         self.outdated: set[Kind] = set()
         """The engines whose loops now want another size. They end by themselves."""
-        self.large_trainings: dict[Demand, set[str | None]] = {}
-        """The loops' next trainings that need several GPUs, with the workers that have their files."""
+        self.next_trainings: list[NextTraining] = []
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
         self._workers: dict[str, Worker] = {}
 
@@ -327,10 +336,16 @@ class Worker:
         """Return the holds that an item must respect: all, or on its own worker those of an earlier rank."""
         if own is None or self.name not in own.workers:
             return self.holds
-        older_than_ms = -1 if own.is_stopping else own.first_log_ms
-        return [
-            one for one in self.holds if one.reservation.is_stopping or one.reservation.first_log_ms < older_than_ms
-        ]
+        if own.is_stopping:
+            return [one for one in self.holds if one.reservation.is_stopping and not self._must_follow(one, own)]
+        return [one for one in self.holds if one.rank() < (True, own.first_log_ms)]
+
+    def _must_follow(self, hold: Hold, own: Reservation) -> bool:
+        """The worker chooses the GPUs. So a later item for any model waits for one that needs a certain model."""
+        if hold.reservation.first_log_ms < own.first_log_ms:
+            return False
+        wanted = self._tables.requirements_of(own.queue.shape)
+        return may_take_rarer_gpu(hold.queue.kind.demand.requirements, wanted, self.capabilities, COMMAND_VERSION)
 
     def can_start(self, queue: Queue, own: Reservation | None = None) -> bool:
         """Return whether the queue's first item fits now, and takes nothing that is reserved for an earlier one."""
@@ -384,11 +399,21 @@ class Worker:
         return room.fits(kept) and free.fits(demand) and room.would_delay(demand, kept)
 
     def count_barred_trainings(self, job: Demand) -> int:
-        """Return how many large trainings fit beside its jobs only without this one. Its own count twice."""
+        """Return how many next trainings fit beside its jobs only without this one. Its own count twice."""
         room = self.room_for_loop(None, Length.JOB)
-        barred = (one for one in self._fleet.large_trainings if room.fits(one) and room.would_delay(job, one))
-        able = (one for one in barred if gpus_of(one.requirements) <= gpu_count(self.capabilities))
-        return sum(1 + (self.name in self._fleet.large_trainings[one]) for one in able)
+        fitting = (one for one in self._fleet.next_trainings if self.name in one.workers and room.fits(one.demand))
+        return sum(1 + (self.name == one.trainer) for one in fitting if room.would_delay(job, one.demand))
+
+    def has_model_of_training(self, occupant: Occupant, job: Demand) -> bool:
+        """Return whether a job in its place would get the GPU model that a training needs, although it has a choice."""
+        return any(
+            may_take_rarer_gpu(job.requirements, one.demand.requirements, self.capabilities, COMMAND_VERSION)
+            and not self.has_other_gpus(occupant.demand, one.demand)
+            for one in self._fleet.next_trainings
+        )
+
+    def has_other_gpus(self, one: Demand, other: Demand) -> bool:
+        return need_other_gpus(one.requirements, other.requirements, self.capabilities, COMMAND_VERSION)
 
     def room_for_loop(self, loop_id: str | None, barred: Length) -> Room:
         """Return what is free once the loop's items have ended, and the work that may fill the time until then."""

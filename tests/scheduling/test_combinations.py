@@ -11,7 +11,7 @@ from ringraft.pools.demand import RunTimes
 from ringraft.pools.waiting import Activity, survey
 from ringraft.scheduling.engines import Engine
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
-from ringraft.scheduling.usage import SUBMITTER
+from ringraft.scheduling.usage import SUBMITTER, Holdings, Ledger
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.records import CampaignOrder, Reservation
@@ -318,7 +318,7 @@ def test_a_gang_that_can_never_start_is_not_told_to_wait_for_others():
     jobs = [BACKLOG, job("bob", members=2)]
     for run, cause in (
         (played([ONE], jobs, hours=2), "it needs 2 workers at once, and 1 of the 1 registered"),
-        (played([ONE, ONE], jobs, (), quota("bob", 1), hours=2), "bob has a quota of 1 leases, but the item needs 2"),
+        (played([ONE, ONE], jobs, (), quota("bob", 1), hours=2), "bob has a quota of 1 lease, but the item needs 2"),
     ):
         [reason] = (run.leader.why(name) for name, work in run.waiting.items() if work.members == 2)
         assert reason.startswith(cause) and "fair-share" not in reason
@@ -598,7 +598,7 @@ def test_a_debt_of_minutes_is_not_paid_with_a_job_of_days(wait_ms):
 def test_the_reason_says_that_a_new_item_is_about_to_preempt():
     jobs = [long_job("bob", priority=30, has_checkpoints=True), job("eve", from_ms=1, priority=30), job("bob")]
     run = played([ONE], jobs, hours=1.001, preempt_margin=20)
-    assert why(run) == "it preempts less urgent jobs once it has waited 10 s: wait"
+    assert why(run) == "it preempts less urgent work once it has waited 10 s: wait"
 
 
 def test_cpu_jobs_leave_the_slots_that_engines_need_after_a_large_job():
@@ -628,7 +628,7 @@ def test_an_item_that_has_reserved_a_worker_says_that_it_is_about_to_preempt():
     jobs = [long_job("bob", priority=30, has_checkpoints=True), job("eve", 2), job("ann", priority=50)]
     run = played([TWO], [*jobs[:2], replace(jobs[2], from_ms=HOUR_MS + 1)], hours=1.001, preempt_margin=20)
     [reservation] = run.leader.tables.logged_reservations
-    assert run.leader.why(reservation.item) == "it preempts less urgent jobs once it has waited 10 s: wait"
+    assert run.leader.why(reservation.item) == "it preempts less urgent work once it has waited 10 s: wait"
 
 
 def test_a_wait_for_a_slot_names_the_job_that_has_it():
@@ -835,7 +835,7 @@ def test_long_jobs_stop_engines_where_they_leave_room_for_a_large_training():
 def test_the_reason_of_a_barred_job_says_that_the_reserved_one_is_about_to_preempt():
     jobs = [long_job("bob", priority=30, has_checkpoints=True), job("eve", 2)]
     run = played([TWO], [*jobs, job("ann", priority=30, from_ms=HOUR_MS + 1)], hours=1.001, preempt_margin=20)
-    assert "whose turn it is: it preempts less urgent jobs" in why(run)
+    assert "whose turn it is: it preempts less urgent work" in why(run)
 
 
 def test_a_job_that_was_not_ready_when_a_loops_only_engine_started_stops_it_at_once():
@@ -932,3 +932,44 @@ def test_the_reason_names_no_job_on_another_model():
     jobs = [long_job("alice", model=model) for model in ("A100", "H100")]
     run = played([Machine(2, "A100,H100")], [*jobs, job("bob", model="H100")], hours=2)
     assert [lease.work.model for lease in run.history.starts if lease.work_id in why(run)] == ["H100"]
+
+
+def test_no_job_is_preempted_that_would_stop_an_engine_in_return():
+    jobs = [long_job("alice", 2, has_checkpoints=True), job("bob", count=2)]
+    history = played([FOUR], jobs, ENGINES, preempt_margin=20, hours=1.6).history
+    assert not history.preempted_after_ms and len(history.stops) == 2
+
+
+def test_a_job_is_preempted_if_its_owner_holds_more_than_the_engines():
+    jobs = [Jobs("alice", DAY_MS, count=3, has_checkpoints=True), long_job("bob"), job("bob")]
+    history = played([Machine(5)], jobs, [replace(ENGINES[0], from_ms=1)], preempt_margin=20, hours=1.6).history
+    assert len(history.preempted_after_ms) == 1 and not history.stops
+
+
+@pytest.mark.parametrize("machines", [[Machine(3, "H100,A100,A100"), ONE], [H100, ONE, TWO], [TWO, ONE, H100]])
+def test_jobs_for_any_gpu_leave_the_only_one_that_a_training_can_use(machines):
+    loop = replace(ENGINES[0], training_model="H100", generation_ms=6 * HOUR_MS)
+    first = Jobs("bob", 10 * MINUTE_MS, model="H100", count=1)  # So that the engine there is the cheapest to stop.
+    history = played(machines, [first, Jobs("alice", DAY_MS, from_ms=13 * MINUTE_MS)], [loop]).history
+    assert any(lease.work_type == "training" for lease in history.starts)
+
+
+@pytest.mark.parametrize("bound", [quota("bob", 1), ops.SetNodeLimits((("*", "job", 1),))])
+def test_an_urgent_job_at_a_quota_or_a_limit_is_told_that_it_preempts(bound):
+    jobs = [long_job("bob", has_checkpoints=True), job("bob", from_ms=HOUR_MS - 1)]
+    assert "it preempts less urgent work" in why(played([TWO], jobs, (), bound, preempt_margin=20, hours=1))
+
+
+@pytest.mark.parametrize(("members", "leases"), [(2, 1), (3, 9)])
+def test_a_gang_that_cannot_start_is_not_said_to_go_first(members, leases):
+    jobs = [long_job("bob"), long_job("bob"), job("alice", members=members), job("alice", priority=50)]
+    assert "goes first" not in why(played([ONE, ONE], jobs, (), quota("alice", leases), hours=2))
+
+
+def test_one_job_of_a_week_does_not_make_its_owners_later_jobs_look_long():
+    ledger, account = Ledger(), ("gpu", "alice", "job/", "")
+    for end_ms in range(7 * DAY_MS, 7 * DAY_MS + 100 * MINUTE_MS, MINUTE_MS):
+        ledger.note_start(account, 1, 1, 1)
+        ledger.holdings = Holdings({account: 1}, {account: 1})
+        ledger.advance(end_ms)
+    assert ledger.expected_item_ms(account) < 2 * MINUTE_MS

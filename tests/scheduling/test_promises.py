@@ -28,7 +28,7 @@ ENGINE = Loop("game", warm_up_ms=40 * MINUTE_MS)
 ONE, FOUR = Machine(1), Machine(4)
 REPORT_MS = 10 * MINUTE_MS
 COMBINED_SEEDS = [1, 20, 48, 50, 52, 60, 71, 75, 84, 114, 126, 168, 199, 205, 303, 304, 375, 376]
-COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218, 11005, 31033]
+COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218, 11005, 31033, 41012]
 
 
 def world(machines, jobs=(), loops=(), hours=4):
@@ -145,7 +145,7 @@ def test_the_promises_hold_where_features_meet(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [9079, 12011])
+@pytest.mark.parametrize("seed", [9079, 12011, 42011])
 def test_the_promises_hold_with_engines_of_other_sizes(seed):
     assert Checker(with_engine_sizes(draw_combined(seed), seed), seed).check() == {}
 

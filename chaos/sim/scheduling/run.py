@@ -260,7 +260,8 @@ class Run:
         config, item_games = msgpack.packb({"board_type": loop.name}), max(1, loop.item_ms // GAME_MS)
         order = partial(CampaignOrder, config=config, class_key=variant, loop=loop_id, item_units=item_games)
         games = loop.generation_ms // GAME_MS or 10**9
-        train = order("training", games=games, window=1, priority=60, requirements=requirements(loop.training_gpus))
+        needs = requirements(loop.training_gpus, loop.training_model)
+        train = order("training", games=games, window=1, priority=60, requirements=needs)
         play = order("selfplay", requirements=requirements(loop.play_gpus, loop.model))
         endless = EndlessOrder(play, train, b"\x80", b"\x80", max_lag=loop.max_lag)
         self.leader.do(ops.StartLoop(loop_id, b"\x80", endless))
@@ -354,13 +355,15 @@ class Run:
         new = self.leader.tables.items[work_id].spec.new
         work = self.history.added.get(work_id) or self.loops[new.class_key]
         if isinstance(work, Jobs):
-            gpus, run_ms = work.gpus, work.run_ms
+            gpus, model, run_ms = work.gpus, work.model, work.run_ms
         elif new.work_type == "selfplay":
-            gpus, run_ms = work.play_gpus, work.item_ms
+            gpus, model, run_ms = work.play_gpus, work.model, work.item_ms
+        elif new.work_type == "training":
+            gpus, model, run_ms = work.training_gpus, work.training_model, work.training_ms
         else:
-            gpus, run_ms = (work.training_gpus, work.training_ms) if new.work_type == "training" else (1, work.item_ms)
+            gpus, model, run_ms = 1, "", work.item_ms
         lease = Lease(work_id, token, worker, work, new.work_type, gpus, self.now_ms, self.now_ms)
-        self._give_cards(lease, work.model if isinstance(work, Jobs) or new.work_type == "selfplay" else "")
+        self._give_cards(lease, model)
         lease.is_resumed = has_checkpoint(self.leader.tables.items[work_id])
         self.running[worker].append(lease)
         self.history.starts.append(lease)

@@ -75,6 +75,8 @@ class Loop:
     play_gpus: float = 1
     """The GPUs that an endless loop's self-play asks for."""
     max_lag: int | None = None
+    training_model: str = ""
+    """The GPU model that an endless loop's training asks for."""
 
 
 @dataclass(frozen=True, slots=True)

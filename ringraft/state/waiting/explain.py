@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 
 from ringraft.responses.cluster import OutOfService
 from ringraft.responses.work import CapableWorker, Why
@@ -15,6 +16,7 @@ from ringraft.state.queue.scheduling.policy import (
     DRAINING,
     OPERATOR,
     FreeCapacity,
+    able_workers,
     cost_of,
     cost_of_submitter,
     due_at,
@@ -178,7 +180,8 @@ def why(
     fitting = [
         node for node in tables.nodes.values() if node.is_worker and rejections.get(node.node_id) in (None, *TEMPORARY)
     ]
-    position = _position(tables, one, fitting) if one.is_ready else None
+    serving = [node for node in fitting if rejections.get(node.node_id) not in (DOWN, DRAINING)]
+    position = _position(tables, one, serving or fitting) if one.is_ready else None
     reasons = list(_reasons(tables, one, rejections, unhealthy, standing))
     estimate_s, is_full = None, standing is not None and standing.is_full
     if one.is_ready:
@@ -199,6 +202,8 @@ def why(
         spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"
         if one.grant is not None and one.grant.verdict == PREEMPTED:
             spent = "it was preempted, and its programs have time to save"
+        elif one.grant is not None and one.grant.verdict == "timeout":
+            spent += ", and a program that is still saving puts the next one off"
         elif one.spec.shape.gang_size and not one.attempt and standing is None:
             spent = f"its {one.spec.shape.gang_size} workers were not all available in time"
         reasons.append(("RetryBackoff", f"{spent}; the next attempt can start at {rfc3339(one.wake_wall_ms)}"))
@@ -272,7 +277,7 @@ def _lease_reason(tables: Tables, one: Item, next_lease: str) -> str:
     """Explain that the item's submitter has too few leases left in its quota."""
     shape, whose = one.spec.shape, one.spec.submitter or OPERATOR
     most, size = share_of(tables, one.spec.submitter, "leases") or 0, shape.gang_size
-    message = f"{whose} has a quota of {most} leases"
+    message = f"{whose} has a quota of {most} {'lease' if most == 1 else 'leases'}"
     if size > most:
         return f"{message}, but the item needs {size}: raise the quota"
     if not most:
@@ -365,7 +370,8 @@ def _worker_reasons(
         full = [node_id for node_id, code in rejections.items() if code == NODE_LIMIT]
         message = f"every suitable worker that is up ({listed(full)}) has reached its limit for {new.work_type}"
         most = limit_of(tables, full[0].lower(), new.work_type)
-        yield "QuotaExceeded", f"{message} ({most} at {full[0]}): raise the limit, or start another worker"
+        advice = standing.why if standing and standing.is_making_room else "raise the limit, or start another worker"
+        yield "QuotaExceeded", f"{message} ({most} at {full[0]}): {advice}"
     else:
         states = [
             f"{word} ({listed(names)})"
@@ -380,7 +386,7 @@ def _worker_reasons(
         advice = "undrain one" if DRAINING in codes or out else "repair one" if problems else "restart one"
         if avoided := [name for name, of in rejections.items() if of in (FAILED_IT, AVOIDED)]:
             message = f"it avoids {listed(avoided)}, and every other suitable worker is {' or '.join(states)}"
-            yield "WorkersUnhealthy", f"{message}: wait until it gives that up, {advice}, or start another"
+            yield "WorkersUnhealthy", f"{message}: wait up to a minute for that to end, {advice}, or start another"
         else:
             yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
 
@@ -541,6 +547,13 @@ def _rejection(
     return None if FreeCapacity(tables, name, node.capabilities).has(shape) else BUSY
 
 
+def _is_too_large(tables: Tables, gang: ShapeKey) -> bool:
+    """Whether a gang needs more leases than its quota has, or more workers than are in service."""
+    quota = share_of(tables, gang.submitter, "leases")
+    workers = list(islice(able_workers(tables, gang), gang.gang_size))
+    return len(workers) < gang.gang_size or (quota is not None and quota < gang.gang_size)
+
+
 def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
     """The number of ready items of the same work type, variant and submitter that go first.
 
@@ -555,6 +568,8 @@ def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int |
     ahead = 0
     for key, shape in shapes.items():
         if do_ask and not can_take(tables, key, fitting):
+            continue
+        if key.gang_size and key != one.spec.shape and _is_too_large(tables, key):
             continue
         for place, _ in shape.ready:
             if place >= own:

@@ -47,6 +47,8 @@ class Standing(NamedTuple):
     """At a quota: how it gets a lease, unless that is by the end of another item."""
     is_full: bool = False
     """Whether all slots of the suitable workers are in use."""
+    is_making_room: bool = False
+    """Whether stops for it are decided, or are about to be."""
 
 
 def listed(names: Sequence[str]) -> str:
