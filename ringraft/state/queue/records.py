@@ -316,6 +316,8 @@ class Member(NamedTuple):
     """Whether the worker has received the grant in a claim."""
     is_done: bool = False
     """Whether the worker has completed its part, which ends its lease."""
+    has_saved: Annotated[bool, Since(13)] = False
+    """Whether its program was stopped, and the worker has stored all that it had."""
 
 
 class End(Compact, frozen=True):

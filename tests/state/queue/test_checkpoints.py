@@ -113,7 +113,8 @@ def test_the_save_that_an_attempt_came_from_is_kept_beside_the_newest():
     assert item_from_list(msgpack.unpackb(pack_item(item)), item.spec, "item") == item
 
 
-def test_each_member_of_a_gang_saves_and_the_gang_waits_for_the_last():
+@pytest.mark.parametrize(("hold_ms", "wait_ms"), [(None, SAVE_DELAY_MS), (0, 1)], ids=["silent", "done"])
+def test_each_member_of_a_gang_saves_and_the_gang_waits_for_the_last(hold_ms, wait_ms):
     queue = Scheduled(Limits(lease_default_ms=30_000))
     queue.done(ops.Add(new_item("a", gang_size=2, gang_timeout_ms=60_000)))
     for node_id in ("n1", "n2"):
@@ -128,8 +129,10 @@ def test_each_member_of_a_gang_saves_and_the_gang_waits_for_the_last():
     queue.done(ops.SaveCheckpoint("a", first.token, hold_ms=0))
     queue.done(ops.Tick(), 10_000)
     assert not queue.machine.tables.item("a").is_ready, "the other member hears of it at its next renewal"
-    queue.done(save(second.token, 4), SAVE_DELAY_MS)
-    assert queue.machine.tables.item("a").is_ready
+    queue.done(save(second.token, 4, hold_ms=hold_ms))
+    queue.done(ops.Tick(), wait_ms)
+    item = queue.machine.tables.item("a")
+    assert item.is_ready and item_from_list(msgpack.unpackb(pack_item(item)), item.spec, "item") == item
 
 
 def restart(queue, token, run_ms, *, after_release=()):

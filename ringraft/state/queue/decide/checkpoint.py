@@ -19,6 +19,8 @@ SAVES_SINCE = 7
 """Since this version each member of a gang saves, and the save before the newest is kept."""
 OUTPUT_SINCE = 13
 """Since this version a job's output is stored with its checkpoint."""
+SAVED_MEMBERS_SINCE = 13
+"""Since this version a stopped gang is ready again as soon as all of its members have saved."""
 RENEWALS_PER_LEASE = 3
 SAVE_DELAY_MS = 5_000
 """Delay before a stopped item is granted again, in which its worker may ask for more time to save a checkpoint."""
@@ -64,6 +66,8 @@ def save(tables: QueueTables, op: ops.SaveCheckpoint, at: EntryContext) -> Decis
         item = item._replace(partial_artifacts=op.partial_artifacts)
     if op.progress is not None and not rank:
         item = item._replace(progress=op.progress)
+    if op.hold_ms == 0 and members and not item.is_leased and tables.version >= SAVED_MEMBERS_SINCE:
+        item = item._replace(members=(*members[:rank], members[rank]._replace(has_saved=True), *members[rank + 1 :]))
     if op.hold_ms is not None and op.hold_ms > 0:
         item = delayed(item, at, min(op.hold_ms, limits.lease_max_ms))
     elif op.hold_ms is not None and item.wake_log_ms is not None and not _may_have_savers(tables, item):
@@ -91,7 +95,7 @@ def _with_save(
 
 def _may_have_savers(tables: QueueTables, item: Item) -> bool:
     """Whether the item is a gang whose other members may still be saving when one has finished."""
-    if not item.members or tables.version < SAVES_SINCE:
+    if all(member.has_saved for member in item.members) or tables.version < SAVES_SINCE:
         return False
     return bool(item.spec.new.grace_ms or (item.checkpoint is not None and item.checkpoint.kept[-1].rank))
 

@@ -60,17 +60,18 @@ def pack_item(item: Item) -> bytes:
     )  # fmt: skip
     # The trailing fields are written only when set.
     saved = None if item.checkpoint is None else _CHECKPOINT.to_list(item.checkpoint)
+    members = tuple(map(_MEMBER.to_list, item.members)) if item.members else ()
     if item.exited_token is not None or item.wait is not None or item.partial_artifacts is not None or item.gpu_name:
         later = [item.exited_token, item.wait, item.partial_artifacts, item.gpu_name]
         while later[-1] is None:
             later.pop()
-        return pack((*parts, item.set_priority, item.members, item.shared_gpus, saved, *later))
+        return pack((*parts, item.set_priority, members, item.shared_gpus, saved, *later))
     if saved is not None:
-        return pack((*parts, item.set_priority, item.members, item.shared_gpus, saved))
+        return pack((*parts, item.set_priority, members, item.shared_gpus, saved))
     if item.shared_gpus:
-        return pack((*parts, item.set_priority, item.members, item.shared_gpus))
-    if item.members:
-        return pack((*parts, item.set_priority, item.members))
+        return pack((*parts, item.set_priority, members, item.shared_gpus))
+    if members:
+        return pack((*parts, item.set_priority, members))
     return pack(parts if item.set_priority is None else (*parts, item.set_priority))
 
 
