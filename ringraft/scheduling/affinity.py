@@ -16,7 +16,7 @@ from ringraft.scheduling.queues import Queue, plays_in_rounds
 from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS
-from ringraft.scheduling.workers import KeptRoom, NextTraining
+from ringraft.scheduling.workers import KeptRoom, LargeStage
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
@@ -76,20 +76,25 @@ def _is_behind_in_setup(tables: Tables, shape: ShapeKey, trainer: str) -> bool:
     return any(setups.is_set_up(tables, name, shape.variant) and is_well(tables, shape, name) for name in tables.nodes)
 
 
-def note_next_trainings(snapshot: Snapshot) -> None:
-    """Set ``Fleet.next_trainings``. Long jobs in the wrong places would keep those from starting."""
+def note_large_stages(snapshot: Snapshot) -> None:
+    """Set ``Fleet.large_stages``. Long jobs in the wrong places would keep those from starting."""
     tables, capacity = snapshot.tables, snapshot.memory.capacity
     for loop_id, place in snapshot.memory.loop_places.items():
         if (loop := tables.loops.get(loop_id)) is None or loop.state != ACTIVE:
             continue
-        shape = place.training if loop.order is None else shape_of(tables, loop.order.train)
-        if shape is None:
-            continue
-        demand, places = demand_of(tables, shape), capacity.places(tables, shape)
-        own = (running for running, source in tables.indexes.running if source == loop_id)
-        if gpus_of(demand.requirements) > 1 or any(0 < places.gpus < capacity.places(tables, one).gpus for one in own):
-            trainer = tables.datasets[loop.key].trainer if loop.key in tables.datasets else None
-            snapshot.fleet.next_trainings.append(NextTraining(demand, places.workers, trainer))
+        waiting = [queue for key, queue in snapshot.queues.items() if key.source == loop_id and not queue.lacks_leases]
+        shapes = [shape for shape, source in tables.indexes.running if source == loop_id]
+        shapes += (queue.key.shape for queue in waiting)
+        shapes += filter(None, [place.training if loop.order is None else shape_of(tables, loop.order.train)])
+        stages = {
+            demand_of(tables, shape): capacity.places(tables, shape) for shape in shapes if not shape.excluded_nodes
+        }
+        most_gpus = max((places.gpus for places in stages.values()), default=0)
+        for demand, places in stages.items():
+            if gpus_of(demand.requirements) > 1 or 0 < places.gpus < most_gpus:
+                dataset = tables.datasets.get(loop.key) if demand.work_type == TRAINING else None
+                stage = LargeStage(loop_id, demand, places.workers, dataset.trainer if dataset else None, waiting)
+                snapshot.fleet.large_stages.append(stage)
 
 
 def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Set
 from functools import lru_cache
 from itertools import islice
 from statistics import fmean
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from ringraft.scheduling.room import Demand, Room, gpu_count, gpus_of
 from ringraft.state.matching import Load, count_suitable_gpus
-from ringraft.state.queue.scheduling.policy import able_workers, limit_of, worker_refused_because
+from ringraft.state.queue.scheduling.policy import able_workers, is_drained, limit_of, worker_refused_because
 from ringraft.state.records import ShapeKey
 from ringraft.state.tables import Tables
 
@@ -42,18 +42,24 @@ class Capacity:
         self._matches: object = None
         self._limits: object = None
         self._reported_slots: Mapping[str, int] = {}
+        self._absent: Set[str] = frozenset()
         self._checks_left = 0
+        self.leaving: list[str] = []
+        """The workers that are down or drained, and still had leases when that was last looked at."""
 
-    def begin_pass(self, tables: Tables, reported_slots: Mapping[str, int]) -> None:
+    def begin_pass(self, tables: Tables, reported_slots: Mapping[str, int], absent: Set[str]) -> None:
         """The state replaces ``satisfiable`` whenever a worker or a game changes."""
         self._checks_left = CHECKS_MAX
         limits = (dict(tables.node_limits), [key for key, fault in tables.worker_faults.items() if fault.suspensions])
         is_full = max(len(self._places), len(self._displaced)) > ANSWERS_MAX
         if is_full:
             self._places.clear()
-        has_changed = limits != self._limits or reported_slots != self._reported_slots
+        has_changed = limits != self._limits or reported_slots != self._reported_slots or absent != self._absent
         if is_full or has_changed or tables.satisfiable is not self._matches:
             self._matches, self._limits, self._reported_slots = tables.satisfiable, limits, dict(reported_slots)
+            self._absent = frozenset(absent)
+            busy = (name for name in tables.indexes.leases if name in tables.nodes)
+            self.leaving = [name for name in busy if not tables.nodes[name].is_up or is_drained(tables, name)]
             self._current.clear()
             self._displaced.clear()
 
@@ -102,7 +108,8 @@ class Capacity:
         return all(self.fill_worker(tables, name, other)[1].fits(demand) for other in suited)
 
     def _find_places(self, tables: Tables, shape: ShapeKey) -> Places:
-        able = (name for name in able_workers(tables, shape) if limit_of(tables, name, shape.work_type) != 0)
+        present = (name for name in able_workers(tables, shape) if name not in self._absent)
+        able = (name for name in present if limit_of(tables, name, shape.work_type) != 0)
         workers = tuple(islice(able, WORKERS_MAX + shape.gang_size))
         fraction_min = self._fraction_min(tables, workers)
         wanted = tables.requirements_of(shape)

@@ -5,6 +5,7 @@ It is stopped if its games are no longer wanted, or if the plan gives its place 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
 from itertools import islice
@@ -12,6 +13,8 @@ from typing import Final, Literal, NamedTuple
 
 from ringraft.scheduling.queues import leases_over_quota
 from ringraft.scheduling.scheduler import Scheduler
+from ringraft.scheduling.shares import set_weight_of
+from ringraft.scheduling.usage import GPU
 from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.restarts import may_restart
@@ -114,10 +117,18 @@ def _check_quota(tables: Tables, item: Item) -> None:
 
 
 def _is_in_excess(tables: Tables, item: Item, running: Iterable[Item], excess: int) -> bool:
-    """Return whether an engine is one of so many that must go: those with the oldest items, which may be stopping."""
+    """Return whether an engine is one of so many that must go.
+
+    They are of the loops that have most for their weights, and there have the oldest items, which may be stopping.
+    """
     assert item.grant is not None
-    tokens = (one.grant.token for one in running if one.grant is not None and is_continuous(tables, one))
-    return sum(token < item.grant.token for token in tokens) < excess
+    engines = {one.grant.token: one.spec for one in running if one.grant is not None and is_continuous(tables, one)}
+    counts, order = Counter[tuple[str, str]](), []
+    for token, spec in sorted(engines.items(), reverse=True):
+        variant, source = f"{SELFPLAY}/{spec.shape.variant}", source_of(spec)
+        order.append((-counts[variant, source] / set_weight_of(tables, (GPU, spec.submitter, variant)), token))
+        counts[variant, source] += 1
+    return any(token == item.grant.token for _, token in sorted(order)[: max(0, excess)])
 
 
 def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:

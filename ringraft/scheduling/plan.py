@@ -26,8 +26,9 @@ from ringraft.scheduling.preemption import RoomSearch
 from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, Reserver, has_asked_since
 from ringraft.scheduling.room import Length
+from ringraft.scheduling.shares import rivals_of
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import KIND, SUBMITTER, Account
+from ringraft.scheduling.usage import KIND, SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.records import Reservation
 from ringraft.state.training.campaign_workers import is_gate_step_due
@@ -102,8 +103,9 @@ class _Planner:
         if self._fits_claim(queue, reservation) and not self._yields_claimer(hold):
             if not reservation.is_stopping and self._yields_to_gate(queue):
                 return False
-            if not reservation.is_stopping and (self._would_be_stopped(queue) or self._has_got_share(queue)):
-                return True
+            if not reservation.is_stopping:
+                if self._stoppers_of(queue, snapshot.queues.values()) or self._has_got_share(queue):
+                    return True
             if not self._is_outranked(hold) and self._start(queue, reservation):
                 for job in self._waiting_behind(hold) if queue.members > 1 else ():
                     snapshot.release(job)  # It has not had its turn against the next gang.
@@ -127,20 +129,6 @@ class _Planner:
         waiting = (one for one in self._snapshot.queues.values() if one.count > 0 or one.awaiting)
         poorer = (one for one in islice(waiting, QUEUES_MAX) if self._snapshot.shares.would_overdraw(job, one))
         return job.kind.footprint == 1 and any(map(self._fits_claim, poorer))
-
-    def _would_be_stopped(self, engine: Queue) -> bool:
-        """A reservation that waits could move here, or lapse once the engine runs. So it counts as waiting work."""
-        snapshot = self._snapshot
-        if engine.kind.length is not Length.ENGINE:
-            return False
-        waiting = (hold for hold in snapshot.holds if hold.reservation.awaits and hold.queue.members == 1)
-        movable = [hold for hold in waiting if hold.queue.kind.length is not Length.ENGINE and self._fits_claim(*hold)]
-        for hold in movable:
-            snapshot.release(hold)
-        stoppers = self._stoppers_of(engine, snapshot.queues.values())
-        for hold in movable:
-            snapshot.hold(*hold)
-        return bool(stoppers)
 
     def _waiting_behind(self, gang: Hold) -> list[Hold]:
         workers = (self._snapshot.fleet[name] for name in gang.reservation.workers)
@@ -194,14 +182,12 @@ class _Planner:
         hopeful = set(filter(self._has_chance, queues))
         while hopeful:
             queues = [queue for queue in queues if queue.count > 0]
-            while (queue := snapshot.shares.first(queues, hopeful if claimer else ())) not in hopeful:
-                queues.remove(queue)
-                passed.append(queue)
+            queue = self._first_hopeful(queues, hopeful, passed)
             poorer = [one for one in queues if claimer is not None and snapshot.shares.would_overdraw(queue, one)]
             if hopeful.isdisjoint(poorer):
                 passed += (one for one in poorer if one.key.source and one not in passed)
             else:
-                queue = snapshot.shares.first([one for one in poorer if one in hopeful], hopeful)
+                queue = self._first_hopeful(_of_same_rivals(queue, poorer, queues), hopeful, passed)
             stoppers = self._stoppers_of(queue, queues)
             if hopeful.isdisjoint(stoppers):
                 passed += stoppers
@@ -217,17 +203,32 @@ class _Planner:
                 queues.remove(queue)
                 passed.append(queue)
 
+    def _first_hopeful(self, queues: list[Queue], hopeful: set[Queue], passed: list[Queue]) -> Queue:
+        """Return the first queue that has a chance, and move those before it to ``passed``."""
+        while (queue := self._snapshot.shares.first(queues, hopeful if self._claimer else ())) not in hopeful:
+            queues.remove(queue)
+            if queue not in passed:
+                passed.append(queue)
+        return queue
+
     def _stoppers_of(self, engine: Queue, queues: Iterable[Queue]) -> list[Queue]:
         """Return the queues that would stop the engine on the claiming worker as soon as it had started."""
         snapshot, claimer = self._snapshot, self._claimer
         if engine.kind.length is not Length.ENGINE or claimer is None:
             return []
-        if engine.is_confined and snapshot.shares.is_passed_over(engine, engine.kind.account[:SUBMITTER]):
+        if engine.is_restricted and snapshot.shares.is_passed_over(engine, engine.kind.account[:SUBMITTER]):
             return []  # It goes first against the shares, and is safe during its first run.
+        # A reservation that waits could move here, or lapse once the engine runs. So it counts as waiting work.
+        waiting = (hold for hold in snapshot.holds if hold.reservation.awaits and hold.queue.members == 1)
+        movable = [hold for hold in waiting if hold.queue.kind.length is not Length.ENGINE and self._fits_claim(*hold)]
+        for hold in movable:
+            snapshot.release(hold)
         rivals = [one for one in queues if one.count > 0 and one.kind.length is not Length.ENGINE]
         snapshot.shares.add(engine.kind, 1)
         rivals = [one for one in rivals if RoomSearch(snapshot, one).would_stop(engine, claimer)]
         snapshot.shares.add(engine.kind, -1)
+        for hold in movable:
+            snapshot.hold(*hold)
         return rivals
 
     def _has_chance(self, queue: Queue) -> bool:
@@ -377,6 +378,12 @@ class _Planner:
         self._plan.reservations = tuple(reservations)
         self._plan.timed_out, self._plan.absent = self._reserver.timed_out, self._reserver.absent
         return self._plan
+
+
+def _of_same_rivals(job: Queue, poorer: Iterable[Queue], queues: Iterable[Queue]) -> list[Queue]:
+    """A job gives its turn to accounts. Their own order decides which of their queues gets it."""
+    rivals = {rivals_of(job.kind.account, one.kind.account)[1] for one in poorer}
+    return [one for one in queues if not rivals.isdisjoint(levels_of(one.kind.account))]
 
 
 def _by_progress(hold: Hold) -> tuple[object, ...]:

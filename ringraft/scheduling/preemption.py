@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from ringraft.scheduling.queues import Queue, leases_over_quota
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
-from ringraft.scheduling.shares import ROUNDING, Harm
+from ringraft.scheduling.shares import ROUNDING, TURN_WARM_UPS, Harm, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.speeds import ran_ms
 from ringraft.scheduling.usage import CPU, SOURCE, Account
@@ -94,7 +94,9 @@ class RoomSearch:
     def would_stop(self, engine: Queue, worker: Worker) -> bool:
         """Return whether the item would take the place of an engine that is about to start there, and is counted."""
         queue, snapshot = self.queue, self._snapshot
-        if self.harm_to(engine.kind.account) is None or not worker.suits(queue):
+        if not worker.suits(queue):
+            return False
+        if self.harm_to(engine.kind.account) is None and not self._would_spare_job_by(engine.kind.account):
             return False
         is_at_quota = engine.key.shape.submitter == queue.key.shape.submitter and snapshot.quotas.left(queue) <= 1
         if not (is_at_quota or worker.would_delay(engine, queue)):
@@ -178,9 +180,9 @@ class RoomSearch:
         return self._with_barred(worker, cost)
 
     def _with_barred(self, worker: Worker, cost: Cost) -> Cost:
-        if cost.harm == Harm.DECIDED or self.queue.kind.length < Length.JOB or not self._snapshot.fleet.next_trainings:
+        if cost.harm == Harm.DECIDED or self.queue.kind.length < Length.JOB or not self._snapshot.fleet.large_stages:
             return cost
-        return cost._replace(barred=cost.barred + worker.count_barred_trainings(self.queue.kind.demand))
+        return cost._replace(barred=cost.barred + worker.count_barred_stages(self.queue.kind.demand))
 
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
@@ -253,8 +255,8 @@ class RoomSearch:
         demand = self.queue.kind.demand
         is_fraction = need_of(demand.requirements).fraction > 0
         with_jobs = {one.shared_gpu for one in occupants if one.length is Length.JOB} - {None}
-        for one in costs if is_fraction or self._snapshot.fleet.next_trainings else ():
-            barred = (is_fraction and one.shared_gpu not in with_jobs) + worker.has_model_of_training(one, demand)
+        for one in costs if is_fraction or self._snapshot.fleet.large_stages else ():
+            barred = (is_fraction and one.shared_gpu not in with_jobs) + worker.has_model_of_stage(one, demand)
             costs[one] = costs[one]._replace(barred=barred)
 
     # -- leases of a quota -------------------------------------------------------------------------------------
@@ -357,7 +359,7 @@ class RoomSearch:
     def first_run_left_ms(self, engine: Occupant, *, is_backfill: bool = False) -> int:
         """Return how long an engine that has gone before the item is safe: a larger one, or its loop's only one."""
         queue, snapshot = self.queue, self._snapshot
-        is_last_place = snapshot.shares.engines[engine.account] == 1 and queue.kind.footprint == 1
+        is_last_place = snapshot.shares.engines[engine.account] == 1 and queue.size <= math.ceil(engine.size)
         if engine.size <= queue.size and (is_backfill or not is_last_place):
             return 0
         if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
@@ -370,7 +372,14 @@ class RoomSearch:
             waited_ms = min(queued_ms, snapshot.wall_ms - created_wall_ms)
         if waited_ms <= snapshot.log_ms - started_ms:
             return 0
-        return started_ms + FIRST_RUN_WARM_UPS * snapshot.shares.warm_up_ms(engine.account) - snapshot.log_ms
+        warm_ups = TURN_WARM_UPS if engine.size > queue.size and self._is_catching_up(engine) else FIRST_RUN_WARM_UPS
+        return started_ms + warm_ups * snapshot.shares.warm_up_ms(engine.account) - snapshot.log_ms
+
+    def _is_catching_up(self, engine: Occupant) -> bool:
+        """Return whether its owner's other engines have had more. After a stop, it would soon stop those again."""
+        accounts = (queue.kind.account for queue in self._snapshot.fleet.engine_queues)
+        siblings = (one for one in accounts if one[1] == engine.account[1] and one != engine.account)
+        return any(self._snapshot.memory.ledger.lead_over(*rivals_of(one, engine.account)) > 0 for one in siblings)
 
     def _started_log_ms(self, engine: Occupant) -> int:
         report = self._snapshot.memory.contacts.engines.get(engine.token)
@@ -416,6 +425,14 @@ class RoomSearch:
         search = RoomSearch(snapshot, self.queue, self.reservation)
         search._harms = dict.fromkeys(victims, Harm.BELOW_SHARE)
         return search
+
+    def _would_spare_job_by(self, victim: Account) -> bool:
+        """Return whether the item will stop one of the account's engines instead of a job, once it may preempt."""
+        search = RoomSearch(self._snapshot, self.queue, has_waited=True)
+        workers = self._snapshot.workers_for(self.queue) if search._preempts_up_to >= 0 else ()
+        jobs = ((worker, one) for worker in workers for one in worker.running if one.length is Length.JOB)
+        by_account = {job.account: job for worker, job in jobs if job.demand.has_gpu and search.may_stop(worker, job)}
+        return any(one and one.harm_to(victim) is not None for one in map(search.sparing, by_account.values()))
 
     def _playing_accounts(self) -> list[Account]:
         engines = self._snapshot.shares.engines

@@ -80,14 +80,16 @@ class Quotas:
         """
         submitter = queue.key.shape.submitter
         own = [hold for hold in self._holds if hold.queue.key.shape.submitter == submitter]
-        own = [hold for hold in own if not (hold.reservation.awaits and hold.queue.priority < queue.priority)]
+        is_play = bool(queue.key.source) and not queue.is_loop_step
+        late = [hold for hold in own if is_play and is_late(hold.queue, self._fleet.log_ms)]
+        own = [one for one in own if one in late or not one.reservation.awaits or one.queue.priority >= queue.priority]
         if queue.is_loop_step and self._free(submitter) <= 0:
             # It takes an engine's lease, as it would backfill a worker while the other item waits for a job.
             return [other for other, reservation in own if reservation.awaits < Length.JOB]
         earlier = [hold.queue for hold in own]
         first = self._first.get(submitter, queue)
         if first is not queue and not self._shares.is_running(first):
-            is_peer = first.priority == queue.priority or (queue.key.source and not queue.is_loop_step)
+            is_peer = first.priority == queue.priority or is_play
             if first.priority > queue.priority or (is_peer and is_late(first, self._fleet.log_ms)):
                 earlier.append(first)
         return earlier

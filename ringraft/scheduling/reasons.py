@@ -140,6 +140,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     openings = [opening for opening in map(search.on, workers) if opening is not None and not opening.is_behind]
     ready, lacks_quota = [one for one in openings if not one.awaits], snapshot.quotas.left(queue) < queue.members
     slow = {one: hold for one in workers for hold in one.holds if _slow_victims(snapshot, hold)}
+    # Who gets what another item's stops leave over is decided only after them.
+    slow |= {one.worker: hold for one in ready for hold in one.worker.holds if hold.reservation.stops and not one.stops}
     ready = [one for one in ready if one.worker not in slow or one.worker.can_start(queue)]
     if len(ready) >= queue.members and not (lacks_quota and queue.members > 1 and not queue.may_take_leases):
         names = _names(snapshot, (one.worker.name for one in ready))
@@ -158,6 +160,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     for worker in workers:
         if worker.would_crowd_engines(queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
+        if (stage := worker.stage_barred_by(queue)) is not None:
+            message = f"{_names(snapshot, [worker.name])} is the last worker with room for the {stage.demand.work_type}"
+            return f"{message} of {stage.loop_id}, so it waits for its turn on another: wait, or add a worker"
         if worker.is_kept_from(queue):
             loop_id = snapshot.fleet.kept[worker.name].loop_id
             name = _names(snapshot, [worker.name])
@@ -220,7 +225,9 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
             own, rival = rivals_of(*accounts)
             if other.is_loop_step and snapshot.memory.ledger.lead_over(own, rival) <= 0:
                 continue  # That step only takes the place of its own self-play, so no weight would help.
-            until = " until the engines are owed a long turn" if queue.kind.length is Length.ENGINE else ""
+            until = ""
+            if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
+                until = f" until the engines are owed a long turn, or are still behind in {_span(wait_ms)}"
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
     # Who goes first can change with each item that ends. That matters for a rival whose items are in the way.
     in_the_way = {one.account for worker in workers for one in worker.running if one.length is not Length.ENGINE}
@@ -372,7 +379,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
         engines = [one for one in worker.running if one.length is Length.ENGINE]
         for engine in engines if _fits_without_engines(queue, worker) else ():
             taker = account_beside(queue.kind.account, engine.account)
-            if queue.kind.account[0] == CPU and engine.account[0] == GPU:
+            if (queue.kind.account[0] == CPU and engine.account[0] == GPU) or shares.runs_beside_gpus(queue):
                 lacks_slot = worker.room.has_resources(queue.kind.demand)
                 advice = "raise worker.slots" if lacks_slot else "ask for fewer CPUs or less memory,"
                 yield f"it needs no GPU, so it waits for room that no engine needs: {advice} or add a worker"

@@ -99,8 +99,15 @@ class Shares:
         """Return whether one of the queue's items runs, or has a reservation."""
         return not queue.key.copy_of and self._running[queue.kind] > 0
 
+    def runs_beside_gpus(self, queue: Queue) -> bool:
+        """Return whether it has jobs that count as GPU work, although some of them now run without idling a GPU."""
+        return queue.kind.as_cpu_work is not None and self._running[queue.kind.as_cpu_work] > self._running[queue.kind]
+
     def warm_up_ms(self, account: Account) -> int:
         return self._usage[account].warm_up_ms or UNKNOWN_WARM_UP_MS
+
+    def expected_item_ms(self, queue: Queue) -> int:
+        return self._ledger.expected_item_ms(queue.kind.account)
 
     def standing(self, account: Account) -> tuple[float, float]:
         """Return a sort key that roughly agrees with ``first``, without comparing any two accounts."""
@@ -160,8 +167,8 @@ class Shares:
         turn = TURN_WARM_UPS * largest / min(self.weights[account] for account in heads)
         leads_ms = self._ledger.leads_among(heads)
         for account, head in heads.items():
-            if head.kind.length is Length.ENGINE:
-                leads_ms[account] += turn * self._usage[head.kind.account].warm_up_ms  # A first engine waits for none.
+            if self.turn_wait_ms(head) > 0:
+                leads_ms[account] += turn * self._usage[head.kind.account].warm_up_ms
         wanted = {account: _startable(head, by_account[account], fitting) for account, head in heads.items()}
         satisfied = self._satisfied(wanted, fitting)
         behind = min(heads, key=leads_ms.__getitem__)
@@ -175,7 +182,7 @@ class Shares:
             is_due_step = self._waits_behind_own_play(head) and head.since_log_ms <= unserved_since_ms
             is_owed = is_due_step or (head.is_restricted and self.is_passed_over(head, account))
             return (
-                not is_owed,
+                not (is_owed or self._is_owed_slot(head, account)),
                 account in satisfied,
                 leads_ms[account],
                 self.standing(account),
@@ -184,6 +191,15 @@ class Shares:
             )
 
         return heads[min(heads, key=order)]
+
+    def turn_wait_ms(self, queue: Queue) -> int:
+        """Return for how much longer an engine lets others have a free GPU, unless it is owed a whole turn.
+
+        With a small share that could take days, so the wait ends after two turns. A first engine does not wait.
+        """
+        if queue.kind.length is not Length.ENGINE:
+            return 0
+        return queue.since_log_ms + 2 * self._turn_ms([queue.kind.account]) - self._log_ms
 
     def _satisfied(self, wanted: Mapping[Account, Queue], fitting: Collection[Queue]) -> set[Account]:
         """Return the accounts that hold their share, given the item that each would start.
@@ -246,13 +262,23 @@ class Shares:
         owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
         other_reservations = job.awaiting - 1 if is_reserved else job.awaiting
         has_share = mine + other_reservations * job.size >= share - ROUNDING
-        return has_share and owed_ms < job.size * self._ledger.expected_item_ms(job.kind.account)
+        return has_share and owed_ms < job.size * self.expected_item_ms(job)
 
     def _turn_ms(self, siblings: Collection[Account]) -> int:
         return TURN_WARM_UPS * max(self._usage[account].warm_up_ms for account in siblings)
 
     def _waits_behind_own_play(self, head: Queue) -> bool:
         return head.is_loop_step and self._playing[head.kind.account] > 0 and not self.is_running(head)
+
+    def _is_owed_slot(self, head: Queue, account: Account) -> bool:
+        """Where slots are scarcer than CPUs, small jobs would take very long to catch up with one large job.
+
+        So CPU work that has nothing running waits at most twice as long as turns at one slot would take.
+        """
+        if account[0] != CPU or not is_late(head, self._log_ms) or self.held[account] > ROUNDING:
+            return False
+        waited_ms = self._log_ms - max(head.since_log_ms, self._usage[account].started_log_ms)
+        return waited_ms > max(PATIENCE_MS, 2 * self.expected_item_ms(head) / self.part_of(account))
 
     def is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
@@ -271,7 +297,7 @@ class Shares:
         """Return what it does to stop an engine of ``victim`` for the queue's first item; None if that is unfair."""
         taker = account_beside(queue.kind.account, victim)
         waited_ms = self._log_ms - queue.since_log_ms
-        if queue.is_throttled:
+        if queue.is_throttled or self.runs_beside_gpus(queue):
             return None
         if queue.kind.account[0] == CPU and victim[0] == GPU:
             return Harm.NONE if taker == victim and queue.is_loop_step and waited_ms > PATIENCE_MS else None
@@ -359,7 +385,7 @@ class Shares:
             warm_up_ms = TURN_WARM_UPS * max(warm_up_ms, self.warm_up_ms(queue.kind.account))
         elif queue.is_single_job and self.is_running(queue) and excess > shortfall + ROUNDING:
             # The shares would be further apart than they are, for as long as the job runs.
-            warm_up_ms = max(warm_up_ms, self._ledger.expected_item_ms(queue.kind.account))
+            warm_up_ms = max(warm_up_ms, self.expected_item_ms(queue))
         return -queue.size * warm_up_ms / min(own_weight, other_weight)
 
 

@@ -89,7 +89,7 @@ class Snapshot:
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
 
-        memory.capacity.begin_pass(tables, memory.contacts.slots)
+        memory.capacity.begin_pass(tables, memory.contacts.slots, memory.contacts.absent)
         shapes = [*(shape for shape, _ in tables.indexes.running), *(key.shape for key in self.queues)]
         self.kinds = Kinds(tables, memory.capacity, shapes)
         self.fleet = Fleet(tables, memory.contacts, revoked, self.kinds, log_ms)
@@ -100,7 +100,7 @@ class Snapshot:
         accounts = dict.fromkeys(one.account for kind in kinds for one in kind.charged)
         self.shares = self.fleet.shares = Shares(tables, memory.ledger, accounts, log_ms)
         self.fleet.outdated = self._find_outdated()
-        for kind, count in self._leases.items():
+        for kind, count in (self._leases - Counter(self._lost_places())).items():
             self.shares.add(kind, count, is_outdated=kind in self.fleet.outdated)
         for key, queue in self.queues.items():
             is_served = self.shares.is_running(queue)
@@ -140,6 +140,18 @@ class Snapshot:
                 if key in self.queues:
                     self.queues[key].skip(count)
         return leases
+
+    def _lost_places(self) -> Iterator[Kind]:
+        """Yield the GPU work on workers that are down, and the self-play on drained ones. It is about to end.
+
+        If it counted as held, jobs would get their owners' share of a fleet that no longer exists.
+        """
+        for name in self.memory.capacity.leaving[:WORKERS_MAX]:
+            is_down = not self.tables.nodes[name].is_up and name not in self.memory.contacts.unlisted
+            for kind in (self.kinds.of(item.spec.shape, source_of(item.spec)) for item in self.fleet[name].items):
+                is_ending = kind.length <= Length.SHORT and is_drained(self.tables, name)
+                if kind.demand.has_gpu and (is_down or is_ending):
+                    yield kind
 
     def _find_outdated(self) -> set[Kind]:
         wanted = {

@@ -35,17 +35,21 @@ def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[Sh
     workers: defaultdict[tuple[str, bool], set[str]] = defaultdict(set)
     least: dict[str, Need] = {}
     most_gpus = Counter[str]()
+    with_fractions: set[str] = set()
     for shape in dict.fromkeys(one for one in shapes if one.submitter in submitters):
         need, places = need_of(tables.requirements_of(shape)), capacity.places(tables, shape)
         workers[shape.submitter, need.gpus > 0].update(places.workers)
         most_gpus[shape.submitter] = max(most_gpus[shape.submitter], places.gpus)
         least[shape.submitter] = Need(*map(min, need, least.get(shape.submitter, need)))
+        if need.fraction:
+            with_fractions.add(shape.submitter)
     for queue in marked:
         shape, places = queue.key.shape, capacity.places(tables, queue.key.shape)
         own, other = need_of(queue.kind.demand.requirements), least[shape.submitter]
         needs_more = own.cpus > other.cpus or own.memory > other.memory or own.gpus > other.gpus == 0
         needs_more |= shape.work_type in fleet.limited_types
-        lacks_leftovers = needs_more or own.gpus > other.gpus or (queue.is_single_job and shape.submitter in playing)
+        is_larger = own.gpus > other.gpus or (queue.kind.size >= 1 and shape.submitter in with_fractions)
+        lacks_leftovers = needs_more or is_larger or (queue.is_single_job and shape.submitter in playing)
         queue.is_confined = len(places.workers) < len(workers[shape.submitter, own.gpus > 0])
         queue.is_confined |= 0 < places.gpus < most_gpus[shape.submitter]
         queue.is_confined |= needs_more and not queue.key.source

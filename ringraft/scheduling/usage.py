@@ -148,10 +148,10 @@ class Ledger:
 
         Until one has ended, that is all of its run time, and at least an hour.
         """
-        usage = self.accounts[account]
-        ended = round(usage.started - self.holdings.held.get(account, 0), 6)
+        usage, held = self.accounts[account], self.holdings.held.get(account, 0)
+        ended = round(usage.started - held, 6)
         mean_ms = usage.held_ms / ended if ended > 0 else max(usage.held_ms, HOUR_MS)
-        return max(self._log_ms - usage.started_log_ms, round(mean_ms))
+        return max(self._log_ms - usage.started_log_ms if held else 0, round(mean_ms))
 
     def note_stop(self, taker: Account, victim: Account, lost_ms: float) -> None:
         """Count what a stop loses as the usage of the work that takes the place, and not as that of its victim."""

@@ -14,7 +14,7 @@ from ringraft.scheduling.queues import Kind, Kinds, Queue
 from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
 from ringraft.scheduling.shares import Shares
-from ringraft.scheduling.usage import CPU, GPU
+from ringraft.scheduling.usage import CPU, GPU, HOUR_MS
 from ringraft.state.commands import Claim
 from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION
@@ -104,13 +104,16 @@ class KeptRoom(NamedTuple):
     """Shorter work can use it meanwhile."""
 
 
-class NextTraining(NamedTuple):
-    """A loop's next training, if not every GPU of its self-play is enough for it (``affinity``)."""
+class LargeStage(NamedTuple):
+    """A loop's training or self-play that needs several GPUs, or ones that few workers have (``affinity``)."""
 
+    loop_id: str
     demand: Demand
     workers: Collection[str]
     trainer: str | None
-    """The worker that has its files."""
+    """For a training: the worker that has its files."""
+    waiting: Collection[Queue]
+    """The loop's queues."""
 
 
 class Fleet:
@@ -129,7 +132,7 @@ class Fleet:
         self.engine_queues: list[Queue] = []
         self.outdated: set[Kind] = set()
         """The engines whose loops now want another size. They end by themselves."""
-        self.next_trainings: list[NextTraining] = []
+        self.large_stages: list[LargeStage] = []
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
         self._workers: dict[str, Worker] = {}
 
@@ -388,7 +391,7 @@ class Worker:
 
     def is_kept_from(self, queue: Queue) -> bool:
         """Return whether the queue's first item would take the room of a loop's next stage, or of its engines."""
-        if self.would_crowd_engines(queue):
+        if self.would_crowd_engines(queue) or self.stage_barred_by(queue) is not None:
             return True
         if self.name not in self._fleet.kept:
             return False
@@ -398,18 +401,49 @@ class Worker:
         room, free = self.room_for_loop(loop_id, barred), self.room_for_loop(None, barred)
         return room.fits(kept) and free.fits(demand) and room.would_delay(demand, kept)
 
-    def count_barred_trainings(self, job: Demand) -> int:
-        """Return how many next trainings fit beside its jobs only without this one. Its own count twice."""
-        room = self.room_for_loop(None, Length.JOB)
-        fitting = (one for one in self._fleet.next_trainings if self.name in one.workers and room.fits(one.demand))
-        return sum(1 + (self.name == one.trainer) for one in fitting if room.would_delay(job, one.demand))
+    def stage_barred_by(self, job: Queue) -> LargeStage | None:
+        """Return a stage whose last room a long job would take here, while no job is in its way on another worker.
 
-    def has_model_of_training(self, occupant: Occupant, job: Demand) -> bool:
-        """Return whether a job in its place would get the GPU model that a training needs, although it has a choice."""
+        The loop could then stand still for days. Nothing idles for this, because its work uses the worker instead.
+        """
+        fleet, demand = self._fleet, job.kind.demand
+        if not (fleet.large_stages and job.is_single_job and demand.has_gpu):
+            return None
+        if fleet.shares.expected_item_ms(job) < HOUR_MS:
+            return None
+        for stage in (one for one in self._barred_stages(demand) if any(map(self.suits, one.waiting))):
+            rooms = (fleet[name]._room_beside_jobs() for name in stage.workers if name != self.name)
+            if not any(room.fits(stage.demand) for room in rooms):
+                others = map(fleet.__getitem__, fleet.kinds.capacity.places(self._tables, job.key.shape).workers)
+                roomy = (one for one in others if one._room_beside_jobs().fits(demand))
+                if any(not one._barred_stages(demand) and not one._is_held_against(job) for one in roomy):
+                    return stage
+        return None
+
+    def _is_held_against(self, queue: Queue) -> bool:
+        return any(hold.queue is not queue for hold in self.blocking_holds(queue))
+
+    def count_barred_stages(self, job: Demand) -> int:
+        """A training counts twice on its own trainer."""
+        return sum(1 + (self.name == one.trainer) for one in self._barred_stages(job))
+
+    def _barred_stages(self, job: Demand) -> list[LargeStage]:
+        """Return the stages that fit beside its jobs, but only without this one."""
+        room = self._room_beside_jobs()
+        fitting = (one for one in self._fleet.large_stages if self.name in one.workers and room.fits(one.demand))
+        return [one for one in fitting if room.would_delay(job, one.demand)]
+
+    def _room_beside_jobs(self) -> Room:
+        """The jobs that are about to start count too."""
+        room, occupants = self.future()
+        return room.without(one for one in occupants if one.length < Length.JOB)
+
+    def has_model_of_stage(self, occupant: Occupant, job: Demand) -> bool:
+        """Return whether a job in its place would get the GPU model that a stage needs, although it has a choice."""
         return any(
             may_take_rarer_gpu(job.requirements, one.demand.requirements, self.capabilities, COMMAND_VERSION)
             and not self.has_other_gpus(occupant.demand, one.demand)
-            for one in self._fleet.next_trainings
+            for one in self._fleet.large_stages
         )
 
     def has_other_gpus(self, one: Demand, other: Demand) -> bool:

@@ -973,3 +973,33 @@ def test_one_job_of_a_week_does_not_make_its_owners_later_jobs_look_long():
         ledger.holdings = Holdings({account: 1}, {account: 1})
         ledger.advance(end_ms)
     assert ledger.expected_item_ms(account) < 2 * MINUTE_MS
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("large", [{"training_gpus": 2}, {"play_gpus": 2}, {"training_model": "H100"}])
+def test_long_jobs_leave_a_loop_the_last_worker_that_its_stage_fits_on(large, seed):
+    jobs, loop = Jobs("alice", 9 * DAY_MS, from_ms=HOUR_MS), Loop("game", generation_ms=3 * HOUR_MS, **large)
+    machines = (H100, Machine(3)) if loop.training_model else (TWO, TWO)
+    starts = Run(World(machines, (jobs,), (loop,), 5 * HOUR_MS), seed).play().starts
+    assert sum(lease.work == jobs for lease in starts) >= 2
+    assert {"selfplay", "training"} <= {lease.work_type for lease in starts if lease.start_ms > 2 * HOUR_MS}
+
+
+@pytest.mark.parametrize("leaving", [ops.DrainNode("w2"), ops.NodeStatus("w2", 1, False)], ids=["drained", "down"])
+def test_jobs_get_their_share_of_the_workers_that_stay(leaving):
+    jobs = Jobs("alice", DAY_MS, from_ms=HOUR_MS + 2)
+    run = played([TWO, Machine(2, slots=2)], [jobs], ENGINES, hours=2, later_commands=((HOUR_MS + 1, leaving),))
+    assert count_starts(run, jobs) == 1
+
+
+def test_a_lowered_quota_stops_one_engine_of_each_loop():
+    loops = [ENGINES[0], replace(ENGINES[0], name="later", from_ms=10 * MINUTE_MS)]
+    stops = played([FOUR], [], loops, hours=2, later_commands=((HOUR_MS // 2, quota("", 2)),)).history.stops
+    assert sorted(stop.engine.work.name for stop in stops if stop.at_ms >= HOUR_MS // 2) == ["game", "later"]
+
+
+def test_a_large_engine_gets_its_share_beside_its_owners_small_one_and_jobs():
+    small = Loop("small", warm_up_ms=MINUTE_MS)
+    large, jobs = replace(small, name="large", play_gpus=2), Jobs("alice", 4 * MINUTE_MS, from_ms=5 * MINUTE_MS)
+    used_ms = played([TWO], [jobs], [small, large], hours=8, report_ms=2 * MINUTE_MS).history.gpu_ms
+    assert [used_ms[one] / (16 * HOUR_MS) for one in (small, large, jobs)] == pytest.approx([0.25, 0.25, 0.5], abs=0.05)

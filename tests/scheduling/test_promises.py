@@ -20,7 +20,7 @@ from chaos.sim.scheduling.worlds import (
     with_rounds,
 )
 from ringraft.scheduling import plan, reasons
-from ringraft.scheduling.capacity import Capacity
+from ringraft.scheduling.shares import Harm, Shares
 from ringraft.scheduling.usage import Ledger
 from ringraft.scheduling.workers import Worker
 
@@ -28,7 +28,7 @@ ENGINE = Loop("game", warm_up_ms=40 * MINUTE_MS)
 ONE, FOUR = Machine(1), Machine(4)
 REPORT_MS = 10 * MINUTE_MS
 COMBINED_SEEDS = [1, 20, 48, 50, 52, 60, 71, 75, 84, 114, 126, 168, 199, 205, 303, 304, 375, 376]
-COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218, 11005, 31033, 41012]
+COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218, 11005, 31033, 41012, 60008, 60064, 60065, 63045]
 
 
 def world(machines, jobs=(), loops=(), hours=4):
@@ -65,7 +65,7 @@ CASES = {
     ),
     Promise.STOPS: (
         world([Machine(4, slots=4), Machine(0, slots=1)], [Jobs("sweep", HOUR_MS, 0, from_ms=HOUR_MS)], [ENGINE]),
-        (Capacity, "displaced_gpus", lambda _, tables, shape, __: True),
+        (Shares, "harm_of_stop", lambda _, queue, victim, **__: None if queue.key.source else Harm.NONE),
     ),
     Promise.NO_IDLE_GPU: (BLOCKED, (Worker, "_may_pass", lambda *_: False)),
     Promise.PAYS: (
@@ -145,7 +145,7 @@ def test_the_promises_hold_where_features_meet(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [9079, 12011, 42011])
+@pytest.mark.parametrize("seed", [9079, 12011, 42011, 61014, 61019, 62003, 62054, 62057])
 def test_the_promises_hold_with_engines_of_other_sizes(seed):
     assert Checker(with_engine_sizes(draw_combined(seed), seed), seed).check() == {}
 
