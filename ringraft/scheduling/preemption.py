@@ -24,7 +24,7 @@ from ringraft.state.model import OPTIONAL_MATCHES
 from ringraft.state.queue.decide.reservations import has_checkpoint, is_preemptible
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.storage.indexes import sort_key
-from ringraft.state.records import SCHEDULER_SINCE, QueueKey, Reservation, source_of
+from ringraft.state.records import SCHEDULER_SINCE, Item, QueueKey, Reservation, source_of
 
 PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
@@ -336,6 +336,8 @@ class RoomSearch:
             saved_ms = occupant.age_ms if item.checkpoint is None else snapshot.wall_ms - item.checkpoint.wall_ms
             harm = Harm.DECIDED if is_decided else max(Harm)
             return Cost(harm, item.priority, lost_ms=occupant.size * max(1, min(occupant.age_ms, saved_ms)))
+        if not is_decided and self.would_be_preempted_by(item):
+            return None
         if is_decided and self.queue.kind.length is Length.ENGINE:
             # Stops for other work may since have taken the victim's surplus.
             assert self.reservation is not None
@@ -352,6 +354,14 @@ class RoomSearch:
         if backfill_since_ms is None and self._spares_own_engine(worker, occupant):
             return None
         return self._cost_of_engine(occupant, engine_harm)
+
+    def would_be_preempted_by(self, engine: Item) -> bool:
+        """Return whether the rest of a stopped engine's games would take the place back from the job."""
+        tables, margin = self._snapshot.tables, engine.priority - self.queue.priority
+        if engine.spec.minted is not None or not 0 < tables.limits.preempt_margin <= margin:
+            return False
+        job = tables.items.get(self.queue.first_id)
+        return job is not None and has_checkpoint(job) and may_restart(job)
 
     def _cost_of_engine(self, engine: Occupant, harm: Harm) -> Cost:
         return Cost(harm, lost_ms=engine.size * self._lost_ms(engine.token, engine.age_ms, engine.account))

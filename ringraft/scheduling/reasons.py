@@ -168,8 +168,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             name = _names(snapshot, [worker.name])
             return f"{name} keeps its room for the next stage of {loop_id}: wait, or pause that loop"
         if (urgent := search.preemptor_for(worker)) is not None:
-            name = urgent.first_name(snapshot.tables)
-            return f"{name} has a higher priority, and would preempt it at once: wait, or start another worker"
+            return _preempted_by(urgent.first_name(snapshot.tables))
         if worker in slow:
             return about_reservation(snapshot, slow[worker], f"{slow[worker].reservation.item}, whose turn it is")
         if worker.holds and worker.fits_now(queue.kind.demand) and not worker.can_start(queue):
@@ -386,6 +385,8 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
             elif taker == engine.account:
                 if queue.is_loop_step:
                     yield "it waits for its loop's running items, because stopping an engine would lose more"
+            elif engine.item is not None and RoomSearch(snapshot, queue).would_be_preempted_by(engine.item):
+                yield _preempted_by(engine.item.spec.work_id)
             elif shares.priority_over(queue, engine.account) < 0:
                 yield f"no engine is stopped for it: {_outranked_by(engine.account)}"
             elif shares.harm_of_stop(queue, engine.account) is not None:
@@ -498,6 +499,10 @@ def _name(account: Account) -> str:
     if len(account) == SUBMITTER:
         return account[-1] or OPERATOR
     return account[-1].removesuffix("/") or "the queue"
+
+
+def _preempted_by(name: str) -> str:
+    return f"{name} has a higher priority, and would preempt it at once: wait, or start another worker"
 
 
 def _outranked_by(source: Account) -> str:

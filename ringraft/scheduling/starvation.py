@@ -14,6 +14,7 @@ from typing import Final
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import FIRST_PATIENCE_MS, is_late
+from ringraft.scheduling.usage import GPU
 from ringraft.scheduling.workers import Fleet
 from ringraft.state.matching import Need, need_of
 from ringraft.state.records import ShapeKey
@@ -54,6 +55,8 @@ def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[Sh
         queue.is_confined |= 0 < places.gpus < most_gpus[shape.submitter]
         queue.is_confined |= needs_more and not queue.key.source
         queue.is_restricted |= queue.is_confined or (lacks_leftovers and is_late(queue, log_ms))
+        # Engines never end, so their owner gets no turn in which a larger item could reserve.
+        queue.is_restricted |= is_larger and fleet.shares.engines[GPU, shape.submitter] > 0
         queue.is_behind_own = not queue.key.source and _is_behind_own(fleet, queue, queues)
 
 

@@ -15,6 +15,7 @@ from ringraft.scheduling.usage import SUBMITTER, Holdings, Ledger
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.records import CampaignOrder, Reservation
+from ringraft.state.training import declaration
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.waiting.stuck import why_waits
 
@@ -1003,3 +1004,24 @@ def test_a_large_engine_gets_its_share_beside_its_owners_small_one_and_jobs():
     large, jobs = replace(small, name="large", play_gpus=2), Jobs("alice", 4 * MINUTE_MS, from_ms=5 * MINUTE_MS)
     used_ms = played([TWO], [jobs], [small, large], hours=8, report_ms=2 * MINUTE_MS).history.gpu_ms
     assert [used_ms[one] / (16 * HOUR_MS) for one in (small, large, jobs)] == pytest.approx([0.25, 0.25, 0.5], abs=0.05)
+
+
+def test_a_large_job_gets_its_turn_although_its_owners_engines_never_end():
+    jobs = [Jobs("alice", 10 * MINUTE_MS, from_ms=1), Jobs("admin", 10 * MINUTE_MS, 4, from_ms=HOUR_MS)]
+    history = played([FOUR], jobs, [Loop("game", warm_up_ms=MINUTE_MS)], hours=12, report_ms=2 * MINUTE_MS).history
+    assert next(lease.start_ms for lease in history.starts if lease.work == jobs[1]) < 1.5 * HOUR_MS
+    assert 0.45 < history.gpu_ms[jobs[0]] / sum(history.gpu_ms.values()) < 0.55
+
+
+def test_a_preempted_job_stops_no_engine_whose_item_would_preempt_it_again():
+    run = played([ONE], [long_job("alice", priority=10, has_checkpoints=True)], preempt_margin=20, hours=1)
+    leader, [old] = run.leader, run.history.starts
+    declared = declaration.encode(declaration.Declaration(is_continuous=True))
+    leader.do(ops.AddGame("game", bytes(32), ("random",), (), declared, is_continuous=True))
+    leader.do(ops.Add(NewItem("selfplay", b"\x80", "play", class_key="game_2p", requirements=requirements(1))))
+    leader.do(ops.Release(old.work_id, old.token))
+    leader.do(ops.Renew("w1", (ops.LeaseRef(old.work_id, old.token, has_exited=True),)))
+    leader.do(ops.Start(*leader.claim(ops.Claim("w1", None, 1, None, None))[0]))
+    leader.now_ms += 5 * MINUTE_MS
+    leader.keep_up()
+    assert leader.why(old.work_id).startswith("play has a higher priority, and would preempt it")
