@@ -167,7 +167,7 @@ class RoomSearch:
         lacking = gpus_of(self.queue.kind.demand.requirements) - gpu_count(worker.capabilities)
         for item in worker.items:
             assert item.grant is not None
-            if not snapshot.is_exiting(item):
+            if not snapshot.fleet.is_exiting(item):
                 kind, gpus = snapshot.kinds.of(item.spec.shape, source_of(item.spec)), gpus_of(item.held_requirements)
                 lacking += gpus
                 if kind.length is Length.ENGINE and (harm := self.harm_to(kind.account)) is not None:

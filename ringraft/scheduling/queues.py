@@ -15,7 +15,7 @@ from ringraft.scheduling.usage import CPU, GPU, Account
 from ringraft.state.matching import need_of
 from ringraft.state.queue.scheduling.policy import is_allowed, is_quarantined, share_of
 from ringraft.state.queue.storage.indexes import SEQ_BITS, priority_at, sort_key
-from ringraft.state.records import CAMPAIGN_SOURCE, CampaignRecord, Item, QueueKey, ShapeKey, source_of
+from ringraft.state.records import ACTIVE, CAMPAIGN_SOURCE, CampaignRecord, Item, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training import campaigns
 from ringraft.state.training.continuous import SELFPLAY, plays_continuously
@@ -55,6 +55,14 @@ def plays_in_rounds(tables: Tables, source: str) -> bool:
     """Return whether the source is a loop whose self-play pauses for its trainings."""
     loop = tables.loops.get(source)
     return loop is not None and (loop.order is None or loop.order.max_lag == 0 or loop.order.lead_games > 0)
+
+
+def is_paused(tables: Tables, source: str) -> bool:
+    """Return whether the source is an endless loop or a campaign whose engines stop at their next reports."""
+    if (loop := tables.loops.get(source)) is not None:
+        return loop.is_endless and loop.state != ACTIVE
+    campaign = tables.campaigns.get(source.removeprefix(CAMPAIGN_SOURCE))
+    return campaign is not None and campaign.state != ACTIVE
 
 
 def leases_over_quota(tables: Tables, submitter: str) -> int:

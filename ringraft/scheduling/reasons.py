@@ -299,7 +299,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         return f"{message}: {_about_revoked(revoked)}"
     if victims := snapshot.victims_of(reservation):
         names = listed(sorted({victim.spec.work_id for victim in victims}))
-        if all(snapshot.is_exiting(victim) for victim in victims):
+        if all(snapshot.fleet.is_exiting(victim) for victim in victims):
             return f"{message}: it waits for {names} to exit, which can take the stage's grace_s"
         if slow := _slow_victims(snapshot, hold):
             message += f": it takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
@@ -315,7 +315,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if not reservation.awaits:
         workers = [snapshot.fleet[name] for name in reservation.workers]
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
-        if exiting := sorted(item.spec.work_id for item in items if snapshot.is_exiting(item)):
+        if exiting := sorted(item.spec.work_id for item in items if snapshot.fleet.is_exiting(item)):
             return f"{message}: it waits for {listed(exiting)} to exit, which can take the stage's grace_s"
         is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
         if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
@@ -367,7 +367,8 @@ def _in_the_way(snapshot: Snapshot, queue: Queue, worker: Worker, awaits: int) -
         return []
     longest = [one for one in worker.running if one.length == awaits and one not in gone]
     with_gpu = [one for one in longest if one.demand.has_gpu and not worker.has_other_gpus(one.demand, demand)]
-    in_the_way = with_gpu if room.without(with_gpu).fits(demand) else longest
+    with_cpus = [one for one in longest if one.demand.has_cpus_or_memory]
+    in_the_way = next((some for some in (with_gpu, with_cpus) if room.without(some).fits(demand)), longest)
     return [one.item.spec.work_id for one in in_the_way if one.item is not None]
 
 

@@ -223,7 +223,8 @@ class Reserver:
             return after._replace(awaits=awaits)
 
         stops = {one.token for one in (*victims, *(for_leases or ()))}
-        stops |= {item.grant.token for item in snapshot.victims_of(before) if item.grant and snapshot.is_exiting(item)}
+        exiting = filter(snapshot.fleet.is_exiting, snapshot.victims_of(before))
+        stops |= {item.grant.token for item in exiting if item.grant}
         is_stopping = before.is_stopping and not set(workers).isdisjoint(before.workers)
         # Nothing is stopped while a free worker that the item needs may be gone.
         free = (one.worker for one in chosen if not one.stops and not (before.stops and one.worker.is_between_claims))

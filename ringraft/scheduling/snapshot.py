@@ -142,10 +142,13 @@ class Snapshot:
         return leases
 
     def _lost_places(self) -> Iterator[Kind]:
-        """Yield the GPU work on workers that are down, and the self-play on drained ones. It is about to end.
+        """Yield what is about to end: paused engines, GPU work on workers that are down, and games on drained ones.
 
-        If it counted as held, jobs would get their owners' share of a fleet that no longer exists.
+        If that counted as held, its owner would lose other places too.
         """
+        for kind, count in self._leases.items():
+            if kind.length is Length.ENGINE and kind.account[-1] in self.fleet.paused:
+                yield from [kind] * count
         for name in self.memory.capacity.leaving[:WORKERS_MAX]:
             is_down = not self.tables.nodes[name].is_up and name not in self.memory.contacts.unlisted
             for kind in (self.kinds.of(item.spec.shape, source_of(item.spec)) for item in self.fleet[name].items):
@@ -192,11 +195,6 @@ class Snapshot:
             ]
         return list(dict.fromkeys(names))
 
-    def is_exiting(self, engine: Item) -> bool:
-        """Return whether an item's engine has been told to stop."""
-        report = None if engine.grant is None else self.memory.contacts.engines.get(engine.grant.token)
-        return report is not None and bool(report.stops_for)
-
     def start(self, queue: Queue, workers: Iterable[Worker]) -> None:
         for worker in workers:
             worker.start(queue)
@@ -239,7 +237,7 @@ class Snapshot:
     def slow_victims_of(self, reservation: Reservation) -> list[Item]:
         """Return those of its stops whose engines hear of that only when their items have their games."""
         queued = (item for item in self.victims_of(reservation) if item.spec.campaign is None)
-        engines = (item for item in queued if is_continuous(self.tables, item) and not self.is_exiting(item))
+        engines = (item for item in queued if is_continuous(self.tables, item) and not self.fleet.is_exiting(item))
         return [item for item in engines if not self._asks_early(item)]
 
     def _asks_early(self, engine: Item) -> bool:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from ringraft.base.setup_wait import setup_wait_in
 from ringraft.scheduling import copies, setups, speeds
-from ringraft.scheduling.queues import Kind, Kinds, Queue
+from ringraft.scheduling.queues import Kind, Kinds, Queue, is_paused
 from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
 from ringraft.scheduling.shares import Shares
@@ -132,6 +132,7 @@ class Fleet:
         self.engine_queues: list[Queue] = []
         self.outdated: set[Kind] = set()
         """The engines whose loops now want another size. They end by themselves."""
+        self.paused = {source for _, source in tables.indexes.running if is_paused(tables, source)}
         self.large_stages: list[LargeStage] = []
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
         self._workers: dict[str, Worker] = {}
@@ -140,6 +141,13 @@ class Fleet:
         if name not in self._workers:
             self._workers[name] = Worker(self, name)
         return self._workers[name]
+
+    def is_exiting(self, engine: Item) -> bool:
+        """Return whether an item's engine has been told to stop, or will be because its loop or campaign is paused."""
+        report = None if engine.grant is None else self.contacts.engines.get(engine.grant.token)
+        if self.paused and source_of(engine.spec) in self.paused and is_continuous(self.tables, engine):
+            return True
+        return report is not None and bool(report.stops_for)
 
     def items_with(self, tokens: Collection[int], names: Iterable[str]) -> list[Item]:
         """Return the running items with these tokens: on the named workers, and the engines that have reported."""
@@ -230,7 +238,7 @@ class Worker:
             claimed_slots = self.open_claim.claim.max_items + len(starting)
             if claimed_slots > free_slots and self._node is not None and self._node.slots:
                 # A claim can overtake the report of an exit. Such a slot must not be given out without its GPU.
-                claimed_slots -= sum(one.demand.has_gpu or self.is_told_to_stop(one) for one in self.running)
+                claimed_slots -= sum(one.demand.has_gpu or self.is_exiting(one) for one in self.running)
             free_slots = max(free_slots, claimed_slots)
         load = tables.indexes.loads.get(name)
         room = Room(self.capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits)
@@ -299,9 +307,8 @@ class Worker:
             account = (GPU if demand.has_gpu else CPU,)
             yield Occupant(demand, next(iter(copy.shared_gpus), None), account, Length.SHORT, age_ms)
 
-    def is_told_to_stop(self, occupant: Occupant) -> bool:
-        report = self._fleet.contacts.engines.get(occupant.token)
-        return report is not None and bool(report.stops_for) and occupant.length is Length.ENGINE
+    def is_exiting(self, occupant: Occupant) -> bool:
+        return occupant.length is Length.ENGINE and occupant.item is not None and self._fleet.is_exiting(occupant.item)
 
     def future(self, own: Reservation | None = None, apart_from: Hold | None = None) -> tuple[Room, list[Occupant]]:
         """Return its room and its occupants once the earlier holds have made their stops, and have started."""
@@ -313,7 +320,7 @@ class Worker:
 
     def _find_future(self, holds: list[Hold], apart_from: Hold | None) -> tuple[Room, list[Occupant]]:
         stops = {token for hold in holds for token in hold.reservation.stops}
-        leaving = [one for one in self.running if one.token in stops or self.is_told_to_stop(one)]
+        leaving = [one for one in self.running if one.token in stops or self.is_exiting(one)]
         staying = [one for one in self.running if one not in leaving]
         room, arriving = self.room_after_uploads(leaving), []
         for hold in (hold for hold in holds if not hold.reservation.awaits and hold is not apart_from):

@@ -1025,3 +1025,15 @@ def test_a_preempted_job_stops_no_engine_whose_item_would_preempt_it_again():
     leader.now_ms += 5 * MINUTE_MS
     leader.keep_up()
     assert leader.why(old.work_id).startswith("play has a higher priority, and would preempt it")
+
+
+def test_jobs_take_the_gpus_of_a_paused_loop_and_stop_no_other():
+    loops = [ENGINES[0], replace(ENGINES[0], name="young", from_ms=50 * MINUTE_MS)]
+    jobs, pause = Jobs("alice", DAY_MS, from_ms=HOUR_MS + 2), (HOUR_MS + 1, ops.ControlLoop("loop-game", "pause"))
+    run = played([FOUR], [jobs], loops, hours=2, later_commands=(pause,))
+    assert count_starts(run, jobs) == 2 and {stop.engine.work.name for stop in run.history.stops} == {"game"}
+
+
+def test_the_reason_of_a_job_that_lacks_cpus_names_only_the_jobs_that_have_them():
+    run = played([FOUR], [long_job("alice"), long_job("carol", 0, cpus=12), job("bob", cpus=8)], hours=2)
+    assert [lease.owner for lease in run.history.starts if lease.work_id in why(run)] == ["carol"]
