@@ -376,8 +376,9 @@ class Shares:
         lost = max(queue.size, self._engine_sizes.get(victim, 0))
         excess = (held[own] + queue.size) / own_weight - (held[other] - lost) / other_weight
         if excess <= ROUNDING:
-            # It stays within its share. The stops for the places that it still holds need not be paid back first.
-            return self.held[own] * warm_up_ms * (1 / own_weight + 1 / other_weight) + ROUNDING
+            # It stays within its share. The stops for the places that anyone still holds need not be paid back first.
+            taken = sum(self.held[one] for one in self.weights if one[:-1] == other[:-1] and one != other)
+            return warm_up_ms * (self.held[own] / own_weight + taken / other_weight) + ROUNDING
         if self.held[own] - uncounted <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
             return ROUNDING
         shortfall = held[other] / other_weight - held[own] / own_weight

@@ -1037,3 +1037,11 @@ def test_jobs_take_the_gpus_of_a_paused_loop_and_stop_no_other():
 def test_the_reason_of_a_job_that_lacks_cpus_names_only_the_jobs_that_have_them():
     run = played([FOUR], [long_job("alice"), long_job("carol", 0, cpus=12), job("bob", cpus=8)], hours=2)
     assert [lease.owner for lease in run.history.starts if lease.work_id in why(run)] == ["carol"]
+
+
+@pytest.mark.parametrize("later_ms", [1, 4 * MINUTE_MS, 7 * MINUTE_MS])
+def test_the_stops_for_one_new_loop_do_not_shield_the_old_one_from_the_next(later_ms):
+    old = Loop("old", warm_up_ms=40 * MINUTE_MS)
+    loops = [replace(old, name=f"seed{number}", from_ms=HOUR_MS + 1 + bool(number) * later_ms) for number in range(3)]
+    starts = played([FOUR], [], [old, *loops], hours=1.4).history.starts
+    assert {lease.work for lease in starts if lease.end_ms >= 1.4 * HOUR_MS} == {old, *loops}
