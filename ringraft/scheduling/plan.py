@@ -30,8 +30,10 @@ from ringraft.scheduling.shares import rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import KIND, SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
+from ringraft.state.model import Purpose
 from ringraft.state.records import Reservation
 from ringraft.state.training.campaign_workers import is_gate_step_due
+from ringraft.state.training.loops import purpose_of
 
 SEARCHED_MAX: Final = 24
 """A pass that has made a reservation, and has looked at this many workers, leaves the rest to the next."""
@@ -305,7 +307,11 @@ class _Planner:
             return False
         assert self._claimer is not None and self._claimer.open_claim is not None
         work_types = self._claimer.open_claim.claim.work_types
-        return (work_types is None or "evaluation" in work_types) and is_gate_step_due(self._snapshot.tables)
+        if work_types is not None and "evaluation" not in work_types:
+            return False
+        if queue.kind.length is Length.ENGINE and Purpose.GATE in map(purpose_of, self._claimer.about_to_report()):
+            return True  # That match's result may ask for another round.
+        return is_gate_step_due(self._snapshot.tables)
 
     def _shortlist(self, queues: list[Queue]) -> list[Queue]:
         """Bound the work of a pass. Each submitter's first queues are kept."""

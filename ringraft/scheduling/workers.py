@@ -332,13 +332,21 @@ class Worker:
 
     def room_after_uploads(self, leaving: Iterable[Occupant] = ()) -> Room:
         """Items whose programs have just exited count against limits until their files are stored."""
-        room, fleet = self.room.without(leaving), self._fleet
-        for work_id in self._tables.indexes.leases.get(self.name, ()) if room.limits else ():
-            item = self._tables.items[work_id]
-            work_type = item.spec.new.work_type
-            if work_type in room.limits and fleet.contacts.has_just_exited(item.exited_token, fleet.log_ms):
+        room = self.room.without(leaving)
+        for item in self._just_exited() if room.limits else ():
+            if (work_type := item.spec.new.work_type) in room.limits:
                 room.limits[work_type] += 1
         return room
+
+    def about_to_report(self) -> list[Item]:
+        """Return the items whose programs have just exited. Any may have, if it claims for a slot that seems in use."""
+        slots, heard = 0 if self._node is None else self._node.slots, self.open_claim
+        is_claim_first = bool(slots) and heard is not None and heard.claim.max_items > slots - self.used_slots
+        return [*self._just_exited(), *(self.items if is_claim_first else ())]
+
+    def _just_exited(self) -> list[Item]:
+        leased = map(self._tables.items.__getitem__, self._tables.indexes.leases.get(self.name, ()))
+        return [item for item in leased if self._fleet.contacts.has_just_exited(item.exited_token, self._fleet.log_ms)]
 
     # -- its reservations --------------------------------------------------------------------------------------
 

@@ -1045,3 +1045,9 @@ def test_the_stops_for_one_new_loop_do_not_shield_the_old_one_from_the_next(late
     loops = [replace(old, name=f"seed{number}", from_ms=HOUR_MS + 1 + bool(number) * later_ms) for number in range(3)]
     starts = played([FOUR], [], [old, *loops], hours=1.4).history.starts
     assert {lease.work for lease in starts if lease.end_ms >= 1.4 * HOUR_MS} == {old, *loops}
+
+
+def test_no_engine_starts_while_a_gates_match_uploads_the_result_that_may_ask_for_another():
+    starts = played([ONE], [], [replace(ENGINES[0], generation_ms=HOUR_MS)], hours=2.5, upload_ms=10_000).history.starts
+    match, engine = starts[-2:]
+    assert match.work_type == "evaluation" and engine.start_ms - match.end_ms == 10_000

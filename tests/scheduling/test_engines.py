@@ -440,3 +440,14 @@ def test_a_loop_keeps_its_gpu_while_a_stage_without_one_has_the_cpus():
     fleet.done(ops.Add(match(requirements=msgpack.packb({"cpus": 6}))))
     assert fleet.report(engine) is None and fleet.claim_on("w") is not None
     assert fleet.claim_on("w") is None
+
+
+def test_a_claim_that_overtakes_the_result_of_a_gates_match_starts_no_engine():
+    fleet = Fleet(0)
+    fleet.join("w", slots=1)
+    fleet.add_run("a")
+    fleet.done(ops.Add(match()))
+    [lease] = fleet.start("w", "evaluation")
+    assert fleet.claim_on("w") is None
+    fleet.done(ops.Complete(*lease, b"\x80"))
+    assert "play" in fleet.claim_on("w")[0]
