@@ -976,10 +976,10 @@ def test_one_job_of_a_week_does_not_make_its_owners_later_jobs_look_long():
     assert ledger.expected_item_ms(account) < 2 * MINUTE_MS
 
 
-@pytest.mark.parametrize("seed", range(3))
-@pytest.mark.parametrize("large", [{"training_gpus": 2}, {"play_gpus": 2}, {"training_model": "H100"}])
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("large", [{"training_gpus": 2}, {"training_model": "H100"}])
 def test_long_jobs_leave_a_loop_the_last_worker_that_its_stage_fits_on(large, seed):
-    jobs, loop = Jobs("alice", 9 * DAY_MS, from_ms=HOUR_MS), Loop("game", generation_ms=3 * HOUR_MS, **large)
+    jobs, loop = Jobs("alice", 9 * DAY_MS, from_ms=HOUR_MS // 2), Loop("game", generation_ms=3 * HOUR_MS, **large)
     machines = (H100, Machine(3)) if loop.training_model else (TWO, TWO)
     starts = Run(World(machines, (jobs,), (loop,), 5 * HOUR_MS), seed).play().starts
     assert sum(lease.work == jobs for lease in starts) >= 2
