@@ -11,7 +11,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
-from ringraft.scheduling.queues import leases_over_quota
+from ringraft.scheduling.queues import is_paused, leases_over_quota
 from ringraft.scheduling.scheduler import Scheduler
 from ringraft.scheduling.shares import set_weight_of
 from ringraft.scheduling.usage import GPU
@@ -119,16 +119,18 @@ def _check_quota(tables: Tables, item: Item) -> None:
 def _is_in_excess(tables: Tables, item: Item, running: Iterable[Item], excess: int) -> bool:
     """Return whether an engine is one of so many that must go.
 
-    They are of the loops that have most for their weights, and there have the oldest items, which may be stopping.
+    They are of paused loops, and then of those that have most for their weights. Within a loop they have the oldest
+    items, which may be stopping.
     """
     assert item.grant is not None
     engines = {one.grant.token: one.spec for one in running if one.grant is not None and is_continuous(tables, one)}
     counts, order = Counter[tuple[str, str]](), []
     for token, spec in sorted(engines.items(), reverse=True):
         variant, source = f"{SELFPLAY}/{spec.shape.variant}", source_of(spec)
-        order.append((-counts[variant, source] / set_weight_of(tables, (GPU, spec.submitter, variant)), token))
+        held = counts[variant, source] / set_weight_of(tables, (GPU, spec.submitter, variant))
+        order.append((not is_paused(tables, source), -held, token))
         counts[variant, source] += 1
-    return any(token == item.grant.token for _, token in sorted(order)[: max(0, excess)])
+    return any(token == item.grant.token for *_, token in sorted(order)[: max(0, excess)])
 
 
 def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:

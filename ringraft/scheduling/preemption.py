@@ -77,6 +77,7 @@ class RoomSearch:
         self._has_turn, self._has_waited = has_turn, has_waited
         self._snapshot, self.queue, self.reservation = snapshot, queue, reservation
         self._harms: dict[Account, Harm | None] = {}
+        self._preferred: set[Occupant] = set()
 
     @property
     def may_stop_any(self) -> bool:
@@ -162,6 +163,8 @@ class RoomSearch:
     def least_cost(self, worker: Worker) -> Cost:
         """Return what the stops for a new reservation there would cost if it lacked only GPUs. That is quick."""
         if self._preempts_up_to >= 0 or any(reservation.stops for _, reservation in worker.holds):
+            return Cost()
+        if self._preferred and not self._preferred.isdisjoint(worker.running):
             return Cost()
         snapshot, prices = self._snapshot, []
         lacking = gpus_of(self.queue.kind.demand.requirements) - gpu_count(worker.capabilities)
@@ -342,7 +345,7 @@ class RoomSearch:
             # Stops for other work may since have taken the victim's surplus.
             assert self.reservation is not None
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
-        engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
+        engine_harm = Harm.DECIDED if is_decided or occupant in self._preferred else self.harm_to(occupant.account)
         is_backfill = backfill_since_ms is not None and self._started_log_ms(occupant) >= backfill_since_ms
         if is_backfill and self._competes(occupant):
             if self._is_larger_than(occupant) or (backfill_since_ms, worker.name) in snapshot.memory.backfilled:
@@ -435,6 +438,24 @@ class RoomSearch:
         search = RoomSearch(snapshot, self.queue, self.reservation)
         search._harms = dict.fromkeys(victims, Harm.BELOW_SHARE)
         return search
+
+    def spreading(self, openings: Sequence[Opening]) -> tuple[float, RoomSearch]:
+        """Return how much of these stops their loops would get back from others, and a search that avoids that."""
+        snapshot, shares = self._snapshot, self._snapshot.shares
+        search = RoomSearch(snapshot, self.queue, self.reservation, has_turn=self._has_turn)
+        search._harms = {account: self.harm_to(account) for account in self._playing_accounts()}
+        left, even = [stop for opening in openings for stop in opening.stops], []
+        while engine := next((one for one in left if not shares.would_get_engine_back(one.account)), None):
+            assert engine.item is not None
+            left.remove(engine)
+            search._preferred.add(engine)
+            even.append(snapshot.kinds.of(engine.item.spec.shape, source_of(engine.item.spec)))
+            shares.add(even[-1], -1)
+        for account in (account for account, harm in search._harms.items() if harm is not None):
+            search._harms[account] = Harm.UNEVEN if shares.would_get_engine_back(account) else Harm.NONE
+        for kind in even:
+            shares.add(kind, 1)
+        return sum(one.size for one in left), search
 
     def _would_spare_job_by(self, victim: Account) -> bool:
         """Return whether the item will stop one of the account's engines instead of a job, once it may preempt."""

@@ -9,7 +9,7 @@ from typing import Final
 from ringraft.scheduling.preemption import Opening, RoomSearch
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
-from ringraft.scheduling.shares import ROUNDING
+from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import SUBMITTER
 from ringraft.scheduling.workers import Worker
@@ -22,6 +22,8 @@ COMPARED_MAX: Final = 12
 """A review compares a waiting reservation with this many other workers. Later reviews go on with the next."""
 GANG_CHOICE: Final = 4
 """A gang first compares this many of the emptiest workers for each member. Later passes find better ones."""
+SPREADS_MAX: Final = 8
+"""The searches for a set of stops that leaves the loops more even."""
 RESERVATIONS_MAX: Final = 256
 CLAIM_MS_MAX: Final = 30_000
 """A reserved worker that has room must claim within this time. For a gang it is the item's ``gang.timeout_s``."""
@@ -169,6 +171,28 @@ class Reserver:
         openings = [one for one in self._ready_openings(sparing) if one.cost.priority < 0]
         return openings if len(openings) == len(chosen) else chosen
 
+    def _spread_over_loops(self, search: RoomSearch, chosen: Sequence[Opening]) -> Sequence[Opening]:
+        """Each stop has been priced alone. If too many are of one loop, that would stop another's engines in turn."""
+        if sum(len(one.stops) for one in chosen) < 2 or any(
+            one.cost.harm == Harm.DECIDED for one in chosen if one.stops
+        ):
+            return chosen
+        if search.queue.is_loop_step or search.lacking_leases or not _only_stop_engines(chosen):
+            return chosen
+        excess, spreading = search.spreading(chosen)
+        for _ in range(SPREADS_MAX if excess else 0):
+            if search.reservation is None:
+                others = self._ready_openings(spreading)
+            else:
+                others = [opening for one in chosen if (opening := spreading.on(one.worker))]
+            if len(others) < len(chosen) or not _only_stop_engines(others) or _takes_more(others, chosen):
+                break
+            remaining, spreading = search.spreading(others)
+            if remaining == 0 or remaining >= excess:
+                return chosen if remaining else others
+            chosen, excess = others, remaining
+        return chosen
+
     def _has_reserved_enough(self, search: RoomSearch, chosen: Sequence[Opening]) -> bool:
         """A queue's further workers idle for as long as their jobs last, so they stay within the quota and the share.
 
@@ -202,7 +226,7 @@ class Reserver:
         log_ms, chosen = snapshot.log_ms, openings[: queue.members]
         if len(chosen) < queue.members or len(snapshot.holds) >= RESERVATIONS_MAX:
             return None
-        chosen = self._with_engines_for_jobs(search, chosen)
+        chosen = self._spread_over_loops(search, self._with_engines_for_jobs(search, chosen))
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
         victims = [one for opening in chosen for one in opening.stops]
         if (for_leases := search.lease_stops(victims)) is None:
@@ -243,6 +267,16 @@ def _by_cost(opening: Opening) -> tuple[object, ...]:
         opening.cost,
         opening.worker.open_claim is None and not opening.stops,
     )
+
+
+def _only_stop_engines(openings: Sequence[Opening]) -> bool:
+    return all(not one.awaits and one.cost.priority < 0 for one in openings)
+
+
+def _takes_more(openings: Sequence[Opening], than: Sequence[Opening]) -> bool:
+    """Return whether they stop engines on more GPUs, or leave room for fewer of the loops' stages."""
+    own, other = (sum(stop.size for one in some for stop in one.stops) for some in (openings, than))
+    return own > other + ROUNDING or sum(one.cost.barred for one in openings) > sum(one.cost.barred for one in than)
 
 
 def _is_silent(worker: Worker, queue: Queue) -> bool:

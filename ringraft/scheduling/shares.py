@@ -325,13 +325,15 @@ class Shares:
             self.weights[other] * sum(self.held[one] for one in siblings) / sum(self.weights[one] for one in siblings)
         )
         keeps_share = self.held[other] - max(queue.kind.size, self._engine_sizes.get(victim, 0)) >= share - ROUNDING
-        if any(self._has_richer_sibling(level) for level in levels_of(victim) if len(level) > len(other)):
+        if self.would_get_engine_back(victim, len(other) + 1):
             return Harm.UNEVEN if keeps_share else Harm.BELOW_SHARE_AND_UNEVEN
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
 
-    def _has_richer_sibling(self, account: Account) -> bool:
-        """Return whether the account would get another engine from a sibling: by its priority, or by its share."""
+    def would_get_engine_back(self, victim: Account, from_level: int = SUBMITTER) -> bool:
+        """Return whether a stop would make a sibling give it another engine: by its priority, or by its share."""
+        return any(self._has_richer_sibling(level) for level in levels_of(victim) if len(level) >= from_level)
 
+    def _has_richer_sibling(self, account: Account) -> bool:
         def claim(one: Account) -> tuple[int, float]:
             return self._play_priority(one, 0) if len(one) == SOURCE else 0, -round(self.standing(one)[0], 6)
 

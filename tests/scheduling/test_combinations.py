@@ -1051,3 +1051,20 @@ def test_no_engine_starts_while_a_gates_match_uploads_the_result_that_may_ask_fo
     starts = played([ONE], [], [replace(ENGINES[0], generation_ms=HOUR_MS)], hours=2.5, upload_ms=10_000).history.starts
     match, engine = starts[-2:]
     assert match.work_type == "evaluation" and engine.start_ms - match.end_ms == 10_000
+
+
+@pytest.mark.parametrize(
+    ("machines", "members", "play_gpus"), [([FOUR], 1, 1), ([FOUR], 1, 0.5), ([TWO] * 2, 2, 1), ([ONE] * 4, 2, 1)]
+)
+def test_the_stops_for_one_item_are_spread_over_the_loops(machines, members, play_gpus):
+    loops = [Loop("quick", warm_up_ms=5 * MINUTE_MS, play_gpus=play_gpus), *ENGINES]
+    run = played(machines, [long_job("alice", 2 // members, members=members, from_ms=HOUR_MS)], loops, hours=2)
+    assert sum(stop.engine.gpus for stop in run.history.stops) == 2
+    assert {stop.engine.work for stop in run.history.stops} == set(loops)
+
+
+def test_a_paused_loop_gives_up_the_leases_beyond_a_quota():
+    later = [(HOUR_MS + 1, op) for op in (quota("", 2), ops.ControlLoop("loop-game", "pause"))]
+    loops = [*ENGINES, replace(ENGINES[0], name="other")]
+    run = played([FOUR], [], loops, hours=2, later_commands=later, exit_ms=10 * MINUTE_MS)
+    assert [stop.engine.work.name for stop in run.history.stops] == ["game", "game"]

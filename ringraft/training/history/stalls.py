@@ -140,7 +140,7 @@ def _too_many_games(tables: Tables, loop: LoopRecord, since_ms: int, wall_ms: in
         if played.origin.work_id and played.origin.work_id.startswith(prefix):
             games += played.games
         if games > STALL_FACTOR * usual:
-            return f"in over {STALL_FACTOR * usual:,} games, while a generation takes {usual:,}"
+            return f"in over {STALL_FACTOR * usual:,} games, while a generation takes up to {usual:,}"
     return None
 
 
