@@ -292,7 +292,9 @@ def _open(plan: _Plan, work: Waiting | None, wanted: float) -> tuple[float, Grow
     if plan.obstacle is not None:
         return 0, None
     if work is not None and work.gang_size and wanted > plan.room:
-        return 0, _unfit(work, "gang")
+        wanted -= work.spared(plan.pool.start_within_s)
+        if not 0 < wanted <= plan.room:
+            return 0, _unfit(work, "gang")
     plan.growth.needs_offers = True
     if plan.market.offers is None:
         # No other pool rents for this work until it is known whether this one can.

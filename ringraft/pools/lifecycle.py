@@ -23,7 +23,7 @@ from ringraft.pools.losses import explain_loss
 from ringraft.pools.providers.base import Blame, Cause, Machine, MachineOffer, Phase, ProviderError
 from ringraft.pools.replacing import poorest
 from ringraft.pools.status import is_outdated
-from ringraft.pools.waiting import Activity
+from ringraft.pools.waiting import GANG_MS, Activity
 from ringraft.state.cluster.decide.enrolment import token_of
 from ringraft.state.commands import AdoptMachine, Cancel, ControlPool, ExplainLoss, MoveMachine, NoteMachine, Release
 from ringraft.state.matching import mismatch
@@ -62,8 +62,6 @@ CAUSE_MS: Final = 30_000
 """A new machine that lacks a GPU is kept at most this long, for the heartbeat that says why."""
 KEPT_MS_MIN: Final = 10_000
 """A new machine is kept at least this long for its first item, however short ``idle_s`` is."""
-GANG_MS: Final = 600_000
-"""Idle machines wait this long for a gang, which may be backing off, after the pool has last rented for it."""
 PROOF_MS: Final = 600_000
 """A machine has proved that it works when it completes an item, or is busy this long after it joined."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Container, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from heapq import nsmallest
 from itertools import islice
 from typing import Final
@@ -23,6 +23,7 @@ from ringraft.state.queue.scheduling.policy import (
 from ringraft.state.records import CampaignRecord, ConfigKey, NodeRecord, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import productive_campaigns, shape_of, units_wanted
+from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.games import requirements_of, state_holder
 
 KINDS_MAX: Final = 64
@@ -31,6 +32,8 @@ CLAIM_MS: Final = 3000
 """Work that has waited this long was not just about to be claimed."""
 IGNORED_MS: Final = 20_000
 """A worker that stays idle for this long beside work that it could take does not count."""
+GANG_MS: Final = 600_000
+"""Idle machines wait this long for a gang, which may be backing off, after the pool has last rented for it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +54,8 @@ class Waiting:
     """The busy and the idle workers that can run it, each counted up to the number that one item needs."""
     slots_max: float = math.inf
     """The further slots that its submitter's quota lets it fill."""
+    soon_free: int = 0
+    """For a gang: the busy workers that should have room before new machines give up waiting for them."""
 
     @property
     def gang_size(self) -> int:
@@ -68,6 +73,10 @@ class Waiting:
     def missing(self, wait_s: float) -> float:
         """The further slots with which all of it would start within ``wait_s``. For a gang, further workers."""
         return min(self._lacking(wait_s), self.slots_max)
+
+    def spared(self, wait_s: float) -> int:
+        """How many of a gang's missing workers would only replace those that are soon free."""
+        return self.soon_free if self.waited_ms >= wait_s * 1000 else 0
 
     def _lacking(self, wait_s: float) -> float:
         size, is_late = max(1, self.gang_size), self.waited_ms >= wait_s * 1000
@@ -165,8 +174,9 @@ def survey(
         requirements = requirements_of(tables, shape)
         # Each shape may have all free leases, because an older one may be work that no pool can rent for.
         if slots_max := within_quota(tables, shape, math.inf):
-            waited_ms = wall_ms - since_ms
-            waiting.append(Waiting(shape, requirements, count, waited_ms, run_s, running[kind], busy, free, slots_max))
+            work = Waiting(shape, requirements, count, wall_ms - since_ms, run_s, running[kind], len(busy), free)
+            soon_free = sum(_is_soon_free(tables, runs, name) for name in busy if shape.gang_size)
+            waiting.append(replace(work, slots_max=slots_max, soon_free=soon_free))
     return waiting
 
 
@@ -185,23 +195,34 @@ def _in_slots(tables: Tables) -> tuple[Counter[ConfigKey], dict[ConfigKey, float
 
 def _able(
     tables: Tables, shape: ShapeKey, workers: list[NodeRecord], activity: Activity, since_ms: int, wall_ms: int
-) -> tuple[int, int]:
-    size, busy, free = max(1, shape.gang_size), 0, 0
+) -> tuple[list[str], int]:
+    size, busy, free = max(1, shape.gang_size), list[str](), 0
     if size == 1 and unsatisfiable_because(tables, shape) is not None:
-        return 0, 0
+        return [], 0
     reserved = {name for one in tables.logged_reservations if one.queue.shape != shape for name in one.workers}
     for node in workers:
         name = node.node_id.lower()
         is_busy = name in reserved or (tables.is_busy(name) and not (size > 1 and _has_room(tables, shape, node)))
-        if (busy if is_busy else free) >= size or limit_of(tables, name, shape.work_type) == 0:
+        if (len(busy) if is_busy else free) >= size or limit_of(tables, name, shape.work_type) == 0:
             continue
         if worker_refused_because(tables, shape, node) is not None:
             continue
         idle_ms = wall_ms - max(since_ms, activity.busy_ms.get(name, 0), node.changed_wall_ms)
-        busy += is_busy
+        if is_busy:
+            busy.append(name)
         # A pool's idle machine always counts: another one like it would be no better.
         free += not is_busy and (idle_ms < IGNORED_MS or name in tables.machines or size > 1)
     return busy, free
+
+
+def _is_soon_free(tables: Tables, runs: RunTimes, name: str) -> bool:
+    """Whether a worker runs only engines, which can be stopped, and items that should end within ``GANG_MS``."""
+    for item in map(tables.items.__getitem__, tables.indexes.leases.get(name, ())):
+        if item.grant is not None and not is_continuous(tables, item):
+            ran_ms = tables.log_ms - (item.grant.started_log_ms or tables.log_ms)
+            if max(ran_ms, 1000 * (runs.measured_s(item.spec.shape.type_and_variant) or 0)) >= GANG_MS:
+                return False
+    return True
 
 
 def _has_room(tables: Tables, shape: ShapeKey, node: NodeRecord) -> bool:

@@ -169,6 +169,20 @@ async def test_a_gang_gets_all_its_machines_and_the_first_waits_for_the_last(wor
     assert len(world.market.requests) == 4
 
 
+@pytest.mark.parametrize(("ran_s", "rented"), [(5, 2), (700, 0)])
+@simulated
+async def test_a_small_pool_completes_a_late_gang_with_a_worker_that_is_soon_free(world, ran_s, rented):
+    world.register("own")
+    world.workers["own"], world.run_s = None, 10_000
+    world.add()
+    await world.after(ran_s)
+    world.add(1, {"gang_size": 3, "gang_timeout_ms": 60_000})
+    await world.after(20)
+    world.add_pool(machines_max=2, start_within_s=10)
+    await world.after(60)
+    assert len(world.machines()) == rented
+
+
 @simulated
 async def test_a_machine_whose_gang_cannot_be_completed_counts_as_a_failure(world):
     world.market.stock = [MachineOffer("only", "RTX 4090", 1, 0.3, "h0")]
