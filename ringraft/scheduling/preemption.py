@@ -246,7 +246,7 @@ class RoomSearch:
         starting = (one for one in occupants if one.length is Length.ENGINE and one.item is None)
         ending = [one for one in starting if is_held or self.harm_to(one.account) is not None]
         ending += (one for one in occupants if one.length > Length.ENGINE)
-        ending = [one for one in ending if one not in costs and self._competes(one)]
+        ending = [one for one in ending if one not in costs and self.competes(one)]
         for occupant in sorted(ending, key=lambda one: (one.length, one.age_ms)):
             cleared.remove(occupant)
             if cleared.fits(demand):
@@ -323,7 +323,7 @@ class RoomSearch:
 
     # -- what a stop costs -------------------------------------------------------------------------------------
 
-    def _competes(self, occupant: Occupant) -> bool:
+    def competes(self, occupant: Occupant) -> bool:
         """Work that has room beside the GPUs' work does not take that work's place."""
         return not (self.queue.kind.account[0] == CPU and occupant.demand.has_gpu)
 
@@ -347,7 +347,7 @@ class RoomSearch:
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
         engine_harm = Harm.DECIDED if is_decided or occupant in self._preferred else self.harm_to(occupant.account)
         is_backfill = backfill_since_ms is not None and self._started_log_ms(occupant) >= backfill_since_ms
-        if is_backfill and self._competes(occupant):
+        if is_backfill and self.competes(occupant):
             if self._is_larger_than(occupant) or (backfill_since_ms, worker.name) in snapshot.memory.backfilled:
                 return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if engine_harm is None:

@@ -148,6 +148,8 @@ class Queue:
     """Whether its submitter's other work gets room that it cannot use. Known for engines, and after a short wait."""
     is_behind_own: bool = False
     """Whether an earlier item of its account waits for the same GPUs. Known after a short wait."""
+    cpu_rival: Account | None = None
+    """For a CPU job that counts as GPU work: other CPU work for the same workers, which has had less."""
     only_worker: str | None = None
     """The worker that it waits for (``affinity``)."""
     served: int = 0

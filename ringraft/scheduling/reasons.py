@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain, islice
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
-from ringraft.scheduling.queues import Queue, is_loop
+from ringraft.scheduling.queues import Kind, Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX
-from ringraft.scheduling.room import Length
-from ringraft.scheduling.shares import account_beside, rivals_of
+from ringraft.scheduling.room import Length, Room
+from ringraft.scheduling.shares import Shares, account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
@@ -23,6 +24,7 @@ from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
 
 ABOUT_TO_PREEMPT = f"it preempts less urgent work once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
+ENDINGS_MAX = 4
 WEIGHT_COMMANDS = {SUBMITTER: "ringraft work shares", KIND: "ringraft work weights"}
 
 
@@ -58,7 +60,9 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     is_full = bool(suitable) and all(worker.room.slots <= 0 for worker in suitable)
     has_stops = any(hold.reservation.stops for hold in _holds_of(queue, snapshot.holds))
     next_lease = ABOUT_TO_PREEMPT if is_preempting else _next_lease(snapshot, queue)
-    return Standing(rejections, why, ahead, next_lease, is_full, is_preempting or has_stops)
+    others = (one for one in snapshot.queues.values() if one.kind.account != queue.kind.account)
+    is_contested = is_full and any(worker.suits(one) for one in islice(others, QUEUES_MAX) for worker in suitable)
+    return Standing(rejections, why, ahead, next_lease, is_full, is_preempting or has_stops, is_contested)
 
 
 def _is_being_granted(snapshot: Snapshot, queue: Queue, item: Item) -> bool:
@@ -224,20 +228,24 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
             own, rival = rivals_of(*accounts)
             if other.is_loop_step and snapshot.memory.ledger.lead_over(own, rival) <= 0:
                 continue  # That step only takes the place of its own self-play, so no weight would help.
-            until = ""
+            until = " for now"
             if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
                 until = f" until the engines are owed a long turn, or are still behind in {_span(wait_ms)}"
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
-    # Who goes first can change with each item that ends. That matters for a rival whose items are in the way.
+    # Who goes first can change with each item that ends.
     in_the_way = {one.account for worker in workers for one in worker.running if one.length is not Length.ENGINE}
-    for other in _rival_queues(snapshot, queue):
-        if other.kind.account in in_the_way and (accounts := _accounts_of(queue, other)) and accounts[0] != accounts[1]:
+    for other in sorted(_rival_queues(snapshot, queue), key=lambda one: one.kind.account not in in_the_way):
+        is_contested = other.kind.account in in_the_way
+        is_contested |= queue.kind.account in in_the_way and snapshot.shares.turn_wait_ms(other) <= 0
+        if is_contested and (accounts := _accounts_of(queue, other)) and accounts[0] != accounts[1]:
             if not snapshot.shares.priority_over(queue, other.kind.account):
                 own, rival = rivals_of(*accounts)
                 comparison = _compare(snapshot, own, rival)
                 return f"{message}, and it takes turns with {_name(rival)} as items end: {comparison}"
     if awaited:
         return f"{message}: wait for that to end, cancel it, or start another worker"
+    if not in_the_way and all(worker.running for worker in workers):
+        return f"{message} beside the engines, which it may not stop now: wait, or start another worker"
     if queue.kind.account[0] == CPU and any(account[0] == GPU for account in in_the_way):
         return f"{message}: work with GPUs goes first there, so wait for room beside that, or start another worker"
     return f"{message}: wait for running work to end, or start another worker"
@@ -326,10 +334,25 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited := awaited_ids(snapshot, hold):
         names = _how_many(snapshot, hold, awaited) + listed(awaited)
+        if (rival := _rival_that_passes(snapshot, hold)) is not None:
+            comparison = _compare(snapshot, *rivals_of(queue.kind.account, rival.kind.account))
+            return f"{message} for the end of {names}, but work that is below its share can go first: {comparison}"
         return f"{message} for the end of {names}: cancel that, or start another worker"
     if snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _rival_that_passes(snapshot: Snapshot, hold: Hold) -> Queue | None:
+    """A reservation for one GPU does not hold against work below its share, if its owner's jobs hold theirs."""
+    job, worker = hold.queue, snapshot.fleet[hold.reservation.workers[0]]
+    rivals = list(filter(worker.suits, _rival_queues(snapshot, job))) if job.kind.footprint == 1 else []
+
+    def poorer(_: Room | None) -> set[Queue]:
+        return {one for one in rivals if snapshot.shares.would_overdraw(job, one, is_reserved=True)}
+
+    choices = _at_next_room(snapshot, job, poorer) if rivals else []
+    return next((one for one in rivals if any(one in passing for passing in choices)), None)
 
 
 def _about_revoked(work_ids: Iterable[str]) -> str:
@@ -365,7 +388,7 @@ def _in_the_way(snapshot: Snapshot, queue: Queue, worker: Worker, awaits: int) -
     demand, room = queue.kind.demand, worker.room.without(gone)
     if room.fits(demand) and (queue.members > 1 or queue.lacks_leases or worker.room.fits(demand)):
         return []
-    longest = [one for one in worker.running if one.length == awaits and one not in gone]
+    longest = [one for one in worker.running if one.length == awaits and one not in gone and search.competes(one)]
     with_gpu = [one for one in longest if one.demand.has_gpu and not worker.has_other_gpus(one.demand, demand)]
     with_cpus = [one for one in longest if one.demand.has_cpus_or_memory]
     in_the_way = next((some for some in (with_gpu, with_cpus) if room.without(some).fits(demand)), longest)
@@ -383,6 +406,9 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                 lacks_slot = worker.room.has_resources(queue.kind.demand)
                 advice = "raise worker.slots" if lacks_slot else "ask for fewer CPUs or less memory,"
                 yield f"it needs no GPU, so it waits for room that no engine needs: {advice} or add a worker"
+            elif queue.cpu_rival is not None:
+                own, rival = rivals_of(queue.kind.charged[-1].account, queue.cpu_rival)
+                yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
             elif taker == engine.account:
                 if queue.is_loop_step:
                     yield "it waits for its loop's running items, because stopping an engine would lose more"
@@ -402,7 +428,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                 else:
                     span = _span(excess_ms / rate)
                     yield (
-                        f"it is the turn of {_name(rival)} for {span}, and then an engine is stopped: "
+                        f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped: "
                         f"{_name(own)} has had its share, counting any games that were lost for it{_advice(own)}"
                     )
 
@@ -413,9 +439,11 @@ def _span(time_ms: float) -> str:
 
 
 def _earlier_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
-    """Yield the queues that would get a worker before this one."""
-    if not _holds_of(queue, snapshot.holds):
-        yield from (other for other in _rival_queues(snapshot, queue) if _goes_before(snapshot, other, queue))
+    """Yield the queues that would get a worker before this one, whichever running item ended now."""
+    if _holds_of(queue, snapshot.holds) or not (rivals := list(_rival_queues(snapshot, queue))):
+        return
+    choices = _at_next_room(snapshot, queue, partial(_going_before, snapshot.shares, queue, rivals))
+    yield from (other for other in rivals if all(other in earlier for earlier in choices))
 
 
 def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
@@ -441,21 +469,36 @@ def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
     return worker.room.slots <= 0 or not worker.has_other_gpus(queue.kind.demand, other.kind.demand)
 
 
-def _goes_before(snapshot: Snapshot, other: Queue, queue: Queue) -> bool:
-    """The choice is made when an item has ended: one of the queue's own if any runs, or else one of the other's."""
-    shares = snapshot.shares
-    running = [one for one in (queue, other) if shares.is_running(one)]
-    ending = [one for one in running[:1] if one.kind.length is not Length.ENGINE]
-    for one in ending:
-        shares.add(one.kind, -one.members)
-    fitting = [one for one in (queue, other) if any(one.size <= ended.size for ended in ending)]
-    first = shares.first([queue, other], fitting)
-    second = queue if first is other else other
-    if (second in fitting or second.key.source) and shares.would_overdraw(first, second):
-        first = second
-    for one in ending:
-        shares.add(one.kind, one.members)
-    return first is other
+def _at_next_room(snapshot: Snapshot, queue: Queue, choose: Callable[[Room | None], set[Queue]]) -> list[set[Queue]]:
+    """Return a choice for each kind of running work whose end would make room for the queue, as if one had ended."""
+    workers, demand = snapshot.workers_for(queue), queue.kind.demand
+    choices: dict[Kind, set[Queue]] = {}
+    for worker in () if any(worker.room.fits(demand) for worker in workers) else workers:
+        for one in worker.running:
+            if one.item is None or one.length is Length.ENGINE or len(choices) >= ENDINGS_MAX:
+                continue
+            spec = one.item.spec
+            kind, leases = snapshot.kinds.of(spec.shape, source_of(spec)), spec.shape.gang_size or 1
+            if kind not in choices and (room := worker.room.without([one])).fits(demand):
+                snapshot.shares.add(kind, -leases)
+                choices[kind] = choose(room)
+                snapshot.shares.add(kind, leases)
+    return list(choices.values()) or [choose(None)]
+
+
+def _going_before(shares: Shares, queue: Queue, rivals: list[Queue], room: Room | None) -> set[Queue]:
+    """Return the rivals that would get this room before the queue."""
+    fitting = [one for one in (queue, *rivals) if room is not None and room.fits(one.kind.demand)]
+
+    def yields(job: Queue, rival: Queue) -> bool:
+        return (rival in fitting or bool(rival.key.source)) and shares.would_overdraw(job, rival)
+
+    waiting, earlier = [queue, *rivals], {rival for rival in rivals if yields(queue, rival)}
+    while (first := shares.first(waiting, fitting)) is not queue:
+        waiting.remove(first)
+        if not yields(first, queue):
+            earlier.add(first)
+    return earlier
 
 
 def why_loop_waits(snapshot: Snapshot, loop_id: str) -> str | None:

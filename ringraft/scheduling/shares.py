@@ -297,7 +297,7 @@ class Shares:
         """Return what it does to stop an engine of ``victim`` for the queue's first item; None if that is unfair."""
         taker = account_beside(queue.kind.account, victim)
         waited_ms = self._log_ms - queue.since_log_ms
-        if queue.is_throttled or self.runs_beside_gpus(queue):
+        if queue.is_throttled or queue.cpu_rival or self.runs_beside_gpus(queue):
             return None
         if queue.kind.account[0] == CPU and victim[0] == GPU:
             return Harm.NONE if taker == victim and queue.is_loop_step and waited_ms > PATIENCE_MS else None

@@ -14,8 +14,8 @@ from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
 from ringraft.scheduling.quotas import Quotas
 from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length, gpu_count, gpus_of
-from ringraft.scheduling.shares import ROUNDING, Shares
-from ringraft.scheduling.starvation import mark_restricted
+from ringraft.scheduling.shares import ROUNDING, Shares, is_late, rivals_of
+from ringraft.scheduling.starvation import SIBLINGS_MAX, mark_restricted
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
 from ringraft.state.matching import need_of
@@ -110,6 +110,7 @@ class Snapshot:
         mark_restricted(self.fleet, self.queues.values(), shapes)
         for queue in self.queues.values():
             self.shares.note_waiting(queue)
+            queue.cpu_rival = self._find_cpu_rival(queue)
             if queue.kind.length is Length.ENGINE and queue.kind.demand.has_gpu and not queue.lacks_leases:
                 self.fleet.engine_queues.append(queue)
         self._ready = {queue: queue.count for queue in self.queues.values()}
@@ -155,6 +156,18 @@ class Snapshot:
                 is_ending = kind.length <= Length.SHORT and is_drained(self.tables, name)
                 if kind.demand.has_gpu and (is_down or is_ending):
                     yield kind
+
+    def _find_cpu_rival(self, job: Queue) -> Account | None:
+        if job.kind.as_cpu_work is None or is_late(job, self.log_ms):
+            return None
+        own, capacity = job.kind.as_cpu_work.account, self.memory.capacity
+        workers = set(capacity.places(self.tables, job.key.shape).workers)
+        for other in islice((one for one in self.queues.values() if one.kind.account[0] == CPU), SIBLINGS_MAX):
+            if other.kind.account != own and other.count > 0 and not (other.lacks_leases or other.is_throttled):
+                is_behind = self.memory.ledger.lead_over(*rivals_of(own, other.kind.account)) > 0
+                if is_behind and not workers.isdisjoint(capacity.places(self.tables, other.key.shape).workers):
+                    return other.kind.account
+        return None
 
     def _find_outdated(self) -> set[Kind]:
         wanted = {

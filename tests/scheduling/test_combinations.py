@@ -1068,3 +1068,28 @@ def test_a_paused_loop_gives_up_the_leases_beyond_a_quota():
     loops = [*ENGINES, replace(ENGINES[0], name="other")]
     run = played([FOUR], [], loops, hours=2, later_commands=later, exit_ms=10 * MINUTE_MS)
     assert [stop.engine.work.name for stop in run.history.stops] == ["game", "game"]
+
+
+def test_a_job_is_not_told_to_cancel_its_owners_job_if_a_rival_would_get_the_gpu():
+    run = played([ONE], [Jobs("alice", HOUR_MS, count=3), Jobs("bob", DAY_MS, count=3, from_ms=1)], hours=0.5)
+    assert "bob goes first for now" in run.leader.why(next(iter(run.waiting)))
+
+
+@pytest.mark.parametrize("gpus", [2, 4, 5])
+def test_a_job_does_not_get_the_next_gpu_if_a_rival_was_said_to_go_first(gpus):
+    class AskingRun(Run):
+        def _exit(self, lease):
+            first = {jobs: work_id for work_id, jobs in reversed(self.waiting.items())}
+            said.update((one, self.now_ms) for one in first.values() if "submitters first" in self.leader.why(one))
+            super()._exit(lease)
+
+    said, jobs = set(), [Jobs(owner, minutes * MINUTE_MS) for owner, minutes in (("al", 10), ("bo", 20), ("cy", 45))]
+    history = AskingRun(World([Machine(gpus)], jobs, span_ms=8 * HOUR_MS)).play()
+    assert said and said.isdisjoint((lease.work_id, lease.start_ms) for lease in history.starts)
+
+
+def test_a_cpu_job_is_not_promised_the_slot_of_gpu_work():
+    jobs = [Jobs("bob", DAY_MS), Jobs("alice", DAY_MS, 0, count=2, from_ms=1)]
+    run = played([Machine(1, slots=2)], jobs, hours=0.1)
+    [gpu_job, cpu_job], reason = (lease.work_id for lease in run.history.starts), why(run)
+    assert "gets it" not in reason and f"beside {cpu_job}:" in reason and gpu_job not in reason

@@ -451,3 +451,22 @@ def test_a_claim_that_overtakes_the_result_of_a_gates_match_starts_no_engine():
     assert fleet.claim_on("w") is None
     fleet.done(ops.Complete(*lease, b"\x80"))
     assert "play" in fleet.claim_on("w")[0]
+
+
+@pytest.mark.parametrize(("has_rival", "next_type"), [(False, "job"), (True, "selfplay")])
+def test_a_cpu_job_keeps_an_engines_place_only_in_its_turn_among_the_cpu_jobs(has_rival, next_type):
+    def add_job(owner, cpus):
+        fleet.done(ops.Add(new_item(work_type="job", requirements=msgpack.packb({"cpus": cpus})), by=owner))
+
+    fleet = Fleet(0)
+    fleet.join("w", capabilities=msgpack.packb({"gpus": [{"name": "A100", "vram_gb": 80}] * 3, "cpus": 14}), slots=8)
+    fleet.add_run("a", requirements=msgpack.packb({"gpu": {"count": 1}, "cpus": 4}))
+    assert fleet.claim_on("w") and fleet.claim_on("w")
+    add_job("bob", 6)
+    large = fleet.claim_on("w")
+    add_job("bob", 6)
+    if has_rival:
+        add_job("alice", 2)
+    fleet.scheduler.run(fleet.tables, fleet.tables.log_ms)
+    fleet.done(ops.Complete(*large), 5000)
+    assert fleet.tables.items[fleet.claim_on("w")[0]].spec.new.work_type == next_type

@@ -211,6 +211,8 @@ def why(
         reasons.append(("Ready", one.error or "it is next: the leader computes this step"))
     elif not reasons and is_waiting:
         detail = "it is next: the first suitable worker with a free slot gets it"
+        if standing is not None and standing.is_contested:
+            detail = "it is next among its submitter's work of this kind"
         reasons.append(("Ready", f"{detail}; {standing.why}" if standing is not None and is_full else detail))
     return {
         "work_id": one.spec.work_id,

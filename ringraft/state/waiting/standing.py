@@ -49,6 +49,8 @@ class Standing(NamedTuple):
     """Whether all slots of the suitable workers are in use."""
     is_making_room: bool = False
     """Whether stops for it are decided, or are about to be."""
+    is_contested: bool = False
+    """Whether other kinds of work wait for those slots. Who gets the next one can depend on which item ends."""
 
 
 def listed(names: Sequence[str]) -> str:
