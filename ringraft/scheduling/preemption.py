@@ -199,9 +199,16 @@ class RoomSearch:
         if holds := worker.blocking_holds(self.queue, own):
             return self._behind(worker, holds)
         if own is None:
-            return self._opening(worker, None) or (self._opening(worker, 0) if self._has_turn else None)
+            return self._opening(worker, None) or (self._opening(worker, 0) if self._has_turn_on(worker) else None)
         # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
         return self._opening(worker, own.first_log_ms) or self._opening(worker, 0)
+
+    def _has_turn_on(self, worker: Worker) -> bool:
+        """An item that may preempt its owner's job has the turn that it would get at that job's end."""
+        if self._has_turn or self._preempts_up_to < 0 or self._snapshot.shares.is_running(self.queue):
+            return self._has_turn
+        own = (one for one in worker.future(self.reservation)[1] if one.account == self.queue.kind.account)
+        return any(one.length is Length.JOB and self.may_stop(worker, one) for one in own)
 
     def _behind(self, worker: Worker, holds: Sequence[Hold]) -> Opening | None:
         """An item stays behind earlier holds on its own worker. Only a job goes there anew, and only behind gangs.

@@ -397,10 +397,11 @@ def _in_the_way(snapshot: Snapshot, queue: Queue, worker: Worker, awaits: int) -
 
 def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker]) -> Iterator[str]:
     """Yield why no engine is stopped for the queue, for each engine whose stop could make room."""
-    shares = snapshot.shares
+    shares, search = snapshot.shares, RoomSearch(snapshot, queue, has_waited=True)
     for worker in workers:
         engines = [one for one in worker.running if one.length is Length.ENGINE]
-        for engine in engines if _fits_without_engines(queue, worker) else ():
+        jobs = (one for one in worker.running if engines and one not in engines and search.may_stop(worker, one))
+        for engine in engines if worker.room.without(chain(engines, jobs)).fits(queue.kind.demand) else ():
             taker = account_beside(queue.kind.account, engine.account)
             if (queue.kind.account[0] == CPU and engine.account[0] == GPU) or shares.runs_beside_gpus(queue):
                 lacks_slot = worker.room.has_resources(queue.kind.demand)
@@ -412,12 +413,12 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
             elif taker == engine.account:
                 if queue.is_loop_step:
                     yield "it waits for its loop's running items, because stopping an engine would lose more"
-            elif engine.item is not None and RoomSearch(snapshot, queue).would_be_preempted_by(engine.item):
+            elif engine.item is not None and search.would_be_preempted_by(engine.item):
                 yield _preempted_by(engine.item.spec.work_id)
             elif shares.priority_over(queue, engine.account) < 0:
                 yield f"no engine is stopped for it: {_outranked_by(engine.account)}"
             elif shares.harm_of_stop(queue, engine.account) is not None:
-                if (left_ms := RoomSearch(snapshot, queue).first_run_left_ms(engine)) > 0:
+                if (left_ms := search.first_run_left_ms(engine)) > 0:
                     yield f"an engine has just had its turn to start, and plays for {_span(left_ms)} first: wait"
             else:
                 own, rival = rivals_of(taker, engine.account)
@@ -470,7 +471,7 @@ def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
 
 
 def _at_next_room(snapshot: Snapshot, queue: Queue, choose: Callable[[Room | None], set[Queue]]) -> list[set[Queue]]:
-    """Return a choice for each kind of running work whose end would make room for the queue, as if one had ended."""
+    """Return a choice for each kind of running work in the queue's way, as if one such item had just ended."""
     workers, demand = snapshot.workers_for(queue), queue.kind.demand
     choices: dict[Kind, set[Queue]] = {}
     for worker in () if any(worker.room.fits(demand) for worker in workers) else workers:
@@ -479,7 +480,9 @@ def _at_next_room(snapshot: Snapshot, queue: Queue, choose: Callable[[Room | Non
                 continue
             spec = one.item.spec
             kind, leases = snapshot.kinds.of(spec.shape, source_of(spec)), spec.shape.gang_size or 1
-            if kind not in choices and (room := worker.room.without([one])).fits(demand):
+            if kind in choices:
+                continue
+            if (room := worker.room.without([one])).fits(demand) or (demand.has_gpu and one.demand.has_gpu):
                 snapshot.shares.add(kind, -leases)
                 choices[kind] = choose(room)
                 snapshot.shares.add(kind, leases)

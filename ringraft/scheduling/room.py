@@ -136,12 +136,6 @@ class Room:
         # A shared GPU that is refilled never becomes free, so a fraction counts as a whole GPU.
         return not room.load.leaves_room(small.requirements, self.capabilities, COMMAND_VERSION, NO_SHARED_GPU)
 
-    def gets_other_gpus(self, small: Demand, large: Demand) -> bool:
-        """Return whether one item has free GPUs, although all those of the model that another needs are leased."""
-        if not may_take_rarer_gpu(small.requirements, large.requirements, self.capabilities, COMMAND_VERSION):
-            return False
-        return self.fits(small) and self.load.has_all_gpus_for(large.requirements, self.capabilities, COMMAND_VERSION)
-
     def surely_ending(self, occupants: Sequence[Occupant], large: Demand) -> list[Occupant]:
         """Return the occupants beside which an item would not fit even if all others had ended."""
         empty, found = self.without(occupants), []

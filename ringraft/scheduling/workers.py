@@ -530,7 +530,7 @@ class Worker:
             return True
         room, occupants = self.future()
         demand = small.kind.demand
-        if self.room.gets_other_gpus(demand, large.kind.demand):
+        if self._gets_other_gpus(demand, large.kind.demand):
             demand = demand.without_gpus()
         stops_engines = large.size > 1 and large.kind.account[0] == GPU and large.kind.demand.work_type != SELFPLAY
         if stops_engines and any(hold.queue is large for hold in self.holds):
@@ -547,6 +547,15 @@ class Worker:
                 return True
             room = room.without(ending)
         return room.would_delay(demand, large.kind.demand)
+
+    def _gets_other_gpus(self, small: Demand, large: Demand) -> bool:
+        """Return whether one item gets free GPUs or engines' GPUs, while all that another could use stay leased."""
+        if not may_take_rarer_gpu(small.requirements, large.requirements, self.capabilities, COMMAND_VERSION):
+            return False
+        room = self.room
+        if not room.fits(small):
+            room = room.without(one for one in self.running if one.length is Length.ENGINE)
+        return room.fits(small) and room.load.has_all_gpus_for(large.requirements, self.capabilities, COMMAND_VERSION)
 
 
 def _add(room: Room, kind: Kind) -> Occupant:

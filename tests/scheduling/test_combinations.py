@@ -1093,3 +1093,20 @@ def test_a_cpu_job_is_not_promised_the_slot_of_gpu_work():
     run = played([Machine(1, slots=2)], jobs, hours=0.1)
     [gpu_job, cpu_job], reason = (lease.work_id for lease in run.history.starts), why(run)
     assert "gets it" not in reason and f"beside {cpu_job}:" in reason and gpu_job not in reason
+
+
+LOW_JOBS = Jobs("alice", 9 * DAY_MS, priority=20, has_checkpoints=True, from_ms=20 * MINUTE_MS)
+
+
+def test_an_urgent_job_takes_the_place_of_its_owners_jobs_and_of_engines():
+    assert has_started(played([FOUR], [LOW_JOBS, job("alice", 4)], ENGINES, hours=1.6, preempt_margin=20))
+
+
+def test_a_backlog_of_such_jobs_leaves_the_engines_their_share():
+    run = played([FOUR], [LOW_JOBS, job("alice", 4, count=0)], ENGINES, hours=24, preempt_margin=20)
+    assert run.history.gpu_ms[ENGINES[0]] > 0.45 * 4 * DAY_MS
+
+
+def test_a_reservation_for_one_model_does_not_bar_the_engines_on_another():
+    jobs = [long_job("alice", model="A100"), job("bob", model="A100"), job("carol", from_ms=2 * HOUR_MS)]
+    assert has_started(played([Machine(3, "A100,H100,H100")], jobs, [replace(ENGINES[0], from_ms=1)], hours=3))
