@@ -23,10 +23,11 @@ from typing import Final
 from ringraft.state.gpu_names import fold_gpu_name
 from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
 from ringraft.state.model import Applied
-from ringraft.state.queue.scheduling.policy import is_drained, leases_left, offered_classes, share_of
+from ringraft.state.queue.scheduling.policy import eligible_workers, is_drained, is_quarantined, leases_left, share_of
 from ringraft.state.records import Item, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import productive_campaigns
+from ringraft.state.training.continuous import SELFPLAY
 
 SHAPES_MAX: Final = 2048
 """Maximum number of shapes of pending items examined: about 20 ms of the event loop."""
@@ -297,15 +298,26 @@ def within_quota(tables: Tables, shape: ShapeKey, slots: float) -> float:
     if share_of(tables, shape.submitter, "leases") is None:
         return slots
     left = leases_left(tables, shape.submitter, shape)
-    return min(slots, left) if left >= shape.gang_size else 0
+    if left < (size := shape.gang_size or 1) and left + _count_playing(tables, shape.submitter) >= size:
+        # Self-play always fills a quota. It gives up leases to other work only once that has its workers.
+        if eligible_workers(tables, shape) < size:
+            left = size
+    return min(slots, left) if left >= size else 0
+
+
+def _count_playing(tables: Tables, submitter: str) -> int:
+    running = tables.indexes.running.items()
+    return sum(count for (shape, _), count in running if (shape.submitter, shape.work_type) == (submitter, SELFPLAY))
 
 
 def ready_shapes(tables: Tables) -> Iterator[tuple[ShapeKey, float, int]]:
     """Yield each shape that more workers could help with, the slots of its ready items, and since when they wait."""
-    for _, of_class in offered_classes(tables, None):
+    for key, of_class in tables.indexes.classes.items():
+        if not of_class.ready or key.work_type in tables.paused or is_quarantined(tables, key):
+            continue
         for shape in of_class.shapes.values():
             top = shape.ready.top()
-            if shape.key.target_node is None and top is not None:
+            if shape.key.target_node is None and top is not None and within_quota(tables, shape.key, 1):
                 yield shape.key, len(shape.ready) * max(1, shape.key.gang_size), _since_wall_ms(tables.items[top[-1]])
 
 

@@ -15,8 +15,8 @@ from ringraft.state.model import PENDING, Applied
 from ringraft.state.queue.scheduling.policy import (
     is_allowed,
     is_quarantined,
-    leases_left,
     limit_of,
+    share_of,
     unsatisfiable_because,
     worker_refused_because,
 )
@@ -124,9 +124,9 @@ class Activity:
 def campaign_shapes(tables: Tables) -> dict[ShapeKey, float]:
     """The number of items that campaigns would make now, by shape."""
     counts: dict[ShapeKey, float] = {}
-    for campaign in productive_campaigns(tables) if leases_left(tables, "") > 0 else ():
-        shape = shape_of(tables, campaign.order)
-        counts[shape] = counts.get(shape, 0) + _items_left(tables, campaign)
+    for campaign in productive_campaigns(tables):
+        if within_quota(tables, shape := shape_of(tables, campaign.order), 1):
+            counts[shape] = counts.get(shape, 0) + _items_left(tables, campaign)
     return counts
 
 
@@ -200,9 +200,13 @@ def _able(
     if size == 1 and unsatisfiable_because(tables, shape) is not None:
         return [], 0
     reserved = {name for one in tables.logged_reservations if one.queue.shape != shape for name in one.workers}
+    # A gang waits for its other members, and at a quota a lease is free for a moment between any two items.
+    waits_beside_room = size > 1 or share_of(tables, shape.submitter, "leases") is not None
     for node in workers:
         name = node.node_id.lower()
-        is_busy = name in reserved or (tables.is_busy(name) and not (size > 1 and _has_room(tables, shape, node)))
+        is_busy = name in reserved or (
+            tables.is_busy(name) and not (waits_beside_room and _has_room(tables, shape, node))
+        )
         if (len(busy) if is_busy else free) >= size or limit_of(tables, name, shape.work_type) == 0:
             continue
         if worker_refused_because(tables, shape, node) is not None:
@@ -226,7 +230,7 @@ def _is_soon_free(tables: Tables, runs: RunTimes, name: str) -> bool:
 
 
 def _has_room(tables: Tables, shape: ShapeKey, node: NodeRecord) -> bool:
-    """Whether a gang's member fits beside the worker's items."""
+    """Whether an item, or a gang's member, fits beside the worker's items."""
     name, indexes = node.node_id.lower(), tables.indexes
     limit, load = limit_of(tables, name, shape.work_type), indexes.loads.get(name)
     if len(indexes.leases.get(name, ())) + len(indexes.copies.get(name, ())) >= (node.slots or 0):
