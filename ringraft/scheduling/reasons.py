@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain, islice
 
@@ -216,7 +216,8 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         return f"{message}: wait for items to end, or raise worker.slots"
     names = _names(snapshot, (worker.name for worker in workers))
     message = f"every suitable worker that is up ({names}) has too few free resources for it"
-    if awaited := _awaited_in(snapshot, queue, openings):
+    at_own_turn = filter(None, map(RoomSearch(snapshot, queue, has_turn=True).on, workers))
+    if awaited := _awaited_in(snapshot, queue, openings) or _awaited_in(snapshot, queue, at_own_turn):
         message += f" beside {listed(awaited)}"
     if any(_hides_gpus(worker, queue) for worker in workers):
         message += " (a gang that names no GPU model counts against each model of a mixed worker)"
@@ -258,8 +259,7 @@ def _outranks_source(other: Queue, queue: Queue) -> bool:
 
 
 def _awaited_in(snapshot: Snapshot, queue: Queue, openings: Iterable[Opening]) -> list[str]:
-    waiting = (one for one in openings if one.awaits)
-    return sorted({name for one in waiting for name in _in_the_way(snapshot, queue, one.worker, one.awaits)})
+    return _awaited_on(RoomSearch(snapshot, queue), {one.worker: one.awaits for one in openings if one.awaits})
 
 
 def _hides_gpus(worker: Worker, queue: Queue) -> bool:
@@ -379,12 +379,22 @@ def awaited_ids(snapshot: Snapshot, hold: Hold) -> list[str]:
     """Return the running items that may be in a reservation's way."""
     queue, reservation = hold
     workers = (snapshot.fleet[name] for name in reservation.workers)
-    return sorted({work_id for one in workers for work_id in _in_the_way(snapshot, queue, one, reservation.awaits)})
+    return _awaited_on(RoomSearch(snapshot, queue), dict.fromkeys(workers, reservation.awaits))
 
 
-def _in_the_way(snapshot: Snapshot, queue: Queue, worker: Worker, awaits: int) -> list[str]:
-    search = RoomSearch(snapshot, queue)
-    gone = [one for one in worker.running if one.length < awaits or search.may_stop(worker, one)]
+def _awaited_on(search: RoomSearch, waits: Mapping[Worker, int]) -> list[str]:
+    """Engines count as gone, unless nothing would then be in the way. In that case the item may not stop them."""
+    for shortest in (Length.ENGINE,) if search.queue.lacks_leases else (Length.ENGINE, Length.SHORT):
+        if names := {
+            name for worker, awaits in waits.items() for name in _in_the_way(search, worker, shortest, awaits)
+        }:
+            return sorted(names)
+    return []
+
+
+def _in_the_way(search: RoomSearch, worker: Worker, shortest: Length, awaits: int) -> list[str]:
+    queue = search.queue
+    gone = [one for one in worker.running if shortest <= one.length < awaits or search.may_stop(worker, one)]
     demand, room = queue.kind.demand, worker.room.without(gone)
     if room.fits(demand) and (queue.members > 1 or queue.lacks_leases or worker.room.fits(demand)):
         return []
@@ -417,6 +427,11 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                 yield _preempted_by(engine.item.spec.work_id)
             elif shares.priority_over(queue, engine.account) < 0:
                 yield f"no engine is stopped for it: {_outranked_by(engine.account)}"
+            elif shares.spares_last_engine(queue, engine.account):
+                yield (
+                    f"{_name(engine.account)} keeps its last engine while items like this one run: "
+                    "wait for those, or start another worker"
+                )
             elif shares.harm_of_stop(queue, engine.account) is not None:
                 if (left_ms := search.first_run_left_ms(engine)) > 0:
                     yield f"an engine has just had its turn to start, and plays for {_span(left_ms)} first: wait"

@@ -307,9 +307,8 @@ class Shares:
         if margin := self.priority_over(queue, victim):
             return Harm.NONE if margin > 0 else None
 
-        if victim in self._confined and self.engines[victim] == 1 and self.held[other] > self.held[victim]:
-            if self.is_running(queue) and queue.kind.footprint == 1:
-                return None  # A loop's last engine would soon be passed over, and get its place back.
+        if self.spares_last_engine(queue, victim):
+            return None
 
         lead_ms, payback_ms = self._ledger.lead_over(own, other), max(PATIENCE_MS, self._turn_ms((own, other)))
         if lead_ms > self.lead_allowed_ms(queue, victim, is_reserved=is_reserved):
@@ -328,6 +327,13 @@ class Shares:
         if self.would_get_engine_back(victim, len(other) + 1):
             return Harm.UNEVEN if keeps_share else Harm.BELOW_SHARE_AND_UNEVEN
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
+
+    def spares_last_engine(self, queue: Queue, victim: Account) -> bool:
+        """A loop that cannot use its owner's other places would soon be passed over, and get its last one back."""
+        if victim not in self._confined or self.engines[victim] != 1:
+            return False
+        _, other = rivals_of(account_beside(queue.kind.account, victim), victim)
+        return self.held[other] > self.held[victim] and self.is_running(queue) and queue.kind.footprint == 1
 
     def would_get_engine_back(self, victim: Account, from_level: int = SUBMITTER) -> bool:
         """Return whether a stop would make a sibling give it another engine: by its priority, or by its share."""

@@ -18,6 +18,7 @@ from ringraft.scheduling.usage import CPU, GPU, HOUR_MS
 from ringraft.state.commands import Claim
 from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION
+from ringraft.state.queue.decide.reservations import is_preemptible
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
 from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import Item, Reservation, source_of
@@ -496,27 +497,55 @@ class Worker:
         large, reservation = hold
         if large is queue:
             return False
-        if queue.outranks_own(large) or self._outranks_awaited_job(queue, large):
+        if queue.outranks_own(large) or self._outranks_awaited_job(queue, hold):
             return True
         if large.kind.footprint == 1 and self._fleet.shares.would_overdraw(large, queue, large.size, is_reserved=True):
             return True
-        return queue.kind.length < reservation.awaits or not self.would_delay(queue, large)
+        if queue.kind.length < reservation.awaits or not self.would_delay(queue, large):
+            return True
+        return large.kind.footprint == 1 and self._only_replaces_engines(queue.kind.demand, large.kind.demand)
+
+    def _only_replaces_engines(self, demand: Demand, reserved: Demand) -> bool:
+        """Return whether an item needs engines to stop, and each end that would make room for another still does."""
+        before, occupants = self.future()
+        if before.fits(demand):
+            return False
+        after = before.without()
+        for one in occupants:
+            if one.length is Length.ENGINE and not after.fits(demand):
+                after.remove(one)
+        if not after.fits(demand):
+            return False
+        after.add(demand.without_gpus() if self._gets_other_gpus(demand, reserved) else demand)
+        ends = [one for one in occupants if one.length is not Length.ENGINE and before.without([one]).fits(reserved)]
+        return bool(ends) and all(after.without([one]).fits(reserved) for one in ends)
 
     def has_passed(self, queue: Queue) -> bool:
         """Return whether it runs a job of the queue's owner that came after the first item, and is more urgent."""
         own = filter(None, (one.item for one in self.running if one.account == queue.kind.account))
         return any(item.priority > queue.priority and item.spec.seq > seq_at(queue.place) for item in own)
 
-    def _outranks_awaited_job(self, urgent: Queue, large: Queue) -> bool:
-        """With preemption, urgent work passes while jobs are in the way that are below it by the margin.
+    def _outranks_awaited_job(self, urgent: Queue, hold: Hold) -> bool:
+        """With preemption, urgent work passes while it preempts jobs below it by the margin, or those are in the way.
 
         The large item still starts, because no such job can come back before it.
         """
-        margin = self._tables.limits.preempt_margin
+        margin, large = self._tables.limits.preempt_margin, hold.queue
         if not margin or not urgent.first_id or (urgent.priority <= large.priority and not large.key.campaign):
             return False
+        low = self._jobs_up_to(urgent.priority - margin)
+        preemptible = (one for one in low if one.item is not None and is_preemptible(one.item))
+        if not self.room.fits(urgent.kind.demand) and self.room.without(preemptible).fits(urgent.kind.demand):
+            return True
+        reserved = map(self._fleet.__getitem__, hold.reservation.workers)
+        return any(one._has_job_in_way_of(large, urgent.priority - margin) for one in reserved)
+
+    def _jobs_up_to(self, priority: int) -> list[Occupant]:
         jobs = (one for one in self.running if one.length is Length.JOB)
-        low = [one for one in jobs if one.item is not None and one.item.priority <= urgent.priority - margin]
+        return [one for one in jobs if one.item is not None and one.item.priority <= priority]
+
+    def _has_job_in_way_of(self, large: Queue, priority_max: int) -> bool:
+        low = self._jobs_up_to(priority_max)
         beside_low = self.room.without(one for one in (*self.running, *self._started) if one not in low)
         return bool(low) and not beside_low.fits(large.kind.demand)
 
@@ -555,7 +584,9 @@ class Worker:
         room = self.room
         if not room.fits(small):
             room = room.without(one for one in self.running if one.length is Length.ENGINE)
-        return room.fits(small) and room.load.has_all_gpus_for(large.requirements, self.capabilities, COMMAND_VERSION)
+        return room.fits(small) and room.load.has_all_gpus_for(
+            large.requirements, self.capabilities, COMMAND_VERSION, with_shared=room.shared_gpu_for(small) is None
+        )
 
 
 def _add(room: Room, kind: Kind) -> Occupant:

@@ -314,11 +314,14 @@ class Load:
         free -= sum(1 for sharers in self.shared.values() if own & _gpus_for_all(sharers, capabilities, version))
         return free >= need.gpus
 
-    def has_all_gpus_for(self, requirements: bytes, capabilities: bytes, version: int) -> bool:
-        """Whether each GPU that meets the requirements is surely leased as a whole."""
+    def has_all_gpus_for(self, requirements: bytes, capabilities: bytes, version: int, *, with_shared: bool) -> bool:
+        """Whether each GPU that meets the requirements is surely leased: as a whole, or ``with_shared`` in part."""
         own = _gpus_for(requirements, capabilities, version)
         within = (other for other in self.gpus if not _gpus_for(other, capabilities, version) & ~own)
-        return sum(self.gpus[other] * need_of(other).gpus for other in within) >= own.bit_count()
+        leased = sum(self.gpus[other] * need_of(other).gpus for other in within)
+        if with_shared:
+            leased += sum(not _gpus_for_all(sharers, capabilities, version) & ~own for sharers in self.shared.values())
+        return leased >= own.bit_count()
 
     def _left_of(self, shared_gpu: int) -> int:
         return WHOLE_GPU - sum(need_of(other).fraction * leases for other, leases in self.shared[shared_gpu].items())

@@ -1110,3 +1110,43 @@ def test_a_backlog_of_such_jobs_leaves_the_engines_their_share():
 def test_a_reservation_for_one_model_does_not_bar_the_engines_on_another():
     jobs = [long_job("alice", model="A100"), job("bob", model="A100"), job("carol", from_ms=2 * HOUR_MS)]
     assert has_started(played([Machine(3, "A100,H100,H100")], jobs, [replace(ENGINES[0], from_ms=1)], hours=3))
+
+
+def test_a_reservation_for_any_gpu_does_not_protect_a_preemptible_job():
+    jobs = [long_job("alice", priority=80), replace(LOW_JOBS, count=3, from_ms=0), job("alice", priority=80)]
+    assert has_started(played([FOUR], jobs, [replace(ENGINES[0], from_ms=1)], hours=2, preempt_margin=20))
+
+
+def test_an_urgent_job_passes_a_gang_that_waits_for_a_low_job_on_another_worker():
+    jobs = [long_job("alice", priority=20), job("bob", members=2, priority=50, from_ms=1), job("carol")]
+    assert has_started(played([ONE] * 2, jobs, hours=2, preempt_margin=20))
+
+
+def test_a_reservation_for_a_shared_gpu_does_not_bar_a_free_one_of_another_model():
+    jobs = [long_job("alice", 0.5, model="A100"), job("bob", model="A100", from_ms=1), job("carol")]
+    assert has_started(played([Machine(2, "A100,H100")], jobs, hours=2))
+
+
+@pytest.mark.parametrize(("model", "missing"), [("H100", [1]), ("A100", [])])
+def test_a_pool_rents_at_a_quota_that_engines_fill_only_for_what_no_worker_can_run(model, missing):
+    jobs = [job("admin", model=model, count=5)]
+    tables = played([FOUR], jobs, ENGINES, quota("", 2), hours=1.5).leader.tables
+    assert [one.missing(10) for one in survey(tables, RunTimes(60), Activity(), {}, (), tables.wall_ms)] == missing
+
+
+def test_a_reservation_does_not_bar_a_job_that_only_takes_an_engines_slot():
+    jobs = [long_job("carol", model="H100"), job("alice", model="H100", from_ms=2), job("bob")]
+    assert has_started(played([Machine(2, "A100,H100", slots=2)], jobs, [replace(ENGINES[0], from_ms=1)], hours=2))
+
+
+def test_a_pool_rents_nothing_for_the_lease_that_is_free_between_two_items():
+    run = played([FOUR], [Jobs("alice", DAY_MS)], (), quota("alice", 2), hours=1)
+    run.leader.do(ops.Complete(run.history.starts[0].work_id, run.history.starts[0].token))
+    tables, activity = run.leader.tables, Activity()
+    activity.update(tables, tables.wall_ms)
+    assert [one.missing(10) for one in survey(tables, RunTimes(60), activity, {}, (), tables.wall_ms)] == [0]
+
+
+def test_a_job_that_needs_an_engine_and_its_owners_job_to_end_names_that_job():
+    run = played([TWO], [long_job("alice"), job("alice", 2)], ENGINES, hours=1.5)
+    assert f"beside {next(iter(run.history.added))}" in why(run)
