@@ -508,10 +508,13 @@ class RoomSearch:
     def _preempts_up_to(self) -> int:
         """The highest priority of a job that may be stopped; negative if none may."""
         queue, tables = self.queue, self._snapshot.tables
-        if not tables.limits.preempt_margin or not queue.first_id or tables.version < SCHEDULER_SINCE:
+        if not tables.limits.preempt_margin or tables.version < SCHEDULER_SINCE:
             return -1
         if self._match_wait_ms is not None and self.reservation is None:
             return -1
+        if not queue.first_id:
+            has_waited = self._has_waited or self._snapshot.log_ms - queue.since_log_ms >= PREEMPT_AFTER_MS
+            return queue.priority - tables.limits.preempt_margin if queue.is_loop_step and has_waited else -1
         position = queue.served
         if self.reservation is not None and self.reservation.is_stopping:
             # Stops that have begun are for the very first items.

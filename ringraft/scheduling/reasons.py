@@ -275,10 +275,13 @@ def _fits_without_engines(queue: Queue, worker: Worker) -> bool:
 
 def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:
     """Return whether a new item lacks only the wait before a preemption."""
-    item = snapshot.tables.item(work_id)
-    if not snapshot.tables.limits.preempt_margin or item is None or work_id != queue.first_id or queue.served:
+    if not snapshot.tables.limits.preempt_margin or queue.served:
         return False
-    if snapshot.wall_ms - item.spec.created_wall_ms >= PREEMPT_AFTER_MS:
+    item = snapshot.tables.items.get(queue.first_id)
+    if item is not None and work_id not in ("", item.spec.work_id):
+        return False
+    waited_ms = snapshot.log_ms - queue.since_log_ms if item is None else snapshot.wall_ms - item.spec.created_wall_ms
+    if waited_ms >= PREEMPT_AFTER_MS:
         return False
     if any(other.priority >= queue.priority and not other.key.source for other in _earlier_queues(snapshot, queue)):
         return False
@@ -314,6 +317,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
             return f"{message}: wait, or start another worker; items with fewer games shorten such waits"
         if reservation.is_stopping:
             return f"{message}: the stops have begun, and it waits for {names} to stop at the next report or renewal"
+        if urgent := next((one for one in _rival_queues(snapshot, queue) if one.outranks_own(queue)), None):
+            message += f", unless the more urgent {urgent.first_name(snapshot.tables)} gets room there first"
         return f"{message}: it takes the place of {names} at the next report or renewal"
     for name in reservation.workers if reservation.awaits else ():
         for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):

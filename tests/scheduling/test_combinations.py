@@ -1140,7 +1140,7 @@ def test_a_reservation_does_not_bar_a_job_that_only_takes_an_engines_slot():
 
 
 def test_a_pool_rents_nothing_for_the_lease_that_is_free_between_two_items():
-    run = played([FOUR], [Jobs("alice", DAY_MS)], (), quota("alice", 2), hours=1)
+    run = played([FOUR], [Jobs("alice", DAY_MS, from_ms=1)], (), quota("alice", 2), hours=1)
     run.leader.do(ops.Complete(run.history.starts[0].work_id, run.history.starts[0].token))
     tables, activity = run.leader.tables, Activity()
     activity.update(tables, tables.wall_ms)
@@ -1150,3 +1150,11 @@ def test_a_pool_rents_nothing_for_the_lease_that_is_free_between_two_items():
 def test_a_job_that_needs_an_engine_and_its_owners_job_to_end_names_that_job():
     run = played([TWO], [long_job("alice"), job("alice", 2)], ENGINES, hours=1.5)
     assert f"beside {next(iter(run.history.added))}" in why(run)
+
+
+@pytest.mark.parametrize(("training_gpus", "preempts"), [(4, True), (1, False)])
+def test_an_endless_loops_training_preempts_a_job_if_its_engines_leave_too_little(training_gpus, preempts):
+    loop = replace(ENGINES[0], training_gpus=training_gpus, generation_ms=6 * HOUR_MS)
+    history = played([FOUR], [replace(LOW_JOBS, count=1)], [loop], hours=8, preempt_margin=20).history
+    trainings = sum(lease.work_type == "training" for lease in history.starts)
+    assert trainings >= 2 and len(history.preempted_after_ms) == preempts * trainings
