@@ -56,6 +56,8 @@ class Opening(NamedTuple):
     """Whether a further engine must be stopped for its lease (``RoomSearch.lease_stops``)."""
     is_behind: bool = False
     """Whether it waits for earlier holds."""
+    ending: Sequence[Occupant] = ()
+    """The work whose end it counts on."""
 
 
 class RoomSearch:
@@ -254,10 +256,12 @@ class RoomSearch:
         ending = [one for one in starting if is_held or self.harm_to(one.account) is not None]
         ending += (one for one in occupants if one.length > Length.ENGINE)
         ending = [one for one in ending if one not in costs and self.competes(one)]
-        for occupant in sorted(ending, key=lambda one: (one.length, one.age_ms)):
+        ending.sort(key=lambda one: (one.length, one.age_ms))
+        for count, occupant in enumerate(ending, 1):
             cleared.remove(occupant)
             if cleared.fits(demand):
-                return Opening(worker, cleared, awaits=int(max(Length.SHORT, occupant.length)), age_ms=occupant.age_ms)
+                awaits = int(max(Length.SHORT, occupant.length))
+                return Opening(worker, cleared, awaits=awaits, age_ms=occupant.age_ms, ending=ending[:count])
         return None
 
     def _note_barred_gpus(self, worker: Worker, occupants: Sequence[Occupant], costs: dict[Occupant, Cost]) -> None:

@@ -178,7 +178,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         if worker.holds and worker.fits_now(queue.kind.demand) and not worker.can_start(queue):
             hold = (worker.blocking_holds(queue) or worker.holds)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
-        if worker.blocking_holds(queue) and (_fits_without_engines(queue, worker) or len(openings) < queue.members):
+        if worker.blocking_holds(queue) and (_fits_after_stops(search, worker) or len(openings) < queue.members):
             hold = worker.blocking_holds(queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
     return _why_no_room(snapshot, queue, work_id, openings)
@@ -269,8 +269,10 @@ def _hides_gpus(worker: Worker, queue: Queue) -> bool:
     return any(may_take_rarer_gpu(held, wanted, worker.capabilities, COMMAND_VERSION) for held in gangs)
 
 
-def _fits_without_engines(queue: Queue, worker: Worker) -> bool:
-    return worker.room.without(one for one in worker.running if one.length is Length.ENGINE).fits(queue.kind.demand)
+def _fits_after_stops(search: RoomSearch, worker: Worker) -> bool:
+    """Return whether the item would fit without all engines, and without the jobs that it may preempt."""
+    gone = (one for one in worker.running if one.length is Length.ENGINE or search.may_stop(worker, one))
+    return worker.room.without(gone).fits(search.queue.kind.demand)
 
 
 def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:
@@ -415,8 +417,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
     shares, search = snapshot.shares, RoomSearch(snapshot, queue, has_waited=True)
     for worker in workers:
         engines = [one for one in worker.running if one.length is Length.ENGINE]
-        jobs = (one for one in worker.running if engines and one not in engines and search.may_stop(worker, one))
-        for engine in engines if worker.room.without(chain(engines, jobs)).fits(queue.kind.demand) else ():
+        for engine in engines if _fits_after_stops(search, worker) else ():
             taker = account_beside(queue.kind.account, engine.account)
             if (queue.kind.account[0] == CPU and engine.account[0] == GPU) or shares.runs_beside_gpus(queue):
                 lacks_slot = worker.room.has_resources(queue.kind.demand)

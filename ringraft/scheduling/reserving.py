@@ -223,7 +223,7 @@ class Reserver:
     def _reservation(self, search: RoomSearch, openings: Sequence[Opening]) -> Reservation | None:
         """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""
         snapshot, queue, before = self._snapshot, search.queue, search.reservation
-        log_ms, chosen = snapshot.log_ms, openings[: queue.members]
+        log_ms, chosen = snapshot.log_ms, _first_openings(openings, queue.members)
         if len(chosen) < queue.members or len(snapshot.holds) >= RESERVATIONS_MAX:
             return None
         chosen = self._spread_over_loops(search, self._with_engines_for_jobs(search, chosen))
@@ -267,6 +267,17 @@ def _by_cost(opening: Opening) -> tuple[object, ...]:
         opening.cost,
         opening.worker.open_claim is None and not opening.stops,
     )
+
+
+def _first_openings(openings: Sequence[Opening], members: int) -> Sequence[Opening]:
+    """A gang that waits for another gang gets all of that one's workers at once, so no free worker need idle for it."""
+    first = openings[:members]
+    if members == 1 or all(one.awaits for one in first):
+        return first
+    awaited = {one.item.spec.id for opening in first for one in opening.ending if one.item is not None}
+    others = (opening for opening in openings[members:] if opening.ending)
+    alike = [opening for opening in others if all(one.item and one.item.spec.id in awaited for one in opening.ending)]
+    return sorted((*first, *alike), key=lambda one: not one.awaits)[:members]
 
 
 def _only_stop_engines(openings: Sequence[Opening]) -> bool:

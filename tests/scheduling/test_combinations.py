@@ -1158,3 +1158,11 @@ def test_an_endless_loops_training_preempts_a_job_if_its_engines_leave_too_littl
     history = played([FOUR], [replace(LOW_JOBS, count=1)], [loop], hours=8, preempt_margin=20).history
     trainings = sum(lease.work_type == "training" for lease in history.starts)
     assert trainings >= 2 and len(history.preempted_after_ms) == preempts * trainings
+
+
+@pytest.mark.parametrize("workers", [3, 5])
+def test_a_gang_that_waits_for_another_gang_keeps_no_free_worker_idle(workers):
+    jobs = [Jobs("alice", 10 * HOUR_MS, 2, 2), job("bob")]
+    starts = played([TWO] * workers, jobs, hours=13).history.starts
+    assert [lease.start_ms for lease in starts if lease.owner == "bob"] == [HOUR_MS]
+    assert sum(lease.owner == "alice" for lease in starts) == 2 * (workers - 1)
