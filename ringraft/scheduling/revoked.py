@@ -18,7 +18,7 @@ from ringraft.state.matching import need_of
 from ringraft.state.model import Entry
 from ringraft.state.queue.decide.checkpoint import RENEWALS_PER_LEASE
 from ringraft.state.queue.decide.reservations import PREEMPTED
-from ringraft.state.records import Grant, Item, Member
+from ringraft.state.records import Grant, Item, Member, QueueKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.releases import FIRST_THAT_REPORTS_ALL_EXITS, release_of
 
@@ -31,6 +31,7 @@ BACKOFF_MS_MAX: Final = 10_000
 
 class Program(NamedTuple):
     work_id: str
+    queue: QueueKey
     demand: Demand
     shared_gpu: int | None
     silence_ms: int
@@ -69,12 +70,13 @@ class RevokedPrograms:
         if item.has_exited or not any(need_of(item.held_requirements)):
             return
         demand = Demand(item.spec.new.work_type, item.held_requirements)
+        queue = QueueKey(item.spec.shape, source_of(item.spec))
         leases: list[Grant | Member] = [one for one in item.members if one.is_told and not one.is_done]
         for lease in leases if item.members else [item.grant]:
             name, silence_ms = lease.node_id.lower(), min(lease.lease_ms, SILENCE_MS_MAX)
             if _is_recent(tables, name):
                 shared_gpu, due_log_ms = item.shared_gpu_on(name), tables.log_ms + (item.spec.new.grace_ms or 0)
-                program = Program(item.spec.work_id, demand, shared_gpu, silence_ms, tables.log_ms, due_log_ms)
+                program = Program(item.spec.work_id, queue, demand, shared_gpu, silence_ms, tables.log_ms, due_log_ms)
                 self.by_worker.setdefault(name, {})[lease.token] = program
                 self._workers[lease.token] = name
 

@@ -273,7 +273,7 @@ class Snapshot:
             leases[queue.kind] += queue.members
             ready[queue] -= 1
         held, largest = dict.fromkeys(self.shares.weights, 0.0), Counter[Account]()
-        for leased, count in leases.items():
+        for leased, count in (leases + Counter(self._exiting())).items():
             for kind in leased.charged:
                 for level in levels_of(kind.account):
                     held[level] += count * kind.size
@@ -287,6 +287,12 @@ class Snapshot:
                 if self.quotas.left(queue, is_reserved=True) >= queue.members:
                     waiting.add(submitter)
         return Holdings(held, self.shares.weights, waiting, largest)
+
+    def _exiting(self) -> Iterator[Kind]:
+        """Yield the programs that still use their places without a lease, of the accounts that have other work."""
+        for programs in islice(self.fleet.revoked.values(), WORKERS_MAX):
+            kinds = (self.kinds.of(one.queue.shape, one.queue.source) for one in programs.values())
+            yield from (kind for kind in kinds if all(one.account in self.shares.weights for one in kind.charged))
 
     def _could_grow(self, queue: Queue, leases: int) -> bool:
         if queue.is_throttled:

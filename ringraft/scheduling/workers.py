@@ -534,6 +534,7 @@ class Worker:
         if not margin or not urgent.first_id or (urgent.priority <= large.priority and not large.key.campaign):
             return False
         low = self._jobs_up_to(urgent.priority - margin)
+        low = [one for one in low if one.demand.has_gpu or not urgent.kind.demand.has_gpu]
         preemptible = (one for one in low if one.item is not None and is_preemptible(one.item))
         if not self.room.fits(urgent.kind.demand) and self.room.without(preemptible).fits(urgent.kind.demand):
             return True

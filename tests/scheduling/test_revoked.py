@@ -106,3 +106,12 @@ def test_a_retry_names_the_worker_that_it_avoids_when_the_others_are_drained():
     leader.do(ops.Fail("old", token, "crashed", True))
     leader.do(ops.DrainNode("w2"))
     assert "it avoids w1, and every other suitable worker is drained (w2)" in leader.why("old")
+
+
+def test_the_time_until_the_exit_counts_for_the_share():
+    leader, _ = running()
+    leader.do(ops.Cancel("old"))
+    leader.keep_up()
+    leader.now_ms += 10_000
+    leader.keep_up()
+    assert leader.scheduler.memory.ledger.accounts["gpu", ""].recent_ms == pytest.approx(10_000)
