@@ -32,6 +32,9 @@ WAIT_MS_MAX: Final = 1_800_000
 """The longest wait for a busy trainer. That is three times as long as a campaign's item takes by default."""
 UPLOAD_MS_MAX: Final = 600_000
 """A loop keeps its last place for this long while it uploads a stage's files, and otherwise for ``GAP_MS``."""
+MATCHES_MS_MAX: Final = 600_000
+JOB_FACTOR: Final = 4
+"""During matches without GPUs, a GPU is kept at most this long, and from a job for a quarter of that job's length."""
 ENDING_MS_MAX: Final = 600_000
 """The room for a training is kept this long after a self-play item's end. That is a default item's length."""
 
@@ -115,10 +118,30 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
         if log_ms < until_log_ms and _is_between_stages(snapshot, loop_id, place.worker):
             snapshot.fleet.kept[place.worker] = KeptRoom(loop_id, place.demand)
     for loop_id, place in places.items():
-        places[loop_id] = _keep_for_training(snapshot, loop_id, place, known.get(loop_id))
+        with_gpu = _keep_during_matches(snapshot, loop_id, place, known.get(loop_id, place))
+        places[loop_id] = _keep_for_training(snapshot, loop_id, with_gpu, known.get(loop_id))
     if any(work_type in tables.paused for work_type in STAGES):
         snapshot.fleet.kept.clear()
     return places
+
+
+def _keep_during_matches(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace) -> LoopPlace:
+    """Keep a loop's last GPU from long jobs while it has only matches without GPUs. Its next stage needs it again."""
+    tables, demand, loop = snapshot.tables, place.demand, snapshot.tables.loops.get(loop_id)
+    plays_on_cpus = not demand.has_gpu if demand.work_type == SELFPLAY else before.plays_on_cpus
+    if demand.has_gpu and place.left_log_ms is None:
+        return place._replace(with_gpu=(place.worker, demand, snapshot.log_ms), plays_on_cpus=plays_on_cpus)
+    place = place._replace(with_gpu=before.with_gpu, plays_on_cpus=plays_on_cpus)
+    if place.with_gpu is None or plays_on_cpus or loop is None or loop.state != ACTIVE:
+        return place
+    shapes = [shape for shape, source in tables.indexes.running if source == loop_id]
+    shapes += (key.shape for key in snapshot.queues if key.source == loop_id)
+    stages = [demand_of(tables, shape) for shape in shapes if shape.work_type in STAGES] or [demand]
+    worker, kept, used_log_ms = place.with_gpu
+    idle_ms = snapshot.log_ms - used_log_ms
+    if idle_ms < MATCHES_MS_MAX and all(one.work_type == "evaluation" and not one.has_gpu for one in stages):
+        snapshot.fleet.kept[worker] = KeptRoom(loop_id, kept.only_gpus(), Length.JOB, JOB_FACTOR * idle_ms)
+    return place
 
 
 def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace | None) -> LoopPlace:
@@ -165,14 +188,15 @@ def _is_between_stages(snapshot: Snapshot, loop_id: str, worker: str) -> bool:
 
 
 def _places_of_leases(tables: Tables) -> tuple[dict[str, LoopPlace], dict[str, LoopPlace]]:
-    """Return a place of each loop that runs a program, and of each that uploads a program's files."""
-    running, uploading = {}, {}
+    """Return a place of each loop that runs a program, if possible with a GPU, and of each that uploads files."""
+    running, uploading = dict[str, LoopPlace](), dict[str, LoopPlace]()
     for (shape, _, _), work_ids in tables.indexes.loop_leases.items():
         for item in (tables.items[work_id] for work_id in reversed(work_ids)):
             assert item.grant is not None
             place = LoopPlace(item.grant.node_id.lower(), demand_of(tables, shape))
             if not item.has_exited:
-                running[source_of(item.spec)] = place
+                if place.demand.has_gpu or source_of(item.spec) not in running:
+                    running[source_of(item.spec)] = place
                 break
             uploading[source_of(item.spec)] = place
     return running, uploading

@@ -385,8 +385,9 @@ class Shares:
         excess = (held[own] + queue.size) / own_weight - (held[other] - lost) / other_weight
         if excess <= ROUNDING:
             # It stays within its share. The stops for the places that anyone still holds need not be paid back first.
-            taken = sum(self.held[one] for one in self.weights if one[:-1] == other[:-1] and one != other)
-            return warm_up_ms * (self.held[own] / own_weight + taken / other_weight) + ROUNDING
+            takers = (one for one in self.weights if one[:-1] == other[:-1] and one != other)
+            taken = {one: self.held[one] - self._awaited[one] for one in takers}
+            return warm_up_ms * (taken.get(own, 0) / own_weight + sum(taken.values()) / other_weight) + ROUNDING
         if self.held[own] - uncounted <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
             return ROUNDING
         shortfall = held[other] / other_weight - held[own] / own_weight

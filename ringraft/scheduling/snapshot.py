@@ -50,6 +50,9 @@ class LoopPlace(NamedTuple):
     """How many items of self-play run, and when one last ended while the loop wanted no more."""
     training: ShapeKey | None = None
     """That of its next training. A loop with an end has not said, so it is that of its last one."""
+    with_gpu: tuple[str, Demand, int] | None = None
+    """Its last place with a GPU, and when it last ran there."""
+    plays_on_cpus: bool = False
 
 
 @dataclass(slots=True)

@@ -103,6 +103,8 @@ class KeptRoom(NamedTuple):
     demand: Demand
     barred: Length = Length.ENGINE
     """Shorter work can use it meanwhile."""
+    job_ms_min: int = 0
+    """So can a job that should take less than this."""
 
 
 class LargeStage(NamedTuple):
@@ -411,8 +413,10 @@ class Worker:
             return True
         if self.name not in self._fleet.kept:
             return False
-        (loop_id, kept, barred), demand = self._fleet.kept[self.name], queue.kind.demand
+        (loop_id, kept, barred, job_ms_min), demand = self._fleet.kept[self.name], queue.kind.demand
         if queue.key.source == loop_id or queue.kind.length < barred:
+            return False
+        if job_ms_min and self._fleet.shares.expected_item_ms(queue) < job_ms_min:
             return False
         room, free = self.room_for_loop(loop_id, barred), self.room_for_loop(None, barred)
         return room.fits(kept) and free.fits(demand) and room.would_delay(demand, kept)

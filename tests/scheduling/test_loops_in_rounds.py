@@ -3,7 +3,7 @@
 import msgpack
 import pytest
 
-from ringraft.scheduling.affinity import UNREADY_MS_MAX, UPLOAD_MS_MAX
+from ringraft.scheduling.affinity import MATCHES_MS_MAX, UNREADY_MS_MAX, UPLOAD_MS_MAX
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
 from ringraft.state import commands as ops
@@ -129,3 +129,22 @@ def test_no_place_is_kept_on_a_worker_that_cannot_run_the_next_stage(leader):
     leader.done(ops.SetNodeLimits((("w1", "training", 0),)))
     leader.add_stage("training", window=(0, 0, 5))
     assert leader.gets("w1") == ["job"]
+
+
+@pytest.mark.parametrize("plays_on_gpus", [True, False])
+def test_a_gpu_is_kept_for_a_while_during_matches_without_one_if_the_next_round_needs_it(plays_on_gpus):
+    leader = Rounds(gpus(4) if plays_on_gpus else b"")
+    leader.register("w1", slots=4)
+    leader.add_stage("selfplay")
+    leader.finish(leader.start("w1")[0], 1)
+    leader.requirements = gpus(4)
+    played(leader, 1, 2)
+    leader.add_stage("training", window=(0, 0, 5))
+    [training] = leader.start("w1", "training")
+    leader.add_jobs(1)
+    leader.finish(training, 1)
+    leader.requirements = b""
+    leader.add_stage("evaluation")
+    assert sorted(leader.gets("w1", 2)) == (["evaluation"] if plays_on_gpus else ["evaluation", "job"])
+    leader.done(ops.Tick(), MATCHES_MS_MAX)
+    assert leader.gets("w1") == (["job"] if plays_on_gpus else [])
