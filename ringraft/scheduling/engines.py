@@ -27,6 +27,7 @@ from ringraft.state.training.campaigns import units_wanted
 from ringraft.state.training.continuous import SELFPLAY, is_continuous, why_other_engine
 
 QUEUE_LOOKED_AT_MAX: Final = 256
+BEYOND_QUOTA: Final = "its submitter runs more items than its quota of leases allows"
 
 
 class Engine(NamedTuple):
@@ -43,7 +44,7 @@ class Engine(NamedTuple):
     """The time from its start to its first games, or until now. A stop loses about as much. At least ``report_s``."""
     worker_slots: int
     is_early: bool = False
-    """Whether its item is of a round, and does not have its games yet. It then stops only for other work."""
+    """Whether its item is of a round, and lacks games. It then stops only for other work or a quota."""
 
 
 class EngineDecision(NamedTuple):
@@ -62,10 +63,13 @@ def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log
     """Return what the worker should do with the engine of a running item."""
     if engine.is_early:
         may_stop = loops.purpose_of(item) is Purpose.PLAY and (engine.games > 0 or may_restart(item))
+        if may_stop and _is_beyond_quota(tables, item):
+            return EngineDecision("stop", BEYOND_QUOTA)
         return _give_way(tables, scheduler, item, engine, log_ms, may_stop=may_stop) or EngineDecision("keep")
     try:
         _check_worker(tables, item)
-        _check_quota(tables, item)
+        if _is_beyond_quota(tables, item):
+            raise _Unwanted(BEYOND_QUOTA)
         queued, following = _from_queue(tables, item) if item.spec.campaign is None else _report(tables, item, engine)
         is_other_model = _model_of(following) != _model_of(item.spec.new)
         if is_other_model and not engine.switches_models:
@@ -107,13 +111,11 @@ def _check_worker(tables: Tables, item: Item) -> None:
         raise _Unwanted(f"its worker is refused by {requirement}")
 
 
-def _check_quota(tables: Tables, item: Item) -> None:
-    """Raise _Unwanted for the engines beyond a quota."""
-    if excess := leases_over_quota(tables, item.spec.submitter):
-        leased = (tables.items[work_id] for work_ids in tables.indexes.leases.values() for work_id in work_ids)
-        own = (one for one in leased if one.spec.submitter == item.spec.submitter and not one.has_exited)
-        if _is_in_excess(tables, item, own, excess):
-            raise _Unwanted("its submitter runs more items than its quota of leases allows")
+def _is_beyond_quota(tables: Tables, item: Item) -> bool:
+    excess = leases_over_quota(tables, item.spec.submitter)
+    leased = (tables.items[work_id] for work_ids in tables.indexes.leases.values() for work_id in work_ids)
+    own = (one for one in leased if one.spec.submitter == item.spec.submitter and not one.has_exited)
+    return excess > 0 and _is_in_excess(tables, item, own, excess)
 
 
 def _is_in_excess(tables: Tables, item: Item, running: Iterable[Item], excess: int) -> bool:

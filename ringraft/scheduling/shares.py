@@ -166,13 +166,14 @@ class Shares:
         largest = max(head.size for head in heads.values())
         turn = TURN_WARM_UPS * largest / min(self.weights[account] for account in heads)
         leads_ms = self._ledger.leads_among(heads)
+        behind = min(heads, key=leads_ms.__getitem__)
         for account, head in heads.items():
             if self.turn_wait_ms(head) > 0:
                 leads_ms[account] += turn * self._usage[head.kind.account].warm_up_ms
         wanted = {account: _startable(head, by_account[account], fitting) for account, head in heads.items()}
         satisfied = self._satisfied(wanted, fitting)
-        behind = min(heads, key=leads_ms.__getitem__)
-        if plays_in_rounds(self._tables, heads[behind].key.source) and not heads[behind].is_loop_step:
+        is_catching_up = leads_ms[behind] <= min(leads_ms.values()) and not heads[behind].is_loop_step
+        if is_catching_up and plays_in_rounds(self._tables, heads[behind].key.source):
             satisfied.discard(behind)  # It gives up its room after each round, so it catches up only above its share.
         unserved = (head for account, head in heads.items() if level == SUBMITTER and self.held[account] <= ROUNDING)
         unserved_since_ms = min((head.since_log_ms for head in unserved if head in fitting), default=math.inf)

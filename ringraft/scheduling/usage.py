@@ -116,13 +116,31 @@ class Ledger:
         return mine.lead_ms + mine.earlier_leads_ms.get(other, 0) - theirs.lead_ms - theirs.earlier_leads_ms.get(own, 0)
 
     def leads_among(self, siblings: Collection[Account]) -> dict[Account, float]:
-        """Return each one's mean of ``lead_over`` against all of these, plus a constant."""
+        """Return each one's mean of ``lead_over`` against those of these that have had less, on a common scale.
+
+        What an account is owed by one that has had more says nothing about its turn against the others.
+        """
         leads_ms = {account: self.accounts[account].lead_ms for account in siblings}
+        pairs: defaultdict[Account, list[tuple[Account, float]]] = defaultdict(list)
         for account in siblings:
             for other, earlier_ms in self.accounts[account].earlier_leads_ms.items():
                 if other in leads_ms:
-                    leads_ms[account] += earlier_ms / len(siblings)
-                    leads_ms[other] -= earlier_ms / len(siblings)
+                    pairs[account].append((other, earlier_ms))
+                    pairs[other].append((account, -earlier_ms))
+        if not pairs:
+            return leads_ms
+        sums_ms, ranked = {account: sum(earlier_ms for _, earlier_ms in pairs[account]) for account in siblings}, []
+        while len(sums_ms) > 1:
+            ahead = max(sums_ms, key=lambda account: leads_ms[account] + sums_ms[account] / len(sums_ms))
+            ranked.append((ahead, sums_ms.pop(ahead)))
+            for other, earlier_ms in pairs[ahead]:
+                if other in sums_ms:
+                    sums_ms[other] += earlier_ms
+        shifts_ms = 0.0
+        for behind, (account, sum_ms) in enumerate(reversed(ranked), 1):
+            shift_ms = (sum_ms + shifts_ms) / behind
+            leads_ms[account] += shift_ms
+            shifts_ms += shift_ms
         return leads_ms
 
     def note_weight(self, account: Account, set_weight: float) -> None:

@@ -1166,3 +1166,24 @@ def test_a_gang_that_waits_for_another_gang_keeps_no_free_worker_idle(workers):
     starts = played([TWO] * workers, jobs, hours=13).history.starts
     assert [lease.start_ms for lease in starts if lease.owner == "bob"] == [HOUR_MS]
     assert sum(lease.owner == "alice" for lease in starts) == 2 * (workers - 1)
+
+
+@pytest.mark.parametrize("gpus", [1, 2])
+def test_what_a_loop_owes_to_earlier_submitters_does_not_put_them_before_a_newcomer(gpus):
+    jobs = [Jobs(owner, 10 * MINUTE_MS, model="A100", from_ms=1) for owner in ("alice", "bob", "dave")]
+    jobs.append(job("carol", gpus, model="A100", from_ms=8 * HOUR_MS))
+    assert has_started(played([TWO, Machine(8, "H100")], jobs, ENGINES, hours=8.6))
+
+
+def test_a_loop_with_an_end_gives_a_new_share_to_engines_as_its_items_end():
+    loops = [Loop("rounds", generation_ms=DAY_MS, has_end=True), *ENGINES]
+    later = [(HOUR_MS, ops.SetWeights(configs=(("game_2p", 30),)))]
+    starts = played([FOUR], [], loops, hours=1.5, later_commands=later).history.starts
+    assert sum(lease.is_engine and lease.end_ms == 1.5 * HOUR_MS for lease in starts) == 3
+
+
+def test_a_lowered_quota_stops_an_engine_within_its_item():
+    run = played([TWO], [], [replace(ENGINES[0], has_end=True, generation_ms=HOUR_MS)], hours=0.01)
+    run.leader.do(quota("", 1))
+    early = Engine(1, False, True, True, MINUTE_MS, 6, is_early=True)
+    assert sorted(run.leader.report(lease.work_id, early)[0] for lease in run.history.starts) == ["keep", "stop"]

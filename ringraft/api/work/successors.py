@@ -30,7 +30,7 @@ BODY: Final = Object(
         "has_room": Field(Boolean(), "Whether the worker can take another item.", required=True),
         "switches_models": Field(Boolean(), "Whether the program takes new models while it runs.", required=True),
         "warm_up_s": Field(Number(0, WARM_UP_S_MAX), "The time from its start to its first games.", required=True),
-        "is_early": Field(Boolean(), "Whether a loop's item lacks games, and only asks if other work needs its place."),
+        "is_early": Field(Boolean(), "Whether a loop's item lacks games, and only asks if it must give up its place."),
         "slots": Field(Integer(1), "The worker's slots; 1 if left out."),
     }
 )
