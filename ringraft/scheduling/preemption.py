@@ -343,6 +343,8 @@ class RoomSearch:
         item, snapshot = occupant.item, self._snapshot
         if item is None:
             return None
+        if occupant in self._preferred:
+            return Cost()
         is_decided = self.reservation is not None and occupant.token in self.reservation.stops
         if occupant.length is not Length.ENGINE:
             if item.priority > self._preempts_up_to or not is_preemptible(item):
@@ -356,7 +358,7 @@ class RoomSearch:
             # Stops for other work may since have taken the victim's surplus.
             assert self.reservation is not None
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
-        engine_harm = Harm.DECIDED if is_decided or occupant in self._preferred else self.harm_to(occupant.account)
+        engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
         is_backfill = backfill_since_ms is not None and self._started_log_ms(occupant) >= backfill_since_ms
         if is_backfill and self.competes(occupant):
             if self._is_larger_than(occupant) or (backfill_since_ms, worker.name) in snapshot.memory.backfilled:

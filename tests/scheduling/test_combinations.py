@@ -1187,3 +1187,9 @@ def test_a_lowered_quota_stops_an_engine_within_its_item():
     run.leader.do(quota("", 1))
     early = Engine(1, False, True, True, MINUTE_MS, 6, is_early=True)
     assert sorted(run.leader.report(lease.work_id, early)[0] for lease in run.history.starts) == ["keep", "stop"]
+
+
+def test_the_stops_for_a_large_gang_are_spread_over_the_loops():
+    loops = [Loop("quick", warm_up_ms=5 * MINUTE_MS), *ENGINES]
+    run = played([FOUR] * 12, [long_job("alice", 2, members=6, from_ms=20 * MINUTE_MS)], loops, hours=0.8)
+    assert len(run.history.stops) == 12
