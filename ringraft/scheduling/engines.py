@@ -19,7 +19,7 @@ from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import FreeCapacity, is_drained, is_quarantined, limit_of
-from ringraft.state.records import ACTIVE, Item, source_of
+from ringraft.state.records import ACTIVE, PAUSED, Item, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
 from ringraft.state.training.campaign_items import next_item
@@ -27,7 +27,7 @@ from ringraft.state.training.campaigns import units_wanted
 from ringraft.state.training.continuous import SELFPLAY, is_continuous, why_other_engine
 
 QUEUE_LOOKED_AT_MAX: Final = 256
-BEYOND_QUOTA: Final = "its submitter runs more items than its quota of leases allows"
+NOT_ACTIVE: Final = "its loop or campaign is paused or has ended"
 
 
 class Engine(NamedTuple):
@@ -44,7 +44,7 @@ class Engine(NamedTuple):
     """The time from its start to its first games, or until now. A stop loses about as much. At least ``report_s``."""
     worker_slots: int
     is_early: bool = False
-    """Whether its item is of a round, and lacks games. It then stops only for other work or a quota."""
+    """Whether its item is of a round, and lacks games. It then needs no successor."""
 
 
 class EngineDecision(NamedTuple):
@@ -61,15 +61,11 @@ class _Unwanted(Exception):
 
 def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log_ms: int) -> EngineDecision:
     """Return what the worker should do with the engine of a running item."""
-    if engine.is_early:
-        may_stop = loops.purpose_of(item) is Purpose.PLAY and (engine.games > 0 or may_restart(item))
-        if may_stop and _is_beyond_quota(tables, item):
-            return EngineDecision("stop", BEYOND_QUOTA)
-        return _give_way(tables, scheduler, item, engine, log_ms, may_stop=may_stop) or EngineDecision("keep")
     try:
+        if engine.is_early:
+            return _decide_early(tables, scheduler, item, engine, log_ms)
         _check_worker(tables, item)
-        if _is_beyond_quota(tables, item):
-            raise _Unwanted(BEYOND_QUOTA)
+        _check_quota(tables, item)
         queued, following = _from_queue(tables, item) if item.spec.campaign is None else _report(tables, item, engine)
         is_other_model = _model_of(following) != _model_of(item.spec.new)
         if is_other_model and not engine.switches_models:
@@ -81,6 +77,18 @@ def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log
     if engine.is_due or is_other_model:
         return EngineDecision("next", queued=queued)
     return EngineDecision("keep")
+
+
+def _decide_early(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log_ms: int) -> EngineDecision:
+    """Only a loop plays an item's missing games later. Raises _Unwanted."""
+    may_stop = loops.purpose_of(item) is Purpose.PLAY and (engine.games > 0 or may_restart(item))
+    if may_stop:
+        _check_worker(tables, item)
+        _check_quota(tables, item)
+        # An item without games would return to the queue, so a pause waits for its first ones.
+        if engine.games > 0 and (loop := loops.loop_of(tables, item)) is not None and loop.state == PAUSED:
+            raise _Unwanted(NOT_ACTIVE)
+    return _give_way(tables, scheduler, item, engine, log_ms, may_stop=may_stop) or EngineDecision("keep")
 
 
 def _give_way(
@@ -111,11 +119,13 @@ def _check_worker(tables: Tables, item: Item) -> None:
         raise _Unwanted(f"its worker is refused by {requirement}")
 
 
-def _is_beyond_quota(tables: Tables, item: Item) -> bool:
-    excess = leases_over_quota(tables, item.spec.submitter)
-    leased = (tables.items[work_id] for work_ids in tables.indexes.leases.values() for work_id in work_ids)
-    own = (one for one in leased if one.spec.submitter == item.spec.submitter and not one.has_exited)
-    return excess > 0 and _is_in_excess(tables, item, own, excess)
+def _check_quota(tables: Tables, item: Item) -> None:
+    """Raise _Unwanted for the engines beyond a quota."""
+    if excess := leases_over_quota(tables, item.spec.submitter):
+        leased = (tables.items[work_id] for work_ids in tables.indexes.leases.values() for work_id in work_ids)
+        own = (one for one in leased if one.spec.submitter == item.spec.submitter and not one.has_exited)
+        if _is_in_excess(tables, item, own, excess):
+            raise _Unwanted("its submitter runs more items than its quota of leases allows")
 
 
 def _is_in_excess(tables: Tables, item: Item, running: Iterable[Item], excess: int) -> bool:
@@ -141,7 +151,7 @@ def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:
     name, _, units = item.spec.campaign
     campaign = tables.campaigns.get(name)
     if campaign is None or campaign.state != ACTIVE:
-        raise _Unwanted("its loop or campaign is paused or has ended")
+        raise _Unwanted(NOT_ACTIVE)
     tally = tables.tallies[name]
     # The games in flight keep further engines from starting. They are no reason to stop one, which would lose them.
     if units_wanted(tables, campaign, replace(tally, open=engine.games)) == 0:

@@ -268,18 +268,21 @@ class _Planner:
         """Make a reservation, or else that of a passed queue which it would delay. Return whether it was this one."""
         if any(self._protect(passed, queue, self._snapshot.fleet[name]) for name in reservation.workers):
             return False
-        earlier = [hold for name in reservation.workers for hold in self._snapshot.fleet[name].holds]
+        earlier = [hold for hold in self._snapshot.holds if hold.reservation.stops and hold.queue.members == 1]
         self._snapshot.hold(queue, reservation)
         for hold in earlier if reservation.stops else ():
-            self._spare_victims_of(hold)
+            [name], first = hold.reservation.workers, self._snapshot.fleet[reservation.workers[0]]
+            if name in reservation.workers:
+                self._spare_victims_of(hold, self._snapshot.fleet[name])
+            elif hold.queue is queue and first.has_room_beside_holds(queue):
+                self._spare_victims_of(hold, first)
         return True
 
-    def _spare_victims_of(self, hold: Hold) -> None:
-        """A later stop on its worker may leave room for this item too."""
+    def _spare_victims_of(self, hold: Hold, worker: Worker) -> None:
+        """A later stop on that worker may leave room for this item too."""
         snapshot, (queue, before) = self._snapshot, hold
-        if before.stops and not before.is_stopping and queue.members == 1:
+        if not before.is_stopping:
             snapshot.release(hold)
-            worker = snapshot.fleet[before.workers[0]]
             after = self._reserver.on(worker, queue) if worker.has_room_beside_holds(queue) else None
             snapshot.hold(queue, before if after is None or after.stops or after.awaits else after)
 

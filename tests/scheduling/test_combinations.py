@@ -1182,11 +1182,21 @@ def test_a_loop_with_an_end_gives_a_new_share_to_engines_as_its_items_end():
     assert sum(lease.is_engine and lease.end_ms == 1.5 * HOUR_MS for lease in starts) == 3
 
 
-def test_a_lowered_quota_stops_an_engine_within_its_item():
+@pytest.mark.parametrize(
+    ("command", "stops"),
+    [(ops.Tick(), 0), (quota("", 1), 1), (ops.DrainNode("w1"), 2), (ops.ControlLoop("loop-game", "pause"), 2)],
+)
+def test_a_quota_a_drain_and_a_pause_stop_engines_within_their_items(command, stops):
     run = played([TWO], [], [replace(ENGINES[0], has_end=True, generation_ms=HOUR_MS)], hours=0.01)
-    run.leader.do(quota("", 1))
+    run.leader.do(command)
     early = Engine(1, False, True, True, MINUTE_MS, 6, is_early=True)
-    assert sorted(run.leader.report(lease.work_id, early)[0] for lease in run.history.starts) == ["keep", "stop"]
+    assert sum(run.leader.report(lease.work_id, early)[0] == "stop" for lease in run.history.starts) == stops
+
+
+def test_small_jobs_are_spared_if_a_batch_must_preempt_a_large_one_anyway():
+    jobs = [replace(LOW_JOBS, gpus=4, count=1, from_ms=0), replace(LOW_JOBS, count=2), job("bob", count=3)]
+    run = played([FOUR, ONE, ONE], jobs, hours=1.5, preempt_margin=20)
+    assert count_starts(run, jobs[-1]) == 3 and len(run.history.preempted_after_ms) == 1
 
 
 def test_the_stops_for_a_large_gang_are_spread_over_the_loops():
