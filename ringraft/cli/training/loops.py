@@ -275,7 +275,7 @@ def _pace_text(pace: Report) -> str:
 
 def _engines_text(engines: Report) -> str:
     total = f"{plural(engines['stops'], 'stop')} cost about {format_duration(engines['lost_s'])}"
-    total += f" ({engines['lost_share']:.1%} of self-play)"
+    total += f" ({engines['lost_share']:.1%} of finished self-play)"
     if engines["killed"]:
         total += f"; {engines['killed']:,} had to be killed"
     causes = engines["causes"][:STOP_CAUSES_SHOWN]
