@@ -97,7 +97,7 @@ class Hosts:
                 await cut.heal(self._cluster)
                 self._nemesis = Kill((node_id,))
             case "slow_cpu":
-                self._nemesis = SlowCpu((node_id,), CPU_SHARE)
+                self._nemesis = SlowCpu((node_id,), CPU_SHARE, share_min=CPU_SHARE)
             case _:
                 self._nemesis = SlowSync((node_id,), SYNC_LONGER_MS)
         await self._nemesis.start(self._cluster)

@@ -11,14 +11,18 @@ from chaos.live.environment import Ability
 from chaos.nemesis.base import ClusterUnderTest, Effect, Family, Harm, TargetPool
 
 LOWER_LIMIT_EVERY_S = 0.05
+HALVE_SHARE_EVERY_S = 0.3
+CPU_SHARE_MIN = 0.01
+"""The kernel's smallest quota, which is 1 ms in each period."""
 
 
 @dataclass(slots=True)
 class SlowCpu:
-    """Limits a node to a share of one CPU."""
+    """Limits a node to a share of one CPU. If it needs less, the share is halved until it is throttled."""
 
     targets: tuple[str, ...]
     share: float
+    share_min: float = CPU_SHARE_MIN
 
     name: ClassVar[str] = "slow_cpu"
     number: ClassVar[str] = "N11"
@@ -26,6 +30,7 @@ class SlowCpu:
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.CPU})
     harm: ClassVar[Harm] = Harm.NONE
     _affected: dict[str, int] = field(default_factory=dict, init=False)
+    _task: asyncio.Task[None] | None = field(default=None, init=False)
     _count: int = field(default=0, init=False)
     _was_up: bool = field(default=False, init=False)
 
@@ -39,8 +44,21 @@ class SlowCpu:
             self._affected[name] = groups.throttled(name)
             self._was_up |= cluster.nodes[name].is_running and not cluster.is_paused(name)
             groups.limit_cpu(name, self.share)
+        self._task = asyncio.create_task(self._lower_until_throttled(cluster))
+
+    async def _lower_until_throttled(self, cluster: ClusterUnderTest) -> None:
+        groups, share = cluster.environment.groups, self.share
+        while True:
+            await asyncio.sleep(HALVE_SHARE_EVERY_S)
+            share = max(self.share_min, share / 2)
+            for name, before in self._affected.items():
+                if groups.throttled(name) == before:
+                    groups.limit_cpu(name, share)
 
     async def heal(self, cluster: ClusterUnderTest) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
         groups = cluster.environment.groups
         for name, before in self._affected.items():
             groups.unlimit_cpu(name)

@@ -75,6 +75,21 @@ async def test_network_and_resource_faults_have_an_effect(tmp_path: Path) -> Non
     assert list(groups.ROOT.glob(f"*/{PREFIX}-*")) == []
 
 
+@pytest.mark.long
+@needs_hosts
+@pytest.mark.host
+@needs_groups
+async def test_cpu_limit_slows_a_node_that_needs_less_than_its_share(tmp_path: Path) -> None:
+    async with Netns(PREFIX, tmp_path) as netns:
+        await netns.start(Setup(voters=3, workers=0))
+        async with ClusterUnderTest(netns, random.Random(1)) as cluster:
+            await until(cluster.leader)
+            slow = fault(1.0, 3.0, "slow_cpu", targets=["leader"], share=0.2)
+            runner = ScheduleRunner(Schedule(1, 4.0, (slow,)), cluster)
+            await runner.run()
+            assert runner.problems() == []
+
+
 @needs_hosts
 def test_each_fault_is_supported_or_has_a_reason() -> None:
     netns = Netns(PREFIX)
