@@ -525,10 +525,10 @@ def _going_before(shares: Shares, queue: Queue, rivals: list[Queue], room: Room 
     return earlier
 
 
-def why_loop_waits(snapshot: Snapshot, loop_id: str) -> str | None:
-    """Return why other work keeps a loop from going on; None if nothing does."""
-    queues = sorted((one for one in snapshot.queues.values() if one.key.source == loop_id), key=lambda one: one.rank)
-    running_types = {shape.work_type for shape, source in snapshot.tables.indexes.running if source == loop_id}
+def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:
+    """Return why other work keeps a loop, or a campaign, from going on; None if nothing does."""
+    queues = sorted((one for one in snapshot.queues.values() if one.key.source == source), key=lambda one: one.rank)
+    running_types = {shape.work_type for shape, of in snapshot.tables.indexes.running if of == source}
     for queue in queues:
         work_type = queue.key.shape.work_type
         if work_type in running_types or (running_types and not queue.is_loop_step):

@@ -34,11 +34,12 @@ from ringraft.responses.scheduling import (
     CampaignChanged,
     CampaignCreated,
 )
+from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state.commands import CreateCampaign, EndCampaign, Op, PauseCampaign, ResumeCampaign, SetTarget
 from ringraft.state.model import Limits
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
-from ringraft.state.records import CampaignOrder
+from ringraft.state.records import ACTIVE, CAMPAIGN_SOURCE, CampaignOrder
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
@@ -344,7 +345,10 @@ async def campaign(call: Call) -> Campaign:
     found = tables.campaigns.get(call.params["id"].lower())
     if found is None:
         raise Problem("not_found", f"there is no campaign {call.params['id']}")
-    return view(tables, found)
+    shown = view(tables, found)
+    if found.state == ACTIVE and not shown["why"]:
+        shown["why"] = why_loop_waits(call.node.replica.scheduling_view(), CAMPAIGN_SOURCE + found.name) or ""
+    return shown
 
 
 def routes(submission: Submission) -> list[Route]:

@@ -6,11 +6,12 @@ from typing import Any
 
 import pytest
 
+from ringraft import __version__
 from ringraft.api.work import campaigns
 from ringraft.auth.principals import ANYBODY
 from ringraft.base.schema import Checker
 from ringraft.games.arguments import GAMES_MAX
-from ringraft.state.commands import SetFactors
+from ringraft.state.commands import RegisterNode, SetFactors
 from ringraft.state.model import Command
 from ringraft.training.builtin.arguments import MATCH
 from tests.api.fake_node import ApiClient, FakeCluster, one_node
@@ -175,3 +176,13 @@ async def test_priorities_show_the_points_and_take_the_curriculum(cluster: FakeC
         assert (body["types"], body["curriculum"]) == ({"selfplay": 60}, {"hex8_2p": 0.9})
         [warning] = (await api.post("/work/weights", {"configs": {"hex8_3p": 10}}))[1]["warnings"]
         assert "the factors of ringraft priorities weigh hex8_3p" in warning
+
+
+async def test_a_campaign_names_the_job_that_is_in_its_way(cluster: FakeCluster) -> None:
+    async with ApiClient(cluster.nodes["n1"]) as api:
+        worker = RegisterNode("w1", 1, ("worker",), None, b"", (), __version__, slots=1)
+        await cluster.nodes["n1"].replica.submit(Command(worker), deadline_s=5)
+        await api.post("/work/add", {"work_id": "long", "work_type": "job"})
+        await api.post("/work/claim", {"node_id": "w1"})
+        await api.post("/campaigns", GAMES)
+        assert "too few free resources for it beside long" in (await api.get("/campaigns/games"))[1]["why"]
