@@ -18,9 +18,9 @@ from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS
 from ringraft.scheduling.workers import KeptRoom, LargeStage
 from ringraft.state.queue.scheduling.kept import is_well
-from ringraft.state.records import ACTIVE, QueueKey, ShapeKey, source_of
+from ringraft.state.records import ACTIVE, LoopRecord, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
-from ringraft.state.training.campaigns import shape_of
+from ringraft.state.training.campaigns import cycle_of_loop, shape_of
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.placement import trainer_for, trainer_of_item
@@ -126,22 +126,30 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
 
 
 def _keep_during_matches(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace) -> LoopPlace:
-    """Keep a loop's last GPU from long jobs while it has only matches without GPUs. Its next stage needs it again."""
+    """Keep a loop's last GPU from long jobs while only short matches without GPUs come before it needs that again."""
     tables, demand, loop = snapshot.tables, place.demand, snapshot.tables.loops.get(loop_id)
     plays_on_cpus = not demand.has_gpu if demand.work_type == SELFPLAY else before.plays_on_cpus
     if demand.has_gpu and place.left_log_ms is None:
         return place._replace(with_gpu=(place.worker, demand, snapshot.log_ms), plays_on_cpus=plays_on_cpus)
     place = place._replace(with_gpu=before.with_gpu, plays_on_cpus=plays_on_cpus)
-    if place.with_gpu is None or plays_on_cpus or loop is None or loop.state != ACTIVE:
+    if place.with_gpu is None or loop is None or loop.state != ACTIVE:
         return place
     shapes = [shape for shape, source in tables.indexes.running if source == loop_id]
     shapes += (key.shape for key in snapshot.queues if key.source == loop_id)
     stages = [demand_of(tables, shape) for shape in shapes if shape.work_type in STAGES] or [demand]
     worker, kept, used_log_ms = place.with_gpu
-    idle_ms = snapshot.log_ms - used_log_ms
-    if idle_ms < MATCHES_MS_MAX and all(one.work_type == "evaluation" and not one.has_gpu for one in stages):
+    matches = tables.stages.get((loop.key, "evaluation"))
+    idle_ms = max(snapshot.log_ms - used_log_ms, min(run.took_ms for run in matches.runs) if matches else 0)
+    if idle_ms >= MATCHES_MS_MAX or any(one.has_gpu or one.work_type == TRAINING for one in stages):
+        return place
+    if not plays_on_cpus or _has_games_to_train_on(tables, loop):
         snapshot.fleet.kept[worker] = KeptRoom(loop_id, kept.only_gpus(), Length.JOB, JOB_FACTOR * idle_ms)
     return place
+
+
+def _has_games_to_train_on(tables: Tables, loop: LoopRecord) -> bool:
+    cycle = cycle_of_loop(tables, loop)
+    return cycle is not None and not cycle.lacks_games
 
 
 def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace | None) -> LoopPlace:

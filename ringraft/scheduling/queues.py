@@ -195,6 +195,10 @@ class Queue:
             self.kind.account[1:] == other.kind.account[1:] and self.priority > other.priority and not self.key.source
         )
 
+    def is_step_before(self, other: Queue) -> bool:
+        """Return whether it has a loop's trainings or matches, and the other has that loop's self-play."""
+        return self.is_loop_step and other.key.source == self.key.source and not other.is_loop_step
+
     def skip(self, count: int = 1) -> None:
         """Go on to a later item."""
         self.count -= count

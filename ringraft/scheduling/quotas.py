@@ -20,6 +20,7 @@ class Quotas:
         self._first: dict[str, Queue] = {}
         """For each submitter with a quota, its most urgent queue that could run and has nothing running."""
         self._uploads: dict[str, int] = {}
+        self._fitting: dict[Queue, bool] = {}
 
     def mark(self, queues: Collection[Queue], running: Container[Kind]) -> None:
         """Set ``lacks_leases`` and ``may_take_leases``."""
@@ -90,9 +91,18 @@ class Quotas:
         first = self._first.get(submitter, queue)
         if first is not queue and not self._shares.is_running(first):
             is_peer = first.priority == queue.priority or is_play
-            if first.priority > queue.priority or (is_peer and is_late(first, self._fleet.log_ms)):
+            is_older = first.place < queue.place and first.kind.account[1:] == queue.kind.account[1:]
+            is_due = is_late(first, self._fleet.log_ms) or (is_older and self._fits_without_engines(first))
+            if first.priority > queue.priority or (is_peer and is_due):
                 earlier.append(first)
         return earlier
+
+    def _fits_without_engines(self, job: Queue) -> bool:
+        if job not in self._fitting:
+            names = self._fleet.kinds.capacity.places(self._tables, job.key.shape).workers if job.is_single_job else ()
+            workers = (one for one in map(self._fleet.__getitem__, names) if one.suits(job) and not one.holds)
+            self._fitting[job] = any(one.room_for_loop(None, Length.SHORT).fits(job.kind.demand) for one in workers)
+        return self._fitting[job]
 
     def count_engines(self, submitter: str) -> int:
         return sum(self._shares.engines[resource, submitter] for resource in (GPU, CPU))

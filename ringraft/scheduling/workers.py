@@ -501,7 +501,7 @@ class Worker:
         large, reservation = hold
         if large is queue:
             return False
-        if queue.outranks_own(large) or self._outranks_awaited_job(queue, hold):
+        if queue.outranks_own(large) or queue.is_step_before(large) or self._outranks_awaited_job(queue, hold):
             return True
         if large.kind.footprint == 1 and self._fleet.shares.would_overdraw(large, queue, large.size, is_reserved=True):
             return True

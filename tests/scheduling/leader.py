@@ -24,12 +24,12 @@ class Leader(Scheduled):
         capabilities = msgpack.packb({"gpus": [{"name": "a", "vram_gb": 24}] * slots})
         self.done(ops.RegisterNode(node, incarnation, ("worker",), None, capabilities, (), "0.4.0", slots=slots))
 
-    def start_loop(self, items, name="loop-1", has_lead=True, train=None, **fields):
+    def start_loop(self, items, name="loop-1", has_lead=True, train=None, gates_max=8, **fields):
         """The loop trains after so many items. With a lead it starts no more, and so waits for the last ones."""
         fields |= {"loop": name, "item_units": GAMES}
         training = order(work_type="training", games=GAMES * items, window=1, **fields | (train or {}))
         lead = GAMES * items if has_lead else 0
-        endless = EndlessOrder(order(**fields), training, b"\x80", b"\x80", gates_max=8, lead_games=lead)
+        endless = EndlessOrder(order(**fields), training, b"\x80", b"\x80", gates_max=gates_max, lead_games=lead)
         self.done(ops.StartLoop(name, b"\x80", endless))
 
     def start(self, node, *work_types, count=1):

@@ -1203,3 +1203,17 @@ def test_the_stops_for_a_large_gang_are_spread_over_the_loops():
     loops = [Loop("quick", warm_up_ms=5 * MINUTE_MS), *ENGINES]
     run = played([FOUR] * 12, [long_job("alice", 2, members=6, from_ms=20 * MINUTE_MS)], loops, hours=0.8)
     assert len(run.history.stops) == 12
+
+
+def test_at_a_quota_younger_cpu_jobs_leave_a_lease_to_a_job_that_can_stop_an_engine():
+    on_cpus = Jobs("alice", 5 * MINUTE_MS, 0, count=40, from_ms=HOUR_MS + 1)
+    older = job("alice", priority=50, from_ms=HOUR_MS + 1)
+    run = played([FOUR], [older, on_cpus], ENGINES, quota("alice", 2), hours=1.3)
+    assert count_starts(run, older) == 1 and count_starts(run, on_cpus) >= 3
+
+
+def test_a_match_and_the_next_engine_of_its_loop_do_not_keep_taking_each_others_stops():
+    loop = Loop("g0", warm_up_ms=5 * MINUTE_MS, training_ms=40 * MINUTE_MS, generation_ms=2 * HOUR_MS, play_gpus=2)
+    loops, jobs = [loop, replace(loop, name="g1", play_gpus=0.5)], [Jobs("alice", 9 * DAY_MS, from_ms=6_066_317)]
+    world = World([Machine(4)] * 2, jobs, loops, 2 * HOUR_MS, exit_ms=20_000, upload_ms=10_000)
+    assert any(one.work == loop and one.work_type == "evaluation" for one in Run(world, 421).play().starts)

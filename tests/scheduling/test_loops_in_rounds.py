@@ -9,7 +9,7 @@ from ringraft.scheduling.usage import GAP_MS, HOUR_MS
 from ringraft.state import commands as ops
 from ringraft.state.model import Origin, Purpose
 from ringraft.state.training import loops
-from tests.scheduling.leader import HEX, Leader, gpus
+from tests.scheduling.leader import HEX, ITEM_MS, Leader, gpus
 from tests.state.support import new_item, played
 
 LOOP = "loop-1"
@@ -148,3 +148,35 @@ def test_a_gpu_is_kept_for_a_while_during_matches_without_one_if_the_next_round_
     assert sorted(leader.gets("w1", 2)) == (["evaluation"] if plays_on_gpus else ["evaluation", "job"])
     leader.done(ops.Tick(), MATCHES_MS_MAX)
     assert leader.gets("w1") == (["job"] if plays_on_gpus else [])
+
+
+def test_no_gpu_is_kept_during_matches_that_are_known_to_take_too_long():
+    leader = Rounds(b"")
+    leader.register("w1", slots=4)
+    leader.add_stage("evaluation")
+    [match] = leader.start("w1", "evaluation")
+    leader.finish(match, MATCHES_MS_MAX / ITEM_MS)
+    leader.requirements = gpus(4)
+    leader.add_stage("selfplay")
+    [games] = leader.start("w1")
+    leader.add_jobs(1)
+    leader.finish(games, 1)
+    leader.requirements = b""
+    leader.add_stage("evaluation")
+    assert sorted(leader.gets("w1", 2)) == ["evaluation", "job"]
+
+
+@pytest.mark.parametrize("has_games", [True, False])
+def test_a_loop_that_plays_on_cpus_keeps_its_gpu_during_a_gate_if_the_next_training_has_its_games(has_games):
+    leader = Leader()
+    leader.register("w1", slots=4)
+    leader.start_loop(1, has_lead=False, train={"requirements": gpus(4)}, gates_max=1)
+    first, second, _ = leader.start("w1", count=3)
+    leader.finish(first, 1)
+    [training] = leader.start("w1", "training")
+    leader.done(ops.Add(new_item("job", work_type="job", requirements=gpus(4)), by="bob"))
+    if has_games:
+        leader.finish(second)
+    leader.schedule()
+    leader.finish(training)
+    assert len(leader.start("w1", "job")) == (0 if has_games else 1)

@@ -107,6 +107,13 @@ def awaits_first_model(tables: TrainingTables, loop: LoopRecord) -> bool:
     return not lag.model_to_train(tables, loop)
 
 
+def cycle_of_loop(tables: TrainingTables, loop: LoopRecord) -> Cycle | None:
+    """Return None for a loop with an end."""
+    if loop.order is None:
+        return None
+    return cycle_of(tables, loop.order.train, tables.tallies[loops.campaign_id(loop.order.train)])
+
+
 def cycle_of(tables: TrainingTables, train: CampaignOrder, tally: TallyRecord) -> Cycle:
     """Return where a training campaign stands: its new games, its unfinished training, and its loop's gates."""
     counted = counted_games(tally)

@@ -14,8 +14,7 @@ from ringraft.state.model import Purpose
 from ringraft.state.records import ACTIVE, GenerationRecord, Item, LoopRecord, is_for_leader
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, milestones
-from ringraft.state.training.campaigns import counted_games, cycle_of, idle_because
-from ringraft.state.training.cycle import Cycle
+from ringraft.state.training.campaigns import counted_games, cycle_of_loop, idle_because
 from ringraft.state.training.datasets import games_of, key_of, newest_first, source_of, span_of
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.loops import campaign_id, game_version, live_items, purpose_of
@@ -32,7 +31,8 @@ IDLE_MS: Final = 3_600_000
 """While it is unknown, a loop has stalled if nothing has run for it for this long."""
 ITEMS_READ_MAX: Final = 10_000
 MORE_GAMES: Final = "raise num_games if the trainer needs more games, or repair it"
-MAKE_ROOM: Final = "add a worker, or see what is in its way with ringraft loop status"
+SEE_STATUS: Final = ", or see what is in its way with ringraft loop status"
+MAKE_ROOM: Final = f"add a worker{SEE_STATUS}"
 
 
 class Stall(NamedTuple):
@@ -73,7 +73,7 @@ def stall_of(tables: Tables, loop: LoopRecord, wall_ms: int) -> Stall | None:
 def why_waits_for_training(tables: Tables, loop: LoopRecord, wall_ms: int) -> str | None:
     """Return the ``why`` of a running loop that has stalled, is sure to, or has long waited for its turn."""
     if (stall := stall_of(tables, loop, wall_ms)) is not None:
-        return f"{stall.why}; {stall.fix}"
+        return f"{stall.why}; {stall.fix.removesuffix(SEE_STATUS)}"
     if loop.state == ACTIVE and _has_lost_source(tables, loop):
         return "; ".join(_awaited(tables, loop))
     return _why_matches_wait(tables, loop, wall_ms) if loop.state == ACTIVE else None
@@ -90,7 +90,7 @@ def _why_matches_wait(tables: Tables, loop: LoopRecord, wall_ms: int) -> str | N
         matches = _matches_of(tables, other) if other.class_key == loop.class_key else ()
         if matches and matches[0].spec.seq < awaited[0].spec.seq:
             what = "gate waits" if purpose_of(awaited[0]) is Purpose.GATE else "matches wait"
-            return f"its {what} behind older matches of {other.key}; {MAKE_ROOM}"
+            return f"its {what} behind older matches of {other.key}; add a worker"
     return None
 
 
@@ -120,7 +120,7 @@ def _recent_generations(tables: Tables, loop: LoopRecord) -> list[GenerationReco
 
 
 def _too_many_games(tables: Tables, loop: LoopRecord, since_ms: int, wall_ms: int) -> str | None:
-    cycle = _cycle(tables, loop)
+    cycle = cycle_of_loop(tables, loop)
     usual = settings_of(loop).num_games
     is_due = cycle is not None and not cycle.lacks_games
     if is_due and loop.without_model is None:
@@ -163,15 +163,9 @@ def _too_much_time(tables: Tables, loop: LoopRecord, since_ms: int, wall_ms: int
     return waited
 
 
-def _cycle(tables: Tables, loop: LoopRecord) -> Cycle | None:
-    if loop.order is None:
-        return None
-    return cycle_of(tables, loop.order.train, tables.tallies[campaign_id(loop.order.train)])
-
-
 def _has_lost_source(tables: Tables, loop: LoopRecord) -> bool:
     """Return whether an endless loop lacks games of another run, whose loops and campaigns have all stopped."""
-    source, cycle = source_of(tables, loop.key), _cycle(tables, loop)
+    source, cycle = source_of(tables, loop.key), cycle_of_loop(tables, loop)
     if source == loop.key or cycle is None or cycle.is_training or not cycle.lacks_games:
         return False
     states = [other.state for other in tables.loops.values() if other.key == source]
@@ -186,7 +180,7 @@ def _has_lost_source(tables: Tables, loop: LoopRecord) -> bool:
 
 def _awaited(tables: Tables, loop: LoopRecord) -> tuple[str, str]:
     """Return what a loop waits for, and what to do about it."""
-    cycle = _cycle(tables, loop)
+    cycle = cycle_of_loop(tables, loop)
     if loop.order is None or cycle is None:
         return _awaited_by_step(tables, loop)
     name, source = campaign_id(loop.order.train), source_of(tables, loop.key)
