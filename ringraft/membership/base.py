@@ -21,6 +21,8 @@ class MemberState(StrEnum):
 
 HEALTH_FAULT_KEY = "unhealthy"
 """The key in a worker's ``resources`` that describes a health fault which stops it from claiming."""
+STOPPING_KEY = "stopping"
+"""The key that is set while a worker shuts down, and lets its items end."""
 GPU_FAULT_KEY = "gpu_fault"
 """The key that says why some of its GPUs are not offered."""
 UNENFORCED_KEY = "unenforced_limits"
@@ -106,6 +108,13 @@ def health_faults(members: Mapping[str, Member], key: str = HEALTH_FAULT_KEY) ->
         for member in members.values()
         if member.state is MemberState.ALIVE and member.resources.get(key)
     }
+
+
+def closed_workers(members: Mapping[str, Member]) -> dict[str, str]:
+    """Return why each live worker that has stopped claiming has done so, by lower-case node id."""
+    alive = (one for one in members.values() if one.state is MemberState.ALIVE)
+    closed = (one for one in alive if one.resources.get(HEALTH_FAULT_KEY) or one.resources.get(STOPPING_KEY))
+    return {one.node_id.lower(): str(one.resources.get(HEALTH_FAULT_KEY) or "it is shutting down") for one in closed}
 
 
 @dataclass(frozen=True, slots=True)

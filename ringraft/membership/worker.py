@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.base.clock import Clock
-from ringraft.membership.base import HEALTH_FAULT_KEY, Member, MemberChange, MemberState, Report
+from ringraft.membership.base import HEALTH_FAULT_KEY, STOPPING_KEY, Member, MemberChange, MemberState, Report
 from ringraft.membership.detector import FailureDetector, HeartbeatDetector, HeartbeatHistory
 from ringraft.membership.heartbeat import REVIEWS_PER_PACE, Leader, Overloaded, Transport, Unauthenticated, Unreachable
 from ringraft.membership.pace import Advice
@@ -324,7 +324,7 @@ class WorkerMembership:
 
     def _news(self) -> tuple[object, ...]:
         """The parts of this node's report that the voters must learn of without delay."""
-        return self._own.relay, self._own.swim, HEALTH_FAULT_KEY in self._resources()
+        return self._own.relay, self._own.swim, not {HEALTH_FAULT_KEY, STOPPING_KEY}.isdisjoint(self._resources())
 
     async def _rest(self, duration_s: float, news: tuple[object, ...]) -> None:
         """Wait for ``duration_s``, or until there is more to tell than ``news``."""

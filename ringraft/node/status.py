@@ -18,10 +18,11 @@ from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import (
     GPU_FAULT_KEY,
     HEALTH_FAULT_KEY,
+    STOPPING_KEY,
     UNENFORCED_KEY,
     Member,
     MemberState,
-    health_faults,
+    closed_workers,
 )
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.detection import Detection
@@ -71,6 +72,8 @@ def machine_report(load: Load, worker: Worker | None, settings: Settings) -> dic
         report[UNENFORCED_KEY] = worker.unenforced_limits[:FAULT_CHARS_MAX]
     if worker is not None and (gpu_faults := worker.gpu_faults):
         report[GPU_FAULT_KEY] = "; ".join(gpu_faults)[:FAULT_CHARS_MAX]
+    if worker is not None and worker.is_stopping:
+        report[STOPPING_KEY] = True
     if exposure.is_exposed(settings):
         report[exposure.REPORT_KEY] = True
     return report | ({HEALTH_FAULT_KEY: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})
@@ -148,7 +151,7 @@ def metrics_snapshot(node: NodeParts) -> Snapshot:
     gauges["waiting_requests"] = float(replica.waiting)
     gauges["raft_pending_commands"] = float(replica.pending)
     status, work = node.voter.consensus.status(), replica.machine.work_status()
-    waiting = pending_by_reason(replica.machine.tables, health_faults(known))
+    waiting = pending_by_reason(replica.machine.tables, closed_workers(known))
     gauges["training_unpromoted_seconds"] = unpromoted_s(replica.machine.tables)
     out = {row["node_id"] for row in out_of_service(replica.machine.tables) if not row["is_on_trial"]}
     gauges["workers_out_of_service"] = float(len(out))

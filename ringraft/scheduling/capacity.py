@@ -32,6 +32,7 @@ class Places(NamedTuple):
     """A smaller fraction of a GPU counts as this much, because its items use up the slots and leave GPUs idle."""
     gpus: int = 0
     """The GPUs of those workers that suit such an item."""
+    all_gpus: int = 0
 
 
 class Capacity:
@@ -84,6 +85,11 @@ class Capacity:
             )
         return self._displaced[key]
 
+    def gpus_per_place(self, tables: Tables, shape: ShapeKey) -> float:
+        """Return the GPUs for each item on workers that such items fill. Several of them can displace the same GPU."""
+        places = self.places(tables, shape)
+        return places.all_gpus / places.items if places.all_gpus and 0 < places.items < math.inf else math.inf
+
     def _displaced_on(self, tables: Tables, name: str, shape: ShapeKey, gpu_shapes: Collection[ShapeKey]) -> float:
         demand, most = demand_of(tables, shape), 0.0
         suited = [one for one in gpu_shapes if worker_refused_because(tables, one, tables.nodes[name]) is None]
@@ -116,7 +122,9 @@ class Capacity:
         gpus = sum(count_suitable_gpus(wanted, tables.nodes[name].capabilities, tables.version) for name in workers)
         if len(workers) >= WORKERS_MAX:
             return Places(workers, math.inf, fraction_min, gpus)
-        return Places(workers, sum(self.fill_worker(tables, name, shape)[0] for name in workers), fraction_min, gpus)
+        items = sum(self.fill_worker(tables, name, shape)[0] for name in workers)
+        all_gpus = sum(gpu_count(tables.nodes[name].capabilities) for name in workers)
+        return Places(workers, items, fraction_min, gpus, all_gpus)
 
     def _fraction_min(self, tables: Tables, workers: Collection[str]) -> float:
         """Return the smallest fraction whose items can fill half of the GPUs, and leave a slot for each other GPU."""

@@ -318,7 +318,8 @@ class RoomSearch:
             return {}
         if queue.kind.length is Length.ENGINE and not queue.lacks_leases:
             return {}  # It would start at once, with the lease that is kept for other work.
-        is_due, costs = queue.may_take_leases and not snapshot.shares.is_running(queue), {}
+        has_begun = self.reservation is not None and self.reservation.is_stopping
+        is_due, costs = has_begun or (queue.may_take_leases and not snapshot.shares.is_running(queue)), {}
         own = (one for one in snapshot.shares.weights if len(one) == SOURCE and one[1] == submitter)
         playing = [one for one in own if snapshot.shares.engines[one] > 0]
         if not any(is_due or self.harm_to(account) is not None for account in playing):

@@ -10,7 +10,7 @@ from itertools import chain, islice
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Kind, Queue, is_loop
-from ringraft.scheduling.reserving import QUEUES_MAX
+from ringraft.scheduling.reserving import QUEUES_MAX, is_silent
 from ringraft.scheduling.room import Length, Room
 from ringraft.scheduling.shares import Shares, account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
@@ -134,8 +134,10 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         most_ms = UNREADY_MS_MAX if queue.key in snapshot.memory.trainer_unready_since_ms else WAIT_MS_MAX
         return f"{message}; other workers can have it in {_span(most_ms)}; to move it now, drain that worker"
     if len(workers) < queue.members:
+        closed = snapshot.memory.contacts.closed
+        besides = f" (unhealthy or shutting down: {_names(snapshot, closed)})" if closed else ""
         return (
-            f"only {len(workers)} of the workers that could run it are in service and claim work: "
+            f"only {len(workers)} of the workers that could run it are in service and claim work{besides}: "
             "start another, or see which are down or drained (ringraft node list) or limited (ringraft work limits)"
         )
     if is_suspect(queue.kind.demand.requirements) and all(worker.room.load.suspects for worker in workers):
@@ -335,6 +337,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
         if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
             return f"{message}: it waits for an exit or an upload that still counts against its quota or limit"
+        if silent := [one.name for one in workers if queue.members > 1 and is_silent(one, queue)]:
+            return f"{message}: it waits for a claim of {_names(snapshot, silent)}, at most for its gang.timeout_s"
         return f"{message}, and it starts at the next claim"
     if _is_about_to_preempt(snapshot, queue, reservation.item):
         return f"{message}: {ABOUT_TO_PREEMPT}"

@@ -125,7 +125,7 @@ class Reserver:
             limit_ms = max(limit_ms, SAVE_MS_MAX)
         if reservation.free_log_ms is None or snapshot.log_ms - reservation.free_log_ms < limit_ms:
             return set()
-        absent = {name for name in reservation.workers if _is_silent(snapshot.fleet[name], queue)}
+        absent = {name for name in reservation.workers if is_silent(snapshot.fleet[name], queue)}
         if absent:
             self.absent |= absent
             self.timed_out.append(reservation)
@@ -252,7 +252,7 @@ class Reserver:
         is_stopping = before.is_stopping and not set(workers).isdisjoint(before.workers)
         # Nothing is stopped while a free worker that the item needs may be gone.
         free = (one.worker for one in chosen if not one.stops and not (before.stops and one.worker.is_between_claims))
-        is_in_doubt = not is_stopping and any(_is_silent(worker, queue) for worker in free)
+        is_in_doubt = not is_stopping and any(is_silent(worker, queue) for worker in free)
         after = after._replace(stops=() if is_in_doubt else tuple(sorted(stops)), is_stopping=is_stopping)
         has_room = all(one.worker.fits_now(queue.kind.demand) for one in chosen)
         if not is_in_doubt and (stops or not has_room or snapshot.quotas.left(queue, is_reserved=True) < queue.members):
@@ -290,7 +290,7 @@ def _takes_more(openings: Sequence[Opening], than: Sequence[Opening]) -> bool:
     return own > other + ROUNDING or sum(one.cost.barred for one in openings) > sum(one.cost.barred for one in than)
 
 
-def _is_silent(worker: Worker, queue: Queue) -> bool:
+def is_silent(worker: Worker, queue: Queue) -> bool:
     return worker.fits_now(queue.kind.demand) and not has_asked_since(worker, queue)
 
 

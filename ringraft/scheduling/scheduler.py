@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import replace
 from itertools import groupby
 from typing import Final
@@ -16,13 +17,15 @@ from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
 from ringraft.scheduling.workers import NEXT_CLAIM_MS, OPEN_CLAIM_MS, EngineReport, OpenClaim
-from ringraft.state.commands import Claim, GrantSuccessor, NodeStatus, Op, Renew, SetReservations, SetUsage
+from ringraft.state.commands import Claim, Complete, GrantSuccessor, NodeStatus, Op, Renew, SetReservations, SetUsage
 from ringraft.state.model import Applied, Done, Entry, Epoch
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.claim import could_claim, is_valid
 from ringraft.state.queue.decide.claimant import has_gang_to_collect
 from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, source_of
 from ringraft.state.tables import Tables
+from ringraft.state.training.engine_stops import warm_up_in
 
 PROPOSAL_MS_MAX: Final = 3000
 """A claim that has not been applied after this time is taken as lost."""
@@ -154,6 +157,8 @@ class Scheduler:
             elif type(op) is GrantSuccessor and isinstance(outcome, Done) and op.token in memory.contacts.engines:
                 for token in outcome.value["tokens"][:1]:
                     memory.contacts.engines[token] = memory.contacts.engines.pop(op.token)
+            elif type(op) is Complete and op.token in memory.contacts.engines and isinstance(outcome, Done):
+                self._correct_charge(memory.contacts.engines.pop(op.token), op.result)
         for event in applied.events if memory.reservations else ():
             if event.type == "WORK_RELEASED" and event.data.get("reason") == PREEMPTED:
                 self._begin_stop(event.data["token"])
@@ -188,10 +193,16 @@ class Scheduler:
         if (reservation := self._begin_stop(token)) is None:
             return None
         taker, taker_name = snapshot.queues[reservation.queue], reservation.item
-        memory.contacts.engines[token] = report._replace(stops_for=taker_name)
         account = account_beside(taker.kind.account, victim.account)
+        memory.contacts.engines[token] = report._replace(stops_for=taker_name, charged=(account, victim))
         memory.ledger.note_stop(account, victim.account, victim.size * warm_up_ms)
         return taker_name
+
+    def _correct_charge(self, report: EngineReport, result: bytes | None) -> None:
+        """A report rounds a warm-up up to ``report_s``. The stopped item's result has what was really lost."""
+        if report.charged is not None and (lost_ms := warm_up_in(unpacked_map(result))) is not None:
+            taker, victim = report.charged
+            self.memory.ledger.note_stop(taker, victim.account, victim.size * min(0, lost_ms - report.warm_up_ms))
 
     def _begin_stop(self, token: int) -> Reservation | None:
         reservations = self.memory.reservations
@@ -203,10 +214,11 @@ class Scheduler:
 
     # -- once a second -----------------------------------------------------------------------------------------
 
-    def run(self, tables: Tables, log_ms: int) -> list[Op]:
+    def run(self, tables: Tables, log_ms: int, closed: Iterable[str] = ()) -> list[Op]:
         """Make a pass over the whole fleet, and return the commands that are due. Each can be lost or repeated."""
         self._follow_epoch(tables, log_ms)
         self._forget_old_contacts(tables, log_ms)
+        self.memory.contacts.closed = set(closed)
         self._refusals.clear()
         self.memory.rounds += 1
         self._hung = [item.spec.id for item in copies.hung_without_copy(tables, log_ms)]

@@ -117,6 +117,12 @@ class Shares:
         """Return its part of the weights of its siblings that have work."""
         return self.weights[account] / sum(weight for one, weight in self.weights.items() if one[:-1] == account[:-1])
 
+    def _share_of_held(self, account: Account, *, without_awaited: bool = False) -> float:
+        """Return its share of what it and its siblings hold."""
+        siblings = [one for one in self.weights if one[:-1] == account[:-1]]
+        held = sum(self.held[one] - without_awaited * self._awaited[one] for one in siblings)
+        return held * self.weights.get(account, 0) / sum(self.weights[one] for one in siblings)
+
     # -- the order ---------------------------------------------------------------------------------------------
 
     def first(self, queues: Sequence[Queue], fitting: Collection[Queue] = ()) -> Queue:
@@ -246,7 +252,8 @@ class Shares:
         """Return whether one more job would exceed its account's share against a rival, by more than that owes it.
 
         Nothing takes a job's place back, so a moment's turn must not decide days. ``free`` is the room at stake:
-        by default enough for either item, with what the rival's loops are about to give up.
+        by default enough for either item, with what the rival's loops are about to give up. A loop's step is a single
+        item, so its size does not raise the job's share.
         """
         if job.kind.length < Length.JOB or not (job.kind.demand.has_gpu and rival.kind.demand.has_gpu):
             return False
@@ -258,7 +265,7 @@ class Shares:
         mine, theirs = (self.held[one] - self._awaited[one] for one in (own, other))
         theirs -= self._idled[other]
         if free is None:
-            free = max(job.size, rival.size - self._ending[other] + self._idled[other])
+            free = max(job.size, 0 if rival.is_loop_step else rival.size - self._ending[other] + self._idled[other])
         share = (mine + theirs + free) * self.weights[own] / (self.weights[own] + self.weights[other])
         owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
         other_reservations = job.awaiting - 1 if is_reserved else job.awaiting
@@ -320,10 +327,7 @@ class Shares:
             is_overdue = is_overdue and (queue.is_restricted or queue.size > 1)
             if not (is_affordable and self._is_blocked_step(queue, victim)) and not is_overdue:
                 return None
-        siblings = [account for account in self.weights if account[:-1] == other[:-1]]
-        share = (
-            self.weights[other] * sum(self.held[one] for one in siblings) / sum(self.weights[one] for one in siblings)
-        )
+        share = self._share_of_held(other)
         keeps_share = self.held[other] - max(queue.kind.size, self._engine_sizes.get(victim, 0)) >= share - ROUNDING
         if self.would_get_engine_back(victim, len(other) + 1):
             return Harm.UNEVEN if keeps_share else Harm.BELOW_SHARE_AND_UNEVEN
@@ -384,7 +388,9 @@ class Shares:
             held[other] -= self._ending[other]  # Those places will come free without a stop.
         lost = max(queue.size, self._engine_sizes.get(victim, 0))
         excess = (held[own] + queue.size) / own_weight - (held[other] - lost) / other_weight
-        if excess <= ROUNDING:
+        share = self._share_of_held(own, without_awaited=True)
+        has_surplus = held[other] / other_weight > share / own_weight + ROUNDING
+        if excess <= ROUNDING or (has_surplus and held[own] + lost <= share + ROUNDING):
             # It stays within its share. The stops for the places that anyone still holds need not be paid back first.
             takers = (one for one in self.weights if one[:-1] == other[:-1] and one != other)
             taken = {one: self.held[one] - self._awaited[one] for one in takers}

@@ -92,7 +92,7 @@ class Snapshot:
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
 
-        memory.capacity.begin_pass(tables, memory.contacts.slots, memory.contacts.absent)
+        memory.capacity.begin_pass(tables, memory.contacts.slots, memory.contacts.absent | memory.contacts.closed)
         shapes = [*(shape for shape, _ in tables.indexes.running), *(key.shape for key in self.queues)]
         self.kinds = Kinds(tables, memory.capacity, shapes)
         self.fleet = Fleet(tables, memory.contacts, revoked, self.kinds, log_ms)

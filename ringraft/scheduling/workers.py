@@ -13,8 +13,8 @@ from ringraft.scheduling import copies, setups, speeds
 from ringraft.scheduling.queues import Kind, Kinds, Queue, is_paused
 from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
-from ringraft.scheduling.shares import Shares
-from ringraft.scheduling.usage import CPU, GPU, HOUR_MS
+from ringraft.scheduling.shares import ROUNDING, Shares
+from ringraft.scheduling.usage import CPU, GPU, HOUR_MS, Account
 from ringraft.state.commands import Claim
 from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION
@@ -49,6 +49,8 @@ class EngineReport(NamedTuple):
     started_log_ms: int = 0
     stops_for: str = ""
     """The item for which it was told to stop."""
+    charged: tuple[Account, Kind] | None = None
+    """Who has paid for that stop, and the engine's kind."""
 
 
 class Exit(NamedTuple):
@@ -71,6 +73,8 @@ class Contacts:
     """Of the workers that have registered none: by their first claim, or by the report of an engine."""
     absent: set[str] = field(default_factory=set)
     """The workers that left a reservation unclaimed, until their next claim."""
+    closed: set[str] = field(default_factory=set)
+    """The workers whose heartbeats say that they claim nothing, because they are unhealthy or shut down."""
     exits: dict[int, Exit] = field(default_factory=dict)
     """The programs that have recently exited, by the tokens of their leases."""
     engines: dict[int, EngineReport] = field(default_factory=dict)
@@ -201,7 +205,8 @@ class Worker:
     def _is_in_service(self) -> bool:
         contacts, node = self._fleet.contacts, self._node
         is_there = self.name in contacts.unlisted or (node is not None and node.is_worker and node.is_up)
-        return is_there and self.name not in contacts.absent and not is_drained(self._tables, self.name)
+        claims = self.name not in contacts.absent and self.name not in contacts.closed
+        return is_there and claims and not is_drained(self._tables, self.name)
 
     def _accepts(self, queue: Queue) -> bool:
         tables, key, work_type = self._tables, queue.key, queue.key.shape.work_type
@@ -564,7 +569,7 @@ class Worker:
             return True
         room, occupants = self.future()
         demand = small.kind.demand
-        if self._gets_other_gpus(demand, large.kind.demand):
+        if self._gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
             demand = demand.without_gpus()
         stops_engines = large.size > 1 and large.kind.account[0] == GPU and large.kind.demand.work_type != SELFPLAY
         if stops_engines and any(hold.queue is large for hold in self.holds):
@@ -579,8 +584,25 @@ class Worker:
             ending, joined = room.surely_ending(occupants, large.kind.demand), self.room.shared_gpu_for(demand)
             if joined is not None and any(one.shared_gpu == joined for one in ending):
                 return True
-            room = room.without(ending)
+            room, staying = room.without(ending), [one for one in occupants if one not in ending]
+            leaves_gpus = not demand.has_gpu or self.has_other_gpus(demand, large.kind.demand)
+            if leaves_gpus and (holders := self._holders_of_gpus_for(large.kind.demand, room, staying)):
+                return any(room.without([one]).would_delay(demand, large.kind.demand) for one in holders)
         return room.would_delay(demand, large.kind.demand)
+
+    def _holders_of_gpus_for(self, large: Demand, room: Room, occupants: Iterable[Occupant]) -> list[Occupant]:
+        """Return the occupants of which at least one must end, and so free its CPUs and memory for the item too."""
+        if not large.has_gpu or room.has_resources(large.only_gpus()):
+            return []
+        return [one for one in occupants if one.demand.has_gpu and not self.has_other_gpus(one.demand, large)]
+
+    def _leaves_fraction(self, small: Demand, large: Demand) -> bool:
+        """Return whether both fit on the shared GPU that one joins, once the items have ended that bar the other."""
+        if (joined := self.room.shared_gpu_for(small)) is None:
+            return False
+        left = 1 - gpus_of(large.requirements) + ROUNDING
+        sharers = (gpus_of(one.demand.requirements) for one in self.future()[1] if one.shared_gpu == joined)
+        return gpus_of(small.requirements) + sum(size for size in sharers if size <= left) <= left
 
     def _gets_other_gpus(self, small: Demand, large: Demand) -> bool:
         """Return whether one item gets free GPUs or engines' GPUs, while all that another could use stay leased."""

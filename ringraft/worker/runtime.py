@@ -323,6 +323,10 @@ class Worker:
         logger.info("the worker has stopped action=worker_stopped spooled=%d", len(self._reports))
 
     @property
+    def is_stopping(self) -> bool:
+        return self._phase in ("draining", "stopped")
+
+    @property
     def runs_code(self) -> bool:
         """Whether it runs any code that developers send."""
         return bool(self._node.executors.bundled)

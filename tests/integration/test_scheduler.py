@@ -20,9 +20,9 @@ ONE_GPU = {"gpu": {"count": 1}}
 TYPES = ("selfplay", "training", "evaluation", RUN_TYPE)
 
 
-def machine(cluster, name, gpus, slots=None, others=()):
+def machine(cluster, name, gpus, slots=None, others=(), settings=()):
     capabilities = {"gpus": [{"name": "A100", "vram_gb": 80}] * gpus + [*others], "cpus": 16}
-    settings = (f"worker.capabilities={json.dumps(capabilities)}", "worker.checkpoint_s=1")
+    settings += (f"worker.capabilities={json.dumps(capabilities)}", "worker.checkpoint_s=1")
     cluster.player(name, *settings, types=TYPES, slots=slots or gpus)
 
 
@@ -88,6 +88,20 @@ def test_jobs_on_one_model_are_not_in_the_way_of_those_for_another(go):  # noqa:
     runs(go, "later")
     end(go, "first")
     runs(go, "second")
+
+
+@pytest.mark.long
+def test_a_gang_reserves_nothing_beside_a_worker_that_is_shutting_down(go):  # noqa: F811
+    machine(go, "w1", 2, settings=("worker.drain_s=300",))
+    job(go, "last", "--gpus", "1")
+    runs(go, "last")
+    machine(go, "w2", 1)
+    go.nodes["w1"].signal(signal.SIGTERM)
+    job(go, "gang", "--gpus", "1", "--nodes", "2")
+    eventually(lambda: "shutting down: w1" in why(go, "gang"), describe=lambda: why(go, "gang"))
+    job(go, "later", "--gpus", "1")
+    runs(go, "later")
+    end(go, "last")
 
 
 @pytest.mark.long

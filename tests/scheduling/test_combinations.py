@@ -1217,3 +1217,49 @@ def test_a_match_and_the_next_engine_of_its_loop_do_not_keep_taking_each_others_
     loops, jobs = [loop, replace(loop, name="g1", play_gpus=0.5)], [Jobs("alice", 9 * DAY_MS, from_ms=6_066_317)]
     world = World([Machine(4)] * 2, jobs, loops, 2 * HOUR_MS, exit_ms=20_000, upload_ms=10_000)
     assert any(one.work == loop and one.work_type == "evaluation" for one in Run(world, 421).play().starts)
+
+
+def test_a_much_higher_weight_takes_its_share_from_loops_with_one_engine_each():
+    loops = [replace(ENGINES[0], name=name) for name in "abcd"]
+    later = [(HOUR_MS, ops.SetWeights(configs=(("a_2p", 100),)))]
+    starts = played([FOUR], [], loops, hours=1.75, later_commands=later).history.starts
+    assert sum(lease.work == loops[0] and lease.end_ms == 1.75 * HOUR_MS for lease in starts) == 3
+
+
+@pytest.mark.parametrize(("waiting", "starts"), [(0.5, 2), (0.9, 0)])
+def test_a_small_fraction_passes_a_larger_one_that_will_fit_beside_it(waiting, starts):
+    jobs = [replace(long_job("alice", 0.6), count=2), job("bob", waiting, from_ms=1), job("carol", 0.25, count=2)]
+    assert count_starts(played([TWO], jobs, hours=1.5), jobs[-1]) == starts
+
+
+def test_a_job_beyond_its_share_does_not_take_the_last_place_of_a_loop_whose_training_is_due():
+    loop = replace(ENGINES[0], training_gpus=2, generation_ms=2 * HOUR_MS, max_lag=0)
+    jobs = Jobs("alice", 9 * HOUR_MS, from_ms=5 * MINUTE_MS)
+    assert count_starts(played([TWO], [jobs], [replace(loop, warm_up_ms=0)]), jobs) == 1
+
+
+def test_engines_on_cpus_count_together_for_the_gpu_that_they_leave_idle():
+    loop = replace(ENGINES[0], play_gpus=0)
+    run = played([Machine(2, cpus=4)], [Jobs("alice", HOUR_MS, cpus=2, from_ms=1)], [loop], hours=8)
+    assert len(run.history.stops) == 2
+
+
+def test_a_stop_costs_the_warm_up_in_the_engines_result():
+    run = played([ONE], [job("alice", from_ms=HOUR_MS - 1)], ENGINES, hours=1)
+    [engine], leader = run.history.starts, run.leader
+    assert leader.report(engine.work_id, Engine(1, True, True, True, MINUTE_MS, 4))[0] == "stop"
+    leader.do(ops.Complete(engine.work_id, engine.token, msgpack.packb({"games": 0, "engine": {"warm_up_ms": 3000}})))
+    assert leader.scheduler.memory.ledger.accounts["gpu", "alice"].recent_ms == pytest.approx(3000)
+
+
+def test_nothing_is_stopped_on_a_worker_that_has_stopped_claiming():
+    leader = played([ONE], [job("alice", from_ms=HOUR_MS - 1)], ENGINES, hours=1).leader
+    assert leader.scheduler.reserved_workers == {"w1"}
+    leader.scheduler.run(leader.tables, leader.now_ms, closed=["w1"])
+    assert not leader.scheduler.reserved_workers
+
+
+def test_a_job_may_take_the_cpus_that_a_reserved_one_will_get_with_its_gpu():
+    running = replace(long_job("alice", model="A100", cpus=5), count=2)
+    jobs = [running, job("bob", model="A100", cpus=5, from_ms=1), job("carol", model="H100", cpus=3, count=2)]
+    assert count_starts(played([Machine(4, "A100,H100", cpus=16)], jobs, hours=1.5), jobs[-1]) == 2

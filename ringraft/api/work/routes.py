@@ -23,7 +23,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.schema import ID, NAME, NODE_ID, Array, Boolean, Choice, Fault, Field, Integer, Number
-from ringraft.membership.base import health_faults
+from ringraft.membership.base import closed_workers
 from ringraft.replica.replica import WaitersFull
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.work import (
@@ -243,7 +243,7 @@ async def why(call: Call) -> Why:
     """Explain why an item is not running."""
     work_id = call.params["id"]
     per_s = call.node.rates().get("claimed_per_minute", 0) / 60
-    unhealthy = health_faults(call.node.membership.members())
+    unhealthy = closed_workers(call.node.membership.members())
     replica, standing = call.node.replica, None
     if (item := replica.tables.item(work_id)) is not None and replica.tables.version >= SCHEDULER_SINCE:
         standing = standing_of(replica.scheduling_view(), item)
@@ -269,7 +269,7 @@ async def capable(call: Call) -> Items[CapableWorker]:
     found = tables.item(work_id)
     if found is None:
         raise Problem("not_found", f"there is no item {work_id} in the queue")
-    return {"items": capable_workers(tables, found, health_faults(call.node.membership.members()))}
+    return {"items": capable_workers(tables, found, closed_workers(call.node.membership.members()))}
 
 
 ITEM_ID = {"id": Field(ID, "The item's id, in any letter case.")}

@@ -6,6 +6,7 @@ one warm-up: its own if the worker reports it, and otherwise the loop's last one
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 from ringraft.state.model import COMPLETED, RUNNING, WorkState
@@ -38,8 +39,7 @@ def count_attempt(usage: EngineUsage, leased: Item, after: Item, wall_ms: int) -
     engine = result.get("engine")
     if not isinstance(engine, dict):
         return usage
-    warm_up_ms = engine.get("warm_up_ms")
-    if type(warm_up_ms) is not int or not 0 <= warm_up_ms <= WARM_UP_MS_MAX:
+    if (warm_up_ms := warm_up_in(result)) is None:
         warm_up_ms = usage.warm_up_ms
     if result.get("games"):
         usage = replace(usage, warm_up_ms=warm_up_ms)
@@ -79,6 +79,13 @@ def _cause_without_result(leased: Item, after: Item) -> str | None:
     if after.state is WorkState.CANCELLED:
         return "its item was cancelled"
     return LOST if outcome in ("expired", "superseded") else "its attempt was ended"
+
+
+def warm_up_in(result: Mapping[str, object]) -> int | None:
+    """Return the warm-up that an engine's item has reported, in milliseconds."""
+    engine = result.get("engine")
+    warm_up_ms = engine.get("warm_up_ms") if isinstance(engine, dict) else None
+    return warm_up_ms if type(warm_up_ms) is int and 0 <= warm_up_ms <= WARM_UP_MS_MAX else None
 
 
 def _add_stops(usage: EngineUsage, cause: str, count: int, lost_ms: int) -> EngineUsage:

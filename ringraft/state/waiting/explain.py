@@ -80,7 +80,7 @@ UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
 """The reasons that mean that a worker has no executor for an item."""
 
 UnhealthyWorkers = Mapping[str, str]
-"""Lower-case id -> problem, for each worker that has stopped claiming because its machine is unhealthy."""
+"""Lower-case id -> problem, for each worker that has stopped claiming because it is unhealthy or shuts down."""
 ALL_HEALTHY: UnhealthyWorkers = {}
 
 
