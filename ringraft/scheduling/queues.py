@@ -97,7 +97,7 @@ class Kinds:
             gpus = gpus_of(demand.requirements)
             if self._gpu_shapes and not gpus:
                 gpus = self.capacity.displaced_gpus(tables, shape, self._gpu_shapes)
-                if gpus and shape.work_type == SELFPLAY:
+                if gpus and shape.work_type in (SELFPLAY, "evaluation"):
                     gpus = min(gpus, self.capacity.gpus_per_place(tables, shape))
             elif len(self._gpu_shapes) > 1 and not source and demand.has_cpus_or_memory:
                 gpus = max(gpus, self.capacity.displaced_gpus(tables, shape, self._gpu_shapes))
