@@ -25,6 +25,7 @@ from ringraft.state.queue.decide.claimant import has_gang_to_collect
 from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, source_of
 from ringraft.state.tables import Tables
+from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.engine_stops import warm_up_in
 
 PROPOSAL_MS_MAX: Final = 3000
@@ -306,6 +307,8 @@ def _waits_for_slower_stops(snapshot: Snapshot, item: Item) -> bool:
     """Return whether an engine plays on, because its GPU would idle until another stop is heard of, or is over."""
     assert item.grant is not None
     own = [hold for hold in snapshot.holds if item.grant.token in hold.reservation.stops]
+    if not all(is_continuous(snapshot.tables, one) for hold in own for one in snapshot.victims_of(hold.reservation)):
+        return True  # A job is yet to be preempted, and to save.
     slower = (snapshot.slow_victims_of(hold.reservation) for hold in own)
     return any(slow and item not in slow for slow in slower) or any(map(snapshot.revoked_before, own))
 

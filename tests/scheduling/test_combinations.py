@@ -1263,3 +1263,12 @@ def test_a_job_may_take_the_cpus_that_a_reserved_one_will_get_with_its_gpu():
     running = replace(long_job("alice", model="A100", cpus=5), count=2)
     jobs = [running, job("bob", model="A100", cpus=5, from_ms=1), job("carol", model="H100", cpus=3, count=2)]
     assert count_starts(played([Machine(4, "A100,H100", cpus=16)], jobs, hours=1.5), jobs[-1]) == 2
+
+
+def test_an_engine_plays_on_until_the_job_beside_it_is_preempted():
+    jobs = [replace(LOW_JOBS, count=1, from_ms=0), job("bob", 2, from_ms=HOUR_MS - 1)]
+    run = played([TWO], jobs, ENGINES, hours=1, preempt_margin=20)
+    [engine] = (lease for lease in run.history.starts if lease.is_engine)
+    run.leader.now_ms += MINUTE_MS
+    assert run.leader.report(engine.work_id, Engine(1, False, True, True, MINUTE_MS, 6))[0] == "keep"
+    assert [len(one.stops) for one in run.leader.scheduler.memory.reservations] == [2]
