@@ -325,7 +325,7 @@ class Replica:
             return await self.submit(command, deadline_s=deadline_s) if self.could_claim(op) else outcome
         loop = asyncio.get_running_loop()
         until_s = loop.time() + wait_s
-        with _Waiting(self), self._waiting_claims.register(op) as waiting:
+        with _Waiting(self), self._waiting_claims.register(op) as waiting, self._withdrawn_if_cancelled(op):
             pause_s = 0.0
             while may_wait(outcome):
                 remaining_s = until_s - loop.time()
@@ -344,6 +344,15 @@ class Replica:
             # The entry that woke this claim may have made more items ready than the claim took.
             self._waiting_claims.pass_on(self, op)
         return outcome
+
+    @contextlib.contextmanager
+    def _withdrawn_if_cancelled(self, claim: Claim) -> Iterator[None]:
+        """A worker whose connection has closed must not be made a member of a gang."""
+        try:
+            yield
+        except asyncio.CancelledError:
+            self.scheduler.withdraw(claim)
+            raise
 
     async def _has_work_by(self, waiting: WaitingClaim, until_s: float) -> bool:
         """Wait until the claim is woken or should get a copy, which time alone can bring about."""

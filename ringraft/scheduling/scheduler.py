@@ -107,6 +107,9 @@ class Scheduler:
             self._refusals = Counter({tables.index: self._refusals[tables.index] + 1})
         return bool(chosen.starts)
 
+    def withdraw(self, claim: Claim) -> None:
+        self.memory.contacts.claims.pop(claim.node_id.lower(), None)
+
     @property
     def reserved_workers(self) -> set[str]:
         return {name for reservation in self.memory.reservations for name in reservation.workers}

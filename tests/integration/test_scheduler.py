@@ -105,6 +105,21 @@ def test_a_gang_reserves_nothing_beside_a_worker_that_is_shutting_down(go):  # n
 
 
 @pytest.mark.long
+def test_a_gang_gets_no_worker_whose_claim_has_lost_its_connection(go):  # noqa: F811
+    machine(go, "w1", 1)
+    job(go, "last", "--gpus", "1")
+    runs(go, "last")
+    machine(go, "w2", 1)
+    job(go, "gang", "--gpus", "1", "--nodes", "2")
+    job(go, "later", "--gpus", "1")
+    eventually(lambda: "reserved" in why(go, "gang"))
+    go.nodes["w2"].signal(signal.SIGKILL)
+    end(go, "last")
+    runs(go, "later")
+    assert go.item("gang")["attempt"] == 0
+
+
+@pytest.mark.long
 def test_no_engine_is_stopped_for_a_gang_whose_other_worker_is_down_with_an_open_claim(go):  # noqa: F811
     for name in ("w1", "w2"):
         machine(go, name, 1, slots=2)
