@@ -298,6 +298,8 @@ class _Planner:
                 is_own = is_own and not (later.key.source or queue.key.source)
                 has_turn = is_own and not self._snapshot.shares.is_running(queue)
                 if (reservation := self._reserver.on(worker, queue, has_turn=has_turn)) is not None:
+                    if reservation.awaits == Length.JOB and self._snapshot.shares.waits_for_turn_behind(queue, later):
+                        continue
                     earlier = passed[:position]
                     rest = passed[position + self._hold_in_turn(queue, reservation, earlier) :]
                     passed[:] = *earlier, *rest

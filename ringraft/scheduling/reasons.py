@@ -120,6 +120,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     """Explain why an item of the queue has no worker yet. Without ``work_id`` it is the first."""
     if _is_about_to_preempt(snapshot, queue, work_id):
         return ABOUT_TO_PREEMPT
+    if work_id and _is_about_to_preempt(snapshot, queue, ""):
+        return f"{queue.first_name(snapshot.tables)} goes first, and {ABOUT_TO_PREEMPT}"
     if holds := _holds_of(queue, snapshot.holds):
         hold = next((one for one in holds if one.reservation.item == work_id), holds[0])
         is_own = work_id in ("", hold.reservation.item)

@@ -208,6 +208,14 @@ class Shares:
             return 0
         return queue.since_log_ms + 2 * self._turn_ms([queue.kind.account]) - self._log_ms
 
+    def waits_for_turn_behind(self, engine: Queue, smaller: Queue) -> bool:
+        """Room for its owner's smaller engines is no turn for one that alone exceeds the owner's share."""
+        owner = engine.kind.account[:SUBMITTER]
+        if smaller.kind.length is not Length.ENGINE or smaller.kind.account[:SUBMITTER] != owner:
+            return False
+        share = self._share_of_held(owner) + smaller.size * self.part_of(owner)
+        return engine.size > share + ROUNDING and self.turn_wait_ms(engine) > 0
+
     def _satisfied(self, wanted: Mapping[Account, Queue], fitting: Collection[Queue]) -> set[Account]:
         """Return the accounts that hold their share, given the item that each would start.
 

@@ -1272,3 +1272,11 @@ def test_an_engine_plays_on_until_the_job_beside_it_is_preempted():
     run.leader.now_ms += MINUTE_MS
     assert run.leader.report(engine.work_id, Engine(1, False, True, True, MINUTE_MS, 6))[0] == "keep"
     assert [len(one.stops) for one in run.leader.scheduler.memory.reservations] == [2]
+
+
+def test_an_engine_beyond_its_owners_share_takes_long_turns_beside_that_owners_smaller_ones():
+    loops = [Loop("large", warm_up_ms=5 * MINUTE_MS, play_gpus=3), Loop("small", warm_up_ms=5 * MINUTE_MS)]
+    jobs = [Jobs("alice", 15 * MINUTE_MS, from_ms=HOUR_MS)]
+    history = played([FOUR], jobs, loops, hours=16, report_ms=5 * MINUTE_MS).history
+    assert sum(stop.lost_ms * stop.engine.gpus for stop in history.stops) < 0.05 * 64 * HOUR_MS
+    assert history.gpu_ms[loops[0]] > 0.2 * 64 * HOUR_MS
