@@ -21,13 +21,21 @@ from itertools import islice
 from typing import Final
 
 from ringraft.state.gpu_names import fold_gpu_name
-from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
+from ringraft.state.matching import WHOLE_GPU, Load, mismatch, need_of, unpack_map
 from ringraft.state.model import Applied
-from ringraft.state.queue.scheduling.policy import eligible_workers, is_drained, is_quarantined, leases_left, share_of
-from ringraft.state.records import Item, ShapeKey
+from ringraft.state.queue.scheduling.policy import (
+    able_workers,
+    eligible_workers,
+    is_drained,
+    is_quarantined,
+    leases_left,
+    share_of,
+)
+from ringraft.state.records import Item, ShapeKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import productive_campaigns
 from ringraft.state.training.continuous import SELFPLAY
+from ringraft.state.training.games import TRAINING
 
 SHAPES_MAX: Final = 2048
 """Maximum number of shapes of pending items examined: about 20 ms of the event loop."""
@@ -300,9 +308,21 @@ def within_quota(tables: Tables, shape: ShapeKey, slots: float) -> float:
     left = leases_left(tables, shape.submitter, shape)
     if left < (size := shape.gang_size or 1) and left + _count_playing(tables, shape.submitter) >= size:
         # Self-play always fills a quota. It gives up leases to other work only once that has its workers.
-        if eligible_workers(tables, shape) < size:
+        if eligible_workers(tables, shape) < size or (shape.work_type == TRAINING and _is_behind_jobs(tables, shape)):
             left = size
     return min(slots, left) if left >= size else 0
+
+
+def _is_behind_jobs(tables: Tables, shape: ShapeKey) -> bool:
+    """Return whether no worker would have room for it, even without the work of loops and campaigns."""
+    for name in able_workers(tables, shape):
+        load = Load()
+        for item in map(tables.items.__getitem__, tables.indexes.leases.get(name, ())):
+            if not (item.has_exited or source_of(item.spec)):
+                load.add(item.held_requirements, 1, item.shared_gpu_on(name))
+        if load.leaves_room(tables.requirements_of(shape), tables.nodes[name].capabilities, tables.version):
+            return False
+    return True
 
 
 def _count_playing(tables: Tables, submitter: str) -> int:

@@ -160,7 +160,7 @@ def decide(
 
 def _why_no_demand(tables: Tables, waiting: Sequence[Waiting]) -> str:
     if waiting:
-        return "the workers that are there or on their way are enough for the waiting work"
+        return "by the run times so far, the present and coming workers are enough for start_within_s"
     shapes = [key for key, shape in tables.indexes.shapes.items() if shape.ready]
     shapes += [shape_of(tables, campaign.order) for campaign in productive_campaigns(tables)]
     if paused := sorted({shape.work_type for shape in shapes}.intersection(tables.paused)):
