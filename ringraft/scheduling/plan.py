@@ -226,12 +226,19 @@ class _Planner:
         for hold in movable:
             snapshot.release(hold)
         rivals = [one for one in queues if one.count > 0 and one.kind.length is not Length.ENGINE]
-        snapshot.shares.add(engine.kind, 1)
-        rivals = [one for one in rivals if RoomSearch(snapshot, one).would_stop(engine, claimer)]
-        snapshot.shares.add(engine.kind, -1)
+        rivals = [one for one in rivals if self._would_stop(one, engine, claimer)]
         for hold in movable:
             snapshot.hold(*hold)
         return rivals
+
+    def _would_stop(self, rival: Queue, engine: Queue, worker: Worker) -> bool:
+        """Count all the engines that would fill the room of a job which fits now."""
+        is_alike = rival.is_single_job and rival.kind.account[0] == engine.kind.account[0]
+        count = math.ceil(rival.size / engine.size) if is_alike and worker.room.fits(rival.kind.demand) else 1
+        self._snapshot.shares.add(engine.kind, count)
+        would_stop = RoomSearch(self._snapshot, rival).would_stop(engine, worker)
+        self._snapshot.shares.add(engine.kind, -count)
+        return would_stop
 
     def _has_chance(self, queue: Queue) -> bool:
         if queue.count <= 0:
@@ -291,6 +298,8 @@ class _Planner:
         for position, queue in enumerate(passed):
             if queue.count > 0 and worker.suits(queue) and worker.would_delay(later, queue):
                 if self._snapshot.shares.would_overdraw(queue, later, 0 if self._claimer is None else later.size):
+                    continue
+                if self._snapshot.shares.gets_only_free_room(queue, later):
                     continue
                 is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
                 if not (is_own or queue.key.source) and worker.has_passed(queue):

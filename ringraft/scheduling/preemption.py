@@ -384,10 +384,15 @@ class RoomSearch:
         return Cost(harm, lost_ms=engine.size * self._lost_ms(engine.token, engine.age_ms, engine.account))
 
     def first_run_left_ms(self, engine: Occupant, *, is_backfill: bool = False) -> int:
-        """Return how long an engine that has gone before the item is safe: a larger one, or its loop's only one."""
+        """Return how long an engine that has gone before the item is safe.
+
+        That holds for a larger one, for its loop's only one, and against a further job that would cut into its share.
+        """
         queue, snapshot = self.queue, self._snapshot
         is_last_place = snapshot.shares.engines[engine.account] == 1 and queue.size <= math.ceil(engine.size)
-        if engine.size <= queue.size and (is_backfill or not is_last_place):
+        is_further_job = queue.is_single_job and snapshot.shares.is_running(queue)
+        is_needed = is_last_place or (is_further_job and (self.harm_to(engine.account) or 0) >= Harm.BELOW_SHARE)
+        if engine.size <= queue.size and (is_backfill or not is_needed):
             return 0
         if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
             return 0

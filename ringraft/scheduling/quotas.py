@@ -91,15 +91,19 @@ class Quotas:
         first = self._first.get(submitter, queue)
         if first is not queue and not self._shares.is_running(first):
             is_peer = first.priority == queue.priority or is_play
-            is_older = first.place < queue.place and first.kind.account[1:] == queue.kind.account[1:]
+            is_alike = first.is_single_job and first.kind.account[1:] == queue.kind.account[1:]
+            is_older = is_alike and first.place < queue.place
             is_due = is_late(first, self._fleet.log_ms) or (is_older and self._fits_without_engines(first))
-            if first.priority > queue.priority or (is_peer and is_due):
+            is_urgent = first.priority > queue.priority
+            if is_urgent and first.is_loop_step and queue.kind.length is Length.ENGINE:
+                is_urgent = self._fits_without_engines(first)  # It can take the lease back once it has room.
+            if is_urgent or (is_peer and is_due):
                 earlier.append(first)
         return earlier
 
     def _fits_without_engines(self, job: Queue) -> bool:
         if job not in self._fitting:
-            names = self._fleet.kinds.capacity.places(self._tables, job.key.shape).workers if job.is_single_job else ()
+            names = self._fleet.kinds.capacity.places(self._tables, job.key.shape).workers if job.members == 1 else ()
             workers = (one for one in map(self._fleet.__getitem__, names) if one.suits(job) and not one.holds)
             self._fitting[job] = any(one.room_for_loop(None, Length.SHORT).fits(job.kind.demand) for one in workers)
         return self._fitting[job]

@@ -423,7 +423,8 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
     shares, search = snapshot.shares, RoomSearch(snapshot, queue, has_waited=True)
     for worker in workers:
         engines = [one for one in worker.running if one.length is Length.ENGINE]
-        for engine in engines if _fits_after_stops(search, worker) else ():
+        cannot_reserve = bool(queue.key.source) and search.on(worker) is None
+        for engine in engines if cannot_reserve or _fits_after_stops(search, worker) else ():
             taker = account_beside(queue.kind.account, engine.account)
             if (queue.kind.account[0] == CPU and engine.account[0] == GPU) or shares.runs_beside_gpus(queue):
                 lacks_slot = worker.room.has_resources(queue.kind.demand)

@@ -160,7 +160,8 @@ class Scheduler:
                         memory.contacts.note_exit(lease.work_id, lease.token, entry.log_ms)
             elif type(op) is GrantSuccessor and isinstance(outcome, Done) and op.token in memory.contacts.engines:
                 for token in outcome.value["tokens"][:1]:
-                    memory.contacts.engines[token] = memory.contacts.engines.pop(op.token)
+                    self._follow_successor(op.token, token)
+                    memory.contacts.note_exit(op.work_id, op.token, entry.log_ms)
             elif type(op) is Complete and op.token in memory.contacts.engines and isinstance(outcome, Done):
                 self._correct_charge(memory.contacts.engines.pop(op.token), op.result)
         for event in applied.events if memory.reservations else ():
@@ -201,6 +202,17 @@ class Scheduler:
         memory.contacts.engines[token] = report._replace(stops_for=taker_name, charged=(account, victim))
         memory.ledger.note_stop(account, victim.account, victim.size * warm_up_ms)
         return taker_name
+
+    def _follow_successor(self, old: int, new: int) -> None:
+        """An engine goes on under a new token. If the other stops for an item have begun, its own stays decided."""
+        memory = self.memory
+        memory.contacts.engines[new] = memory.contacts.engines.pop(old)
+        memory.reservations = tuple(
+            one._replace(stops=tuple(sorted({*one.stops, new} - {old})))
+            if one.is_stopping and old in one.stops
+            else one
+            for one in memory.reservations
+        )
 
     def _correct_charge(self, report: EngineReport, result: bytes | None) -> None:
         """A report rounds a warm-up up to ``report_s``. The stopped item's result has what was really lost."""

@@ -208,13 +208,26 @@ class Shares:
             return 0
         return queue.since_log_ms + 2 * self._turn_ms([queue.kind.account]) - self._log_ms
 
+    def gets_only_free_room(self, job: Queue, engine: Queue) -> bool:
+        """A further job that has had more goes first only while the engine waits for its turn, and stops none."""
+        own, other = job.kind.account, engine.kind.account
+        if not (job.is_single_job and self.is_running(job)) or own[0] != other[0] or self.turn_wait_ms(engine) <= 0:
+            return False
+        if own == other:
+            return False
+        mine, theirs = rivals_of(own, other)
+        return self.standing(mine)[0] >= self.standing(theirs)[0] and self._ledger.lead_over(mine, theirs) > 0
+
     def waits_for_turn_behind(self, engine: Queue, smaller: Queue) -> bool:
-        """Room for its owner's smaller engines is no turn for one that alone exceeds the owner's share."""
+        """An engine that exceeds its owner's share takes no turn from the owner's smaller ones until it is owed one."""
         owner = engine.kind.account[:SUBMITTER]
         if smaller.kind.length is not Length.ENGINE or smaller.kind.account[:SUBMITTER] != owner:
             return False
         share = self._share_of_held(owner) + smaller.size * self.part_of(owner)
-        return engine.size > share + ROUNDING and self.turn_wait_ms(engine) > 0
+        if engine.size <= share + ROUNDING or self.turn_wait_ms(engine) <= 0:
+            return False
+        own, other = engine.kind.account, smaller.kind.account
+        return own != other and self._ledger.lead_over(*rivals_of(other, own)) < self._turn_ms([own])
 
     def _satisfied(self, wanted: Mapping[Account, Queue], fitting: Collection[Queue]) -> set[Account]:
         """Return the accounts that hold their share, given the item that each would start.

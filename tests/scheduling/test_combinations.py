@@ -7,7 +7,7 @@ import pytest
 
 from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
-from ringraft.pools.demand import RunTimes
+from ringraft.pools.demand import RunTimes, within_quota
 from ringraft.pools.waiting import Activity, survey
 from ringraft.scheduling.engines import Engine
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
@@ -1280,3 +1280,44 @@ def test_an_engine_beyond_its_owners_share_takes_long_turns_beside_that_owners_s
     history = played([FOUR], jobs, loops, hours=16, report_ms=5 * MINUTE_MS).history
     assert sum(stop.lost_ms * stop.engine.gpus for stop in history.stops) < 0.05 * 64 * HOUR_MS
     assert history.gpu_ms[loops[0]] > 0.2 * 64 * HOUR_MS
+
+
+def test_a_stop_stays_decided_if_its_engine_gets_a_successor_after_another_has_stopped():
+    run = played([TWO], [job("alice", 2, from_ms=HOUR_MS - 1)], ENGINES, hours=1)
+    (first, second), leader = run.history.starts, run.leader
+    report = Engine(1, True, True, True, 10 * MINUTE_MS, 6)
+    assert leader.report(first.work_id, report)[0] == "stop"
+    [token] = leader.do(ops.GrantSuccessor(second.work_id, second.token))["tokens"]
+    assert [one.stops for one in leader.scheduler.memory.reservations] == [(first.token, token)]
+
+
+def test_the_upload_of_an_engines_last_item_does_not_end_a_reservation_at_a_quota():
+    loops = [*ENGINES, replace(ENGINES[0], name="new", from_ms=HOUR_MS - 1)]
+    run = played([FOUR], [], loops, quota("", 2), hours=1)
+    [reservation] = run.leader.tables.logged_reservations
+    victim, other = sorted(run.history.starts, key=lambda lease: lease.token not in reservation.stops)
+    assert run.leader.report(victim.work_id, Engine(1, True, True, True, 10 * MINUTE_MS, 10))[0] == "stop"
+    run.leader.do(ops.GrantSuccessor(other.work_id, other.token))
+    run.leader.keep_up()
+    assert [(one.awaits, one.stops) for one in run.leader.tables.logged_reservations] == [(0, (victim.token,))]
+
+
+@pytest.mark.parametrize("has_job", [True, False])
+def test_at_a_quota_a_pool_may_rent_for_a_training_only_if_a_job_is_in_its_way(has_job):
+    loop = replace(ENGINES[0], model="A100", training_model="H100")
+    tables = played([TWO, H100], [long_job("bob", model="H100")] * has_job, [loop], quota("", 2), hours=1).leader.tables
+    assert within_quota(tables, shape_of(tables, tables.loops["loop-game"].order.train), 5) == int(has_job)
+
+
+def test_engines_do_not_start_only_to_be_stopped_by_a_job_that_needs_the_room_of_two():
+    loop = Loop("game", warm_up_ms=5 * MINUTE_MS, play_gpus=2)
+    jobs = [long_job("alice"), Jobs("bob", 12 * MINUTE_MS, 3, from_ms=1)]
+    stops = played([Machine(8)], jobs, [loop], hours=8, report_ms=5 * MINUTE_MS).history.stops
+    assert all(stop.at_ms - stop.engine.start_ms > loop.warm_up_ms for stop in stops if stop.engine.start_ms)
+
+
+def test_a_large_engine_names_the_loop_whose_turn_it_waits_for():
+    loops = [replace(ENGINES[0], play_gpus=3), replace(ENGINES[0], name="small", from_ms=1)]
+    leader = played([FOUR], [Jobs("alice", 12 * MINUTE_MS, from_ms=2)], loops, hours=1.5).leader
+    reason = why_loop_waits(leader.scheduler.view(leader.tables, leader.now_ms), "loop-game")
+    assert "it is the turn of selfplay/small_2p" in reason
