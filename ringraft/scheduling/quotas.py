@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Container, Iterator, Sequence
 
-from ringraft.scheduling.queues import Kind, Queue, count_running
+from ringraft.scheduling.queues import Kind, Queue, count_running, leases_over_quota
 from ringraft.scheduling.room import Length, Occupant
 from ringraft.scheduling.shares import Shares, is_late
-from ringraft.scheduling.usage import CPU, GPU
+from ringraft.scheduling.usage import CPU, GPU, SOURCE, SUBMITTER
 from ringraft.scheduling.workers import Fleet, Hold, Worker
 from ringraft.state.queue.scheduling.policy import leases_left, share_of
 
@@ -33,6 +33,15 @@ class Quotas:
             if queue.key.shape.submitter not in self._first and queue.kind not in running and self._may_be_first(queue):
                 self._first[queue.key.shape.submitter] = queue
                 queue.may_take_leases = queue.lacks_leases and self._may_free_leases(queue, queues)
+
+    def mark_below_share(self, queues: Collection[Queue]) -> None:
+        """Set ``may_take_leases`` of the work with nothing running that may stop its submitter's engines."""
+        shares = self._shares
+        for queue in (one for one in queues if one.lacks_leases and one.members == 1 and not shares.is_running(one)):
+            submitter = queue.kind.account[:SUBMITTER]
+            own = (one for one in +shares.engines if len(one) == SOURCE and one[:SUBMITTER] == submitter)
+            if not (queue.may_take_leases or leases_over_quota(self._tables, queue.key.shape.submitter)):
+                queue.may_take_leases = any(shares.harm_of_stop(queue, account) is not None for account in own)
 
     def _may_be_first(self, queue: Queue) -> bool:
         is_self_play = bool(queue.key.source) and not queue.is_loop_step

@@ -219,7 +219,10 @@ class Shares:
         return self.standing(mine)[0] >= self.standing(theirs)[0] and self._ledger.lead_over(mine, theirs) > 0
 
     def waits_for_turn_behind(self, engine: Queue, smaller: Queue) -> bool:
-        """An engine that exceeds its owner's share takes no turn from the owner's smaller ones until it is owed one."""
+        """Room for its owner's smaller engines is no turn for one that alone exceeds the owner's share.
+
+        It waits until those owe it a turn, and until the owner owes none to others.
+        """
         owner = engine.kind.account[:SUBMITTER]
         if smaller.kind.length is not Length.ENGINE or smaller.kind.account[:SUBMITTER] != owner:
             return False
@@ -227,7 +230,9 @@ class Shares:
         if engine.size <= share + ROUNDING or self.turn_wait_ms(engine) <= 0:
             return False
         own, other = engine.kind.account, smaller.kind.account
-        return own != other and self._ledger.lead_over(*rivals_of(other, own)) < self._turn_ms([own])
+        turn_ms = self._turn_ms([own])
+        is_owed = own == other or self._ledger.lead_over(*rivals_of(other, own)) >= turn_ms
+        return not is_owed or self._usage[owner].lead_ms >= turn_ms
 
     def _satisfied(self, wanted: Mapping[Account, Queue], fitting: Collection[Queue]) -> set[Account]:
         """Return the accounts that hold their share, given the item that each would start.

@@ -116,6 +116,7 @@ class Snapshot:
             queue.cpu_rival = self._find_cpu_rival(queue)
             if queue.kind.length is Length.ENGINE and queue.kind.demand.has_gpu and not queue.lacks_leases:
                 self.fleet.engine_queues.append(queue)
+        self.quotas.mark_below_share(self.queues.values())
         self._ready = {queue: queue.count for queue in self.queues.values()}
         # A reservation ends with its item. If a queue has more reservations than items, the furthest along stay.
         for reservation in sorted(memory.reservations, key=lambda one: (not one.is_stopping, one.awaits > 0)):

@@ -1321,3 +1321,18 @@ def test_a_large_engine_names_the_loop_whose_turn_it_waits_for():
     leader = played([FOUR], [Jobs("alice", 12 * MINUTE_MS, from_ms=2)], loops, hours=1.5).leader
     reason = why_loop_waits(leader.scheduler.view(leader.tables, leader.now_ms), "loop-game")
     assert "it is the turn of selfplay/small_2p" in reason
+
+
+def test_at_a_quota_a_new_loop_reserves_a_gpu_that_its_owners_engines_cannot_use():
+    loops = [replace(ENGINES[0], model="H100"), replace(ENGINES[0], name="new", model="A100", from_ms=10 * MINUTE_MS)]
+    jobs = [Jobs("alice", 20 * MINUTE_MS, model="A100")]
+    run = played([FOUR, Machine(2, "H100")], jobs, loops, quota("", 2), hours=0.75)
+    assert count_starts(run, loops[1]) == 1
+
+
+def test_a_large_engine_of_a_high_weight_stays_within_its_owners_share():
+    loops = [Loop("large", warm_up_ms=5 * MINUTE_MS, play_gpus=3), Loop("small", warm_up_ms=5 * MINUTE_MS)]
+    jobs, weight = Jobs("alice", 15 * MINUTE_MS, from_ms=1), ops.SetWeights(configs=(("large_2p", 50),))
+    history = played([FOUR], [jobs], loops, weight, hours=6, report_ms=5 * MINUTE_MS).history
+    lost_ms = sum(stop.lost_ms * stop.engine.gpus for stop in history.stops if "job" in stop.why)
+    assert (history.gpu_ms[jobs] + lost_ms) / sum(history.gpu_ms.values()) == pytest.approx(0.5, abs=0.05)
