@@ -361,7 +361,8 @@ class RoomSearch:
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
         engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
         is_backfill = backfill_since_ms is not None and self._started_log_ms(occupant) >= backfill_since_ms
-        if is_backfill and self.competes(occupant):
+        is_alike = self.queue.kind.length is Length.ENGINE and occupant.account == self.queue.kind.account
+        if is_backfill and self.competes(occupant) and not (is_alike and occupant.size == self.queue.size):
             if self._is_larger_than(occupant) or (backfill_since_ms, worker.name) in snapshot.memory.backfilled:
                 return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if engine_harm is None:
