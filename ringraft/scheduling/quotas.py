@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Container, Iterator, Sequence
+from itertools import islice
 
 from ringraft.scheduling.queues import Kind, Queue, count_running, leases_over_quota
 from ringraft.scheduling.room import Length, Occupant
@@ -11,6 +12,7 @@ from ringraft.scheduling.shares import Shares, is_late
 from ringraft.scheduling.usage import CPU, GPU, SOURCE, SUBMITTER
 from ringraft.scheduling.workers import Fleet, Hold, Worker
 from ringraft.state.queue.scheduling.policy import leases_left, share_of
+from ringraft.state.training.continuous import SELFPLAY
 
 
 class Quotas:
@@ -21,6 +23,9 @@ class Quotas:
         """For each submitter with a quota, its most urgent queue that could run and has nothing running."""
         self._uploads: dict[str, int] = {}
         self._fitting: dict[Queue, bool] = {}
+        self._behind_jobs: dict[Queue, bool] = {}
+        self._claimants: set[Queue] = set()
+        """Those of ``_first`` that are urgent or late, and so get the leases of their submitters' self-play."""
 
     def mark(self, queues: Collection[Queue], running: Container[Kind]) -> None:
         """Set ``lacks_leases`` and ``may_take_leases``."""
@@ -32,7 +37,9 @@ class Quotas:
         for queue in sorted(queues, key=lambda one: (-one.priority, one.since_log_ms, one.place)):
             if queue.key.shape.submitter not in self._first and queue.kind not in running and self._may_be_first(queue):
                 self._first[queue.key.shape.submitter] = queue
-                queue.may_take_leases = queue.lacks_leases and self._may_free_leases(queue, queues)
+                if self._outranks_play(queue, queues):
+                    self._claimants.add(queue)
+                    queue.may_take_leases = queue.lacks_leases and self._leases_within_reach(queue) >= queue.members
 
     def mark_below_share(self, queues: Collection[Queue]) -> None:
         """Set ``may_take_leases`` of the work with nothing running that may stop its submitter's engines."""
@@ -50,13 +57,17 @@ class Quotas:
         workers = self._fleet.kinds.capacity.places(self._tables, queue.key.shape).workers
         return queue.members <= min(self._quota_of(queue) or 0, len(workers))
 
-    def _may_free_leases(self, queue: Queue, queues: Collection[Queue]) -> bool:
-        submitter = queue.key.shape.submitter
-        own = (one for one in queues if one.key.shape.submitter == submitter)
+    def _outranks_play(self, queue: Queue, queues: Collection[Queue]) -> bool:
+        own = (one for one in queues if one.key.shape.submitter == queue.key.shape.submitter)
         is_urgent = all(queue.priority > one.priority for one in own if one.kind.length is Length.ENGINE)
-        if queue.kind.length is Length.ENGINE or not (is_urgent or is_late(queue, self._fleet.log_ms)):
-            return False
-        return leases_left(self._tables, submitter) + self.count_engines(submitter) >= queue.members
+        return queue.kind.length is not Length.ENGINE and (is_urgent or is_late(queue, self._fleet.log_ms))
+
+    def _leases_within_reach(self, queue: Queue) -> int:
+        """Engines can be stopped. An item that has waited for jobs can also wait for the games that filled the time."""
+        submitter = queue.key.shape.submitter
+        is_reserved = any(one.queue == queue.key for one in self._tables.logged_reservations)
+        playing = self._shares.count_playing(submitter) if is_reserved or self._is_behind_jobs(queue) else 0
+        return leases_left(self._tables, submitter) + max(playing, self.count_engines(submitter))
 
     def _quota_of(self, queue: Queue) -> int | None:
         return share_of(self._tables, queue.key.shape.submitter, "leases") if self._tables.shares else None
@@ -103,12 +114,31 @@ class Quotas:
             is_alike = first.is_single_job and first.kind.account[1:] == queue.kind.account[1:]
             is_older = is_alike and first.place < queue.place
             is_due = is_late(first, self._fleet.log_ms) or (is_older and self._fits_without_engines(first))
-            is_urgent = first.priority > queue.priority
-            if is_urgent and first.is_loop_step and queue.kind.length is Length.ENGINE:
-                is_urgent = self._fits_without_engines(first)  # It can take the lease back once it has room.
-            if is_urgent or (is_peer and is_due):
+            if first.priority > queue.priority or (is_peer and is_due) or self._would_take_back(first, queue):
                 earlier.append(first)
+        if (
+            is_play
+            and queue.kind.demand.work_type == SELFPLAY
+            and first in self._claimants
+            and self._is_behind_jobs(first)
+        ):
+            return [one for one in earlier if one is not first]  # Self-play backfills a lease as it does a worker.
         return earlier
+
+    def _would_take_back(self, job: Queue, engine: Queue) -> bool:
+        """Return whether a job that has room would at once stop the engine for its lease."""
+        if engine.kind.length is not Length.ENGINE or not job.is_single_job or not self._fits_without_engines(job):
+            return False
+        return self._shares.harm_of_stop(job, engine.kind.account) is not None
+
+    def _is_behind_jobs(self, queue: Queue) -> bool:
+        """Return whether a job or a training must end before the queue's first item has room."""
+        if queue not in self._behind_jobs:
+            names = self._fleet.kinds.capacity.places(self._tables, queue.key.shape).workers
+            rooms = (self._fleet[name].room_for_loop(None, Length.TRAINING) for name in names)
+            roomy = islice((room for room in rooms if room.fits(queue.kind.demand)), queue.members)
+            self._behind_jobs[queue] = len(list(roomy)) < queue.members
+        return self._behind_jobs[queue] and not queue.served
 
     def _fits_without_engines(self, job: Queue) -> bool:
         if job not in self._fitting:

@@ -151,7 +151,11 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     # Who gets what another item's stops leave over is decided only after them.
     slow |= {one.worker: hold for one in ready for hold in one.worker.holds if hold.reservation.stops and not one.stops}
     ready = [one for one in ready if one.worker not in slow or one.worker.can_start(queue)]
-    if len(ready) >= queue.members and not (lacks_quota and queue.members > 1 and not queue.may_take_leases):
+    has_room, gets_leases = len(ready) >= queue.members, queue.may_take_leases
+    if has_room and (gets_leases or queue.members == 1):
+        best = sorted(ready, key=lambda one: one.lacks_lease)[: queue.members]
+        gets_leases = search.lease_stops([stop for one in best for stop in one.stops]) is not None
+    if has_room and (gets_leases or not lacks_quota):
         names = _names(snapshot, (one.worker.name for one in ready))
         taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
         if taker is queue and work_id in ("", queue.first_id):
@@ -160,7 +164,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
                 return _about_revoked(chain.from_iterable(revoked))
             return f"it gets room when one of these workers next claims or reports: {names}"
         return f"the next room on {names} goes to {taker.first_name(snapshot.tables)}, which goes first"
-    if lacks_quota and not queue.may_take_leases:
+    if lacks_quota and not gets_leases:
         message = f"no room is made for it beyond the quota of {_name(queue.kind.account[:SUBMITTER])}"
         if (holder := _lease_holder(snapshot, queue)) is not None:
             message += f", whose next lease is kept for {holder.first_name(snapshot.tables)}"
@@ -325,6 +329,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
             return f"{message}: the stops have begun, and it waits for {names} to stop at the next report or renewal"
         if urgent := next((one for one in _rival_queues(snapshot, queue) if one.outranks_own(queue)), None):
             message += f", unless the more urgent {urgent.first_name(snapshot.tables)} gets room there first"
+        elif (passed := _earlier_rival(snapshot, hold)) is not None:
+            message += f", unless {passed.reservation.item}, which reserved earlier, gets room there first"
         return f"{message}: it takes the place of {names} at the next report or renewal"
     for name in reservation.workers if reservation.awaits else ():
         for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):
@@ -354,6 +360,15 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _earlier_rival(snapshot: Snapshot, hold: Hold) -> Hold | None:
+    """Return a reservation that this one has passed, and that can still take its room until its stops begin."""
+    for worker in map(snapshot.fleet.__getitem__, hold.reservation.workers):
+        for earlier in worker.holds_before(hold.reservation):
+            if earlier.reservation.awaits and worker.would_delay(earlier.queue, hold.queue):
+                return earlier
+    return None
 
 
 def _rival_that_passes(snapshot: Snapshot, hold: Hold) -> Queue | None:
@@ -541,8 +556,9 @@ def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:
         if work_type in running_types or (running_types and not queue.is_loop_step):
             continue
         workers, holds = snapshot.workers_for(queue), _holds_of(queue, snapshot.holds)
-        waits = [Length.SHORT if _slow_victims(snapshot, hold) else hold.reservation.awaits for hold in holds]
-        if not any(_slow_victims(snapshot, hold) for hold in holds):
+        stopping = [hold for hold in holds if hold.reservation.stops or snapshot.revoked_before(hold)]
+        waits = [hold.reservation.awaits or (Length.SHORT if hold in stopping else 0) for hold in holds]
+        if not stopping:
             waits += [one.awaits for one in map(RoomSearch(snapshot, queue).on, workers) if one is not None]
         own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
         if workers and min(waits, default=Length.JOB) > (own_length if running_types else 0):

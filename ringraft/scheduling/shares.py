@@ -99,6 +99,9 @@ class Shares:
         """Return whether one of the queue's items runs, or has a reservation."""
         return not queue.key.copy_of and self._running[queue.kind] > 0
 
+    def count_playing(self, submitter: str) -> int:
+        return sum(count for account, count in self._playing.items() if account[1] == submitter)
+
     def runs_beside_gpus(self, queue: Queue) -> bool:
         """Return whether it has jobs that count as GPU work, although some of them now run without idling a GPU."""
         return queue.kind.as_cpu_work is not None and self._running[queue.kind.as_cpu_work] > self._running[queue.kind]

@@ -1336,3 +1336,21 @@ def test_a_large_engine_of_a_high_weight_stays_within_its_owners_share():
     history = played([FOUR], [jobs], loops, weight, hours=6, report_ms=5 * MINUTE_MS).history
     lost_ms = sum(stop.lost_ms * stop.engine.gpus for stop in history.stops if "job" in stop.why)
     assert (history.gpu_ms[jobs] + lost_ms) / sum(history.gpu_ms.values()) == pytest.approx(0.5, abs=0.05)
+
+
+@pytest.mark.parametrize("warm_up_ms", [0, 5 * MINUTE_MS])
+@pytest.mark.parametrize("large", ["training", "job"])
+def test_self_play_uses_the_lease_of_an_item_that_waits_for_a_long_job(large, warm_up_ms):
+    loop = Loop("game", warm_up_ms=warm_up_ms, training_gpus=4, generation_ms=HOUR_MS * (large == "training"))
+    jobs = [Jobs("bob", 5 * HOUR_MS, count=1), Jobs("eve", 2 * HOUR_MS, count=1), job("eve", from_ms=3 * HOUR_MS)]
+    jobs += [job("admin", 4)] * (large == "job")
+    starts = played([FOUR], jobs, [replace(loop, from_ms=1)], quota("", 3), hours=7).history.starts
+    end_ms = next(one.end_ms for one in starts if one.owner == "bob")
+    assert sum(one.start_ms < end_ms <= one.end_ms for one in starts) == 4
+    assert next(one.start_ms for one in starts if one.gpus == 4) - end_ms <= 12 * MINUTE_MS
+
+
+def test_a_new_loop_says_which_engine_it_waits_for():
+    leader = played([ONE], [], [*ENGINES, replace(ENGINES[0], name="new", from_ms=HOUR_MS - 1)], hours=1).leader
+    reason = why_loop_waits(leader.scheduler.view(leader.tables, leader.now_ms), "loop-new")
+    assert "w1 is reserved for it: it takes the place of loop-game" in reason

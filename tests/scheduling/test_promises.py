@@ -23,14 +23,14 @@ from ringraft.scheduling import plan, reasons
 from ringraft.scheduling.shares import Harm, Shares
 from ringraft.scheduling.usage import Ledger
 from ringraft.scheduling.workers import Worker
+from ringraft.state.commands import SetShares
 
 ENGINE = Loop("game", warm_up_ms=40 * MINUTE_MS)
 ONE, FOUR = Machine(1), Machine(4)
 REPORT_MS = 10 * MINUTE_MS
 COMBINED_SEEDS = [1, 20, 48, 50, 52, 60, 71, 75, 84, 114, 126, 168, 199, 205, 303, 304, 375, 376]
 COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218, 11005, 31033, 41012, 60008, 60064, 60065, 63045, 63054]
-COMBINED_SEEDS += [76001]
-COMBINED_SEEDS += [73030, 73126]
+COMBINED_SEEDS += [73030, 73126, 76001]
 
 
 def world(machines, jobs=(), loops=(), hours=4):
@@ -147,9 +147,16 @@ def test_the_promises_hold_where_features_meet(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [9079, 12011, 42011, 61014, 61019, 62003, 62054, 62057, 78065])
+@pytest.mark.parametrize("seed", [9079, 12011, 42011, 61014, 61019, 62003, 62054, 62057, 77026, 78065])
 def test_the_promises_hold_with_engines_of_other_sizes(seed):
     assert Checker(with_engine_sizes(draw_combined(seed), seed), seed).check() == {}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [80006, 80019, 80060])
+def test_the_promises_hold_for_loops_at_a_quota(seed):
+    drawn = replace(with_engine_sizes(draw_combined(seed), seed), commands=(SetShares((("", "leases", 3),)),))
+    assert Checker(drawn, seed).check() == {}
 
 
 @pytest.mark.long
