@@ -111,10 +111,10 @@ def health_faults(members: Mapping[str, Member], key: str = HEALTH_FAULT_KEY) ->
 
 
 def closed_workers(members: Mapping[str, Member]) -> dict[str, str]:
-    """Return why each live worker that has stopped claiming has done so, by lower-case node id."""
+    """Return the fault of each live worker that has stopped claiming, by lower-case id; empty if it shuts down."""
     alive = (one for one in members.values() if one.state is MemberState.ALIVE)
     closed = (one for one in alive if one.resources.get(HEALTH_FAULT_KEY) or one.resources.get(STOPPING_KEY))
-    return {one.node_id.lower(): str(one.resources.get(HEALTH_FAULT_KEY) or "it is shutting down") for one in closed}
+    return {one.node_id.lower(): str(one.resources.get(HEALTH_FAULT_KEY) or "") for one in closed}
 
 
 @dataclass(frozen=True, slots=True)

@@ -254,7 +254,7 @@ def waiting_loops(snapshot: Snapshot) -> Iterator[Problem]:
     overdue = (queue for queue in snapshot.queues.values() if snapshot.log_ms - queue.since_log_ms >= LOOP_WAIT_MS)
     for name in sorted({queue.key.source for queue in overdue} & snapshot.tables.loops.keys()):
         if (why := reasons.why_loop_waits(snapshot, name)) is not None:
-            fix = "wait, or add a worker; see ringraft work shares"
+            fix = "see the shares and quotas with ringraft work shares"
             yield Problem(Kind.LOOP_WAITS, name, INFO, f"{name}: {why}", fix, page_of("plan", "loop", name))
 
 

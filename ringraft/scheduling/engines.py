@@ -113,7 +113,7 @@ def _check_worker(tables: Tables, item: Item) -> None:
         held = (tables.items[work_id] for work_id in tables.indexes.leases.get(node_id, ()))
         playing = [one for one in held if one.spec.new.work_type == SELFPLAY and not one.has_exited]
         if _is_in_excess(tables, item, playing, len(playing) - limit):
-            raise _Unwanted(f"its worker may run only {limit} items of self-play")
+            raise _Unwanted(f"its worker's limit for self-play is {limit}")
     node = tables.nodes.get(node_id)
     if node is not None and (requirement := FreeCapacity(tables, node_id, node.capabilities).refuses(shape)):
         raise _Unwanted(f"its worker is refused by {requirement}")

@@ -80,7 +80,7 @@ UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
 """The reasons that mean that a worker has no executor for an item."""
 
 UnhealthyWorkers = Mapping[str, str]
-"""Lower-case id -> problem, for each worker that has stopped claiming because it is unhealthy or shuts down."""
+"""Lower-case id -> problem, for each worker that has stopped claiming. One that shuts down has an empty problem."""
 ALL_HEALTHY: UnhealthyWorkers = {}
 
 
@@ -372,7 +372,8 @@ def _worker_reasons(
         full = [node_id for node_id, code in rejections.items() if code == NODE_LIMIT]
         message = f"every suitable worker that is up ({listed(full)}) has reached its limit for {new.work_type}"
         most = limit_of(tables, full[0].lower(), new.work_type)
-        advice = standing.why if standing and standing.is_making_room else "raise the limit, or start another worker"
+        advice = "raise the limit, or start another worker" if most else "raise it with ringraft work limits"
+        advice = standing.why if standing and standing.is_making_room else advice
         yield "QuotaExceeded", f"{message} ({most} at {full[0]}): {advice}"
     else:
         states = [
@@ -380,7 +381,10 @@ def _worker_reasons(
             for word, of in (("down", DOWN), ("drained", DRAINING))
             if (names := [node_id for node_id, code in rejections.items() if code == of])
         ]
-        problems = [f"{name} ({unhealthy[name.lower()]})" for name, of in rejections.items() if of == UNHEALTHY]
+        closed = {name: unhealthy[name.lower()] for name, of in rejections.items() if of == UNHEALTHY}
+        if stopping := [name for name, problem in closed.items() if not problem]:
+            states.append(f"shutting down ({listed(stopping)})")
+        problems = [f"{name} ({problem})" for name, problem in closed.items() if problem]
         states += [f"unhealthy: {listed(problems)}"] if problems else []
         out = [name for name, of in rejections.items() if of == OUT_OF_SERVICE]
         if out and (record := suspension_of(tables, out[0].lower(), new.work_type)) is not None:
