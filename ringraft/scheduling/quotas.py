@@ -12,7 +12,6 @@ from ringraft.scheduling.shares import Shares, is_late
 from ringraft.scheduling.usage import CPU, GPU, SOURCE, SUBMITTER
 from ringraft.scheduling.workers import Fleet, Hold, Worker
 from ringraft.state.queue.scheduling.policy import leases_left, share_of
-from ringraft.state.training.continuous import SELFPLAY
 
 
 class Quotas:
@@ -23,9 +22,7 @@ class Quotas:
         """For each submitter with a quota, its most urgent queue that could run and has nothing running."""
         self._uploads: dict[str, int] = {}
         self._fitting: dict[Queue, bool] = {}
-        self._behind_jobs: dict[Queue, bool] = {}
-        self._claimants: set[Queue] = set()
-        """Those of ``_first`` that are urgent or late, and so get the leases of their submitters' self-play."""
+        self._beside_jobs: dict[Queue, list[Worker]] = {}
 
     def mark(self, queues: Collection[Queue], running: Container[Kind]) -> None:
         """Set ``lacks_leases`` and ``may_take_leases``."""
@@ -34,12 +31,14 @@ class Quotas:
             queue.lacks_leases = lacking > 0 and lacking > self._count_uploads(submitter)
         if not self._tables.shares:
             return
-        for queue in sorted(queues, key=lambda one: (-one.priority, one.since_log_ms, one.place)):
-            if queue.key.shape.submitter not in self._first and queue.kind not in running and self._may_be_first(queue):
-                self._first[queue.key.shape.submitter] = queue
-                if self._outranks_play(queue, queues):
-                    self._claimants.add(queue)
-                    queue.may_take_leases = queue.lacks_leases and self._leases_within_reach(queue) >= queue.members
+        reserved = {one.queue for one in self._tables.logged_reservations}
+        unserved = (queue for queue in queues if queue.kind not in running)
+        for queue in sorted(unserved, key=lambda one: (-one.priority, one.since_log_ms, one.place)):
+            submitter, is_reserved = queue.key.shape.submitter, queue.key in reserved
+            if is_first := submitter not in self._first and self._may_be_first(queue):
+                self._first[submitter] = queue
+            if queue.lacks_leases and (is_reserved or (is_first and self._outranks_play(queue, queues))):
+                queue.may_take_leases = self._leases_within_reach(queue, is_reserved=is_reserved) >= queue.members
 
     def mark_below_share(self, queues: Collection[Queue]) -> None:
         """Set ``may_take_leases`` of the work with nothing running that may stop its submitter's engines."""
@@ -62,10 +61,9 @@ class Quotas:
         is_urgent = all(queue.priority > one.priority for one in own if one.kind.length is Length.ENGINE)
         return queue.kind.length is not Length.ENGINE and (is_urgent or is_late(queue, self._fleet.log_ms))
 
-    def _leases_within_reach(self, queue: Queue) -> int:
+    def _leases_within_reach(self, queue: Queue, *, is_reserved: bool) -> int:
         """Engines can be stopped. An item that has waited for jobs can also wait for the games that filled the time."""
         submitter = queue.key.shape.submitter
-        is_reserved = any(one.queue == queue.key for one in self._tables.logged_reservations)
         playing = self._shares.count_playing(submitter) if is_reserved or self._is_behind_jobs(queue) else 0
         return leases_left(self._tables, submitter) + max(playing, self.count_engines(submitter))
 
@@ -116,13 +114,9 @@ class Quotas:
             is_due = is_late(first, self._fleet.log_ms) or (is_older and self._fits_without_engines(first))
             if first.priority > queue.priority or (is_peer and is_due) or self._would_take_back(first, queue):
                 earlier.append(first)
-        if (
-            is_play
-            and queue.kind.demand.work_type == SELFPLAY
-            and first in self._claimants
-            and self._is_behind_jobs(first)
-        ):
-            return [one for one in earlier if one is not first]  # Self-play backfills a lease as it does a worker.
+        if queue.key.source and queue.kind.length <= Length.SHORT:
+            # Games backfill a lease as they do a worker.
+            return [one for one in earlier if one is queue or not self._is_behind_jobs(one)]
         return earlier
 
     def _would_take_back(self, job: Queue, engine: Queue) -> bool:
@@ -133,12 +127,19 @@ class Quotas:
 
     def _is_behind_jobs(self, queue: Queue) -> bool:
         """Return whether a job or a training must end before the queue's first item has room."""
-        if queue not in self._behind_jobs:
+        if queue.served:
+            return False
+        if queue not in self._beside_jobs:
             names = self._fleet.kinds.capacity.places(self._tables, queue.key.shape).workers
-            rooms = (self._fleet[name].room_for_loop(None, Length.TRAINING) for name in names)
-            roomy = islice((room for room in rooms if room.fits(queue.kind.demand)), queue.members)
-            self._behind_jobs[queue] = len(list(roomy)) < queue.members
-        return self._behind_jobs[queue] and not queue.served
+            rooms = ((one, one.room_for_loop(None, Length.TRAINING)) for one in map(self._fleet.__getitem__, names))
+            self._beside_jobs[queue] = [worker for worker, room in rooms if room.fits(queue.kind.demand)]
+        own = next((hold.reservation for hold in self._holds if hold.queue is queue), None)
+
+        def is_open(worker: Worker) -> bool:
+            others = (held for other, held in worker.blocking_holds(queue, own) if other is not queue)
+            return all(held.awaits < Length.TRAINING for held in others)
+
+        return len(list(islice(filter(is_open, self._beside_jobs[queue]), queue.members))) < queue.members
 
     def _fits_without_engines(self, job: Queue) -> bool:
         if job not in self._fitting:

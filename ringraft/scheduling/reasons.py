@@ -297,7 +297,12 @@ def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool
         return False
     reservation = next((hold.reservation for hold in _holds_of(queue, snapshot.holds)), None)
     search = RoomSearch(snapshot, queue, reservation, has_waited=True)
-    ready = [one for one in map(search.on, snapshot.workers_for(queue)) if one is not None and not one.awaits]
+    openings = list(filter(None, map(search.on, snapshot.workers_for(queue))))
+    ready = [one for one in openings if not one.awaits]
+    if not ready and queue.members == 1 and (reservation or queue.is_loop_step):
+        # It has its turn when games end, and no job is in its way then.
+        soon = [RoomSearch(snapshot, queue, reservation).on(one.worker) for one in openings if one.awaits < Length.JOB]
+        return bool(soon) and all(one is None or one.awaits == Length.JOB for one in soon)
     cheapest = sorted(ready, key=lambda one: one.cost)[: queue.members]
     if len(cheapest) < queue.members or search.lease_stops([stop for one in cheapest for stop in one.stops]) is None:
         return False

@@ -1354,3 +1354,18 @@ def test_a_new_loop_says_which_engine_it_waits_for():
     leader = played([ONE], [], [*ENGINES, replace(ENGINES[0], name="new", from_ms=HOUR_MS - 1)], hours=1).leader
     reason = why_loop_waits(leader.scheduler.view(leader.tables, leader.now_ms), "loop-new")
     assert "w1 is reserved for it: it takes the place of loop-game" in reason
+
+
+def test_no_lease_is_kept_from_a_loop_for_a_job_that_waits_behind_another_reservation():
+    jobs = [long_job("bob"), job("alice", 4, from_ms=1), job("eve", from_ms=2), job("admin", from_ms=3)]
+    loop = replace(ENGINES[0], from_ms=4)
+    assert count_starts(played([FOUR], jobs, [loop], quota("", 2), hours=1), loop) == 2
+
+
+def test_a_training_that_waits_for_games_and_a_preemption_does_not_ask_to_cancel_the_job():
+    loop = Loop("game", training_gpus=2, generation_ms=HOUR_MS // 2, from_ms=1)
+    jobs = (long_job("alice", priority=10, has_checkpoints=True),)
+    run, reasons = Run(World((TWO,), jobs, (loop,), HOUR_MS, preempt_margin=20, upload_ms=1000)), []
+    leader = run.leader
+    run.play(lambda: reasons.append(why_loop_waits(leader.scheduler.view(leader.tables, leader.now_ms), "loop-game")))
+    assert "it preempts less urgent work" in next(filter(None, reasons))
