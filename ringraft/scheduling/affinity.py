@@ -15,7 +15,7 @@ from ringraft.scheduling.preemption import RoomSearch
 from ringraft.scheduling.queues import Queue, plays_in_rounds
 from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
-from ringraft.scheduling.usage import GAP_MS
+from ringraft.scheduling.usage import GAP_MS, HOUR_MS
 from ringraft.scheduling.workers import KeptRoom, LargeStage
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, LoopRecord, QueueKey, ShapeKey, source_of
@@ -118,11 +118,30 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
         if log_ms < until_log_ms and _is_between_stages(snapshot, loop_id, place.worker):
             snapshot.fleet.kept[place.worker] = KeptRoom(loop_id, place.demand)
     for loop_id, place in places.items():
+        _keep_for_large_play(snapshot, loop_id, place)
         with_gpu = _keep_during_matches(snapshot, loop_id, place, known.get(loop_id, place))
         places[loop_id] = _keep_for_training(snapshot, loop_id, with_gpu, known.get(loop_id))
     if any(work_type in tables.paused for work_type in STAGES):
         snapshot.fleet.kept.clear()
     return places
+
+
+def _keep_for_large_play(snapshot: Snapshot, loop_id: str, place: LoopPlace) -> None:
+    """A loop's last place must suit its self-play too. While that pauses, no queue keeps long jobs from the rest."""
+    tables, loop = snapshot.tables, snapshot.tables.loops.get(loop_id)
+    if loop is None or loop.order is None or loop.state != ACTIVE:
+        return
+    shape = shape_of(tables, loop.order.play)
+    demand = demand_of(tables, shape)
+    if gpus_of(demand.requirements) <= 1 or not place.demand.has_gpu:
+        return
+    if place.worker not in snapshot.memory.capacity.places(tables, shape).workers:
+        return
+    if (kept := snapshot.fleet.kept.get(place.worker)) is not None:
+        if kept.loop_id == loop_id and gpus_of(demand.requirements) > gpus_of(kept.demand.requirements):
+            snapshot.fleet.kept[place.worker] = kept._replace(demand=demand)
+    elif not any(key.source == loop_id and key.shape.work_type == SELFPLAY for key in snapshot.queues):
+        snapshot.fleet.kept[place.worker] = KeptRoom(loop_id, demand, Length.JOB, HOUR_MS)
 
 
 def _keep_during_matches(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace) -> LoopPlace:
