@@ -154,10 +154,7 @@ def _fill(
     room = Room(capabilities, Load(), slots, {} if limit is None else {demand.work_type: limit})
     if beside is not None:
         room.add(beside)
-    free_slots = room.slots
-    while room.fits(demand):
-        room.add(demand)
-    return free_slots - room.slots, room
+    return room.fill(demand), room
 
 
 @lru_cache(maxsize=4096)
@@ -179,8 +176,7 @@ def _fits_beside_mixes(capabilities: bytes, slots: int, others: tuple[Demand, ..
     for first in others:
         room = _fill(capabilities, slots, None, first, None)[1].without()
         for other in others:
-            while room.fits(other):
-                room.add(other)
+            room.fill(other)
         if not room.fits(demand):
             return False
     return True

@@ -51,7 +51,7 @@ class Plan:
     timed_out: list[Reservation] = field(default_factory=list)
     absent: set[str] = field(default_factory=set)
     """The workers that did not claim what was reserved on them."""
-    backfilled: set[tuple[int, str]] = field(default_factory=set)
+    backfilled: Counter[tuple[int, str]] = field(default_factory=Counter)
     """What the starts add to ``Memory.backfilled``."""
 
 
@@ -232,9 +232,17 @@ class _Planner:
         return rivals
 
     def _would_stop(self, rival: Queue, engine: Queue, worker: Worker) -> bool:
-        """Count all the engines that would fill the room of a job which fits now."""
-        is_alike = rival.is_single_job and rival.kind.account[0] == engine.kind.account[0]
-        count = math.ceil(rival.size / engine.size) if is_alike and worker.room.fits(rival.kind.demand) else 1
+        """Count all the engines that would fill the room of an item which fits now.
+
+        If they would have more GPUs than it needs, it would stop them after a long turn. So it first finishes its own.
+        """
+        own, other, count = rival.kind, engine.kind, 1
+        if rival.members == 1 and own.account[0] == other.account[0] and worker.room.fits(own.demand):
+            count = math.ceil(rival.size / engine.size)
+            is_dear = own.account != other.account and worker.room.count_displaced(other.demand, own.demand) > count
+            if is_dear and self._fits_claim(rival) and worker.would_delay(engine, rival):
+                if self._snapshot.memory.ledger.lead_over(*rivals_of(other.account, own.account)) > 0:
+                    return True
         self._snapshot.shares.add(engine.kind, count)
         would_stop = RoomSearch(self._snapshot, rival).would_stop(engine, worker)
         self._snapshot.shares.add(engine.kind, -count)
@@ -307,13 +315,17 @@ class _Planner:
                 is_own = is_own and not (later.key.source or queue.key.source)
                 has_turn = is_own and not self._snapshot.shares.is_running(queue)
                 if (reservation := self._reserver.on(worker, queue, has_turn=has_turn)) is not None:
-                    if reservation.awaits == Length.JOB and self._snapshot.shares.waits_for_turn_behind(queue, later):
+                    if reservation.awaits == Length.JOB and self._waits_for_long_turn(queue, worker):
                         continue
                     earlier = passed[:position]
                     rest = passed[position + self._hold_in_turn(queue, reservation, earlier) :]
                     passed[:] = *earlier, *rest
                     return True
         return False
+
+    def _waits_for_long_turn(self, engine: Queue, worker: Worker) -> bool:
+        smaller = (one for one in self._snapshot.fleet.engine_queues if one.size < engine.size and worker.suits(one))
+        return any(self._snapshot.shares.waits_for_turn_behind(engine, one) for one in smaller)
 
     def _yields_to_gate(self, queue: Queue) -> bool:
         """The leader is about to add a gate's matches, which would have to wait for self-play that starts now."""
@@ -348,7 +360,10 @@ class _Planner:
     # -- starting ----------------------------------------------------------------------------------------------
 
     def _fits_claim(self, queue: Queue, reservation: Reservation | None = None) -> bool:
-        has_lease = self._snapshot.quotas.left(queue, is_reserved=reservation is not None) > 0
+        quotas = self._snapshot.quotas
+        has_lease = quotas.left(queue, is_reserved=reservation is not None) > 0
+        if reservation is not None and reservation.awaits and quotas.lacking(queue, is_reserved=True):
+            has_lease = False  # It was freed for an item that is about to start.
         return (has_lease or bool(queue.key.copy_of)) and self._has_room(queue, reservation)
 
     def _has_room(self, queue: Queue, reservation: Reservation | None = None) -> bool:
@@ -368,7 +383,8 @@ class _Planner:
         self._plan.members = members
         if queue.kind.length is Length.ENGINE:
             passed = (hold.reservation for hold in self._claimer.holds_before(reservation))
-            self._plan.backfilled.update((one.first_log_ms, self._claimer.name) for one in passed if one.awaits)
+            waiting = filter(self._claimer.has_time_to_fill, passed)
+            self._plan.backfilled.update((one.first_log_ms, self._claimer.name) for one in waiting)
         snapshot.start(queue, [self._claimer, *self._plan.members])
         starts.append(queue)
         self._wanted = 0 if queue.key.shape.gang_size else self._wanted - 1

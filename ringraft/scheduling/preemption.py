@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -240,6 +240,8 @@ class RoomSearch:
         room, occupants = worker.future(self.reservation)
         if room.fits(demand):
             return Opening(worker, room, lacks_lease=self.lacking_leases > 0)
+        if demand.has_cpus_or_memory and not (self.reservation and self.reservation.is_stopping):
+            occupants = self._affordable(worker, room, occupants, backfill_since_ms)
         costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
         if queue.kind.length is Length.JOB:
             self._note_barred_gpus(worker, occupants, costs)
@@ -263,6 +265,30 @@ class RoomSearch:
                 awaits = int(max(Length.SHORT, occupant.length))
                 return Opening(worker, cleared, awaits=awaits, age_ms=occupant.age_ms, ending=ending[:count])
         return None
+
+    def needs_too_many(self, worker: Worker, engine: Occupant) -> bool:
+        """Return whether the shares allow the stop of this engine, but not of all those that the item needs."""
+        room, occupants = worker.future()
+        is_in_way = engine in occupants and self.queue.kind.demand.has_cpus_or_memory
+        return is_in_way and engine not in self._affordable(worker, room, occupants, None)
+
+    def _affordable(
+        self, worker: Worker, room: Room, occupants: list[Occupant], since_ms: int | None
+    ) -> list[Occupant]:
+        """An item may need the CPUs or memory of several engines. Leave out the loops that need not give so many."""
+        queue, shares = self.queue, self._snapshot.shares
+        engines = [one for one in occupants if one.length is Length.ENGINE and self.harm_to(one.account) is not None]
+        if not room.without(engines).fits(queue.kind.demand):
+            return occupants
+        stops = _cheapest(room, queue.kind.demand, {one: Cost(lost_ms=one.size) for one in engines})
+        lost = sum(one.size for one in stops)
+        if len(stops) == 1 or lost <= queue.kind.size:
+            return occupants
+        harm_to = partial(shares.harm_of_stop, queue, is_reserved=self.reservation is not None, lost=lost)
+        spared = {one.account for one in stops if harm_to(one.account) is None}
+        safe = [one for one in engines if one.account in spared and not self._is_backfill(worker, one, since_ms)]
+        others = [one for one in occupants if one not in safe]
+        return self._affordable(worker, room, others, since_ms) if safe else occupants
 
     def _note_barred_gpus(self, worker: Worker, occupants: Sequence[Occupant], costs: dict[Occupant, Cost]) -> None:
         """A job avoids the GPUs that a training depends on, and a job for a fraction those that have no job yet."""
@@ -360,7 +386,7 @@ class RoomSearch:
             assert self.reservation is not None
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
         engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
-        is_backfill = backfill_since_ms is not None and self._started_log_ms(occupant) >= backfill_since_ms
+        is_backfill = self._is_backfill(worker, occupant, backfill_since_ms)
         is_alike = self.queue.kind.length is Length.ENGINE and occupant.account == self.queue.kind.account
         if is_backfill and self.competes(occupant) and not (is_alike and occupant.size == self.queue.size):
             if self._is_larger_than(occupant) or (backfill_since_ms, worker.name) in snapshot.memory.backfilled:
@@ -372,6 +398,17 @@ class RoomSearch:
         if backfill_since_ms is None and self._spares_own_engine(worker, occupant):
             return None
         return self._cost_of_engine(occupant, engine_harm)
+
+    def _is_backfill(self, worker: Worker, engine: Occupant, since_ms: int | None) -> bool:
+        """Return whether an engine has passed the reservation. Others that started since then had their own turn."""
+        memory, started_ms = self._snapshot.memory, self._started_log_ms(engine)
+        if since_ms is None or started_ms < since_ms:
+            return False
+        if not since_ms or engine.item is None or started_ms < memory.contacts.since_log_ms:
+            return True
+        engines = (one for one in worker.running if one.length is Length.ENGINE)
+        younger = sum((self._started_log_ms(one), one.token) > (started_ms, engine.token) for one in engines)
+        return younger < memory.backfilled[since_ms, worker.name]
 
     def would_be_preempted_by(self, engine: Item) -> bool:
         """Return whether the rest of a stopped engine's games would take the place back from the job."""

@@ -405,7 +405,7 @@ def _how_many(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> str:
 
 
 def _slow_victims(snapshot: Snapshot, hold: Hold) -> list[str]:
-    return sorted(item.spec.work_id for item in snapshot.slow_victims_of(hold.reservation))
+    return sorted(item.spec.work_id for item in snapshot.fleet.slow_victims_of(hold.reservation))
 
 
 def awaited_ids(snapshot: Snapshot, hold: Hold) -> list[str]:
@@ -464,6 +464,12 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                 yield (
                     f"{_name(engine.account)} keeps its last engine while items like this one run: "
                     "wait for those, or start another worker"
+                )
+            elif search.needs_too_many(worker, engine):
+                own, rival = rivals_of(taker, engine.account)
+                yield (
+                    "it needs the CPUs or memory of several engines, so it waits for a long turn "
+                    f"unless it asks for less: {_compare(snapshot, own, rival)}"
                 )
             elif shares.harm_of_stop(queue, engine.account) is not None:
                 if (left_ms := search.first_run_left_ms(engine)) > 0:

@@ -136,6 +136,19 @@ class Room:
         # A shared GPU that is refilled never becomes free, so a fraction counts as a whole GPU.
         return not room.load.leaves_room(small.requirements, self.capabilities, COMMAND_VERSION, NO_SHARED_GPU)
 
+    def count_displaced(self, small: Demand, large: Demand) -> int:
+        """Return how many fewer items of one kind fit beside an item that fits now."""
+        beside = self.without()
+        beside.add(large)
+        return self.without().fill(small) - beside.fill(small)
+
+    def fill(self, demand: Demand) -> int:
+        """Add as many such items as fit, and return their number."""
+        free_slots = self.slots
+        while self.fits(demand):
+            self.add(demand)
+        return free_slots - self.slots
+
     def surely_ending(self, occupants: Sequence[Occupant], large: Demand) -> list[Occupant]:
         """Return the occupants beside which an item would not fit even if all others had ended."""
         empty, found = self.without(occupants), []

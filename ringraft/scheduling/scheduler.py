@@ -312,9 +312,9 @@ class Scheduler:
         memory.reservations = chosen.reservations
         memory.ledger.holdings = snapshot.holdings(chosen.starts)
         memory.contacts.absent |= chosen.absent
-        if backfilled := memory.backfilled | chosen.backfilled:
+        if backfilled := memory.backfilled + chosen.backfilled:
             held = {(one.first_log_ms, name) for one in chosen.reservations for name in one.workers}
-            memory.backfilled = backfilled & held
+            memory.backfilled = Counter({key: count for key, count in backfilled.items() if key in held})
         self._timed_out += chosen.timed_out
 
 
@@ -324,7 +324,7 @@ def _waits_for_slower_stops(snapshot: Snapshot, item: Item) -> bool:
     own = [hold for hold in snapshot.holds if item.grant.token in hold.reservation.stops]
     if not all(is_continuous(snapshot.tables, one) for hold in own for one in snapshot.victims_of(hold.reservation)):
         return True  # A job is yet to be preempted, and to save.
-    slower = (snapshot.slow_victims_of(hold.reservation) for hold in own)
+    slower = (snapshot.fleet.slow_victims_of(hold.reservation) for hold in own)
     return any(slow and item not in slow for slow in slower) or any(map(snapshot.revoked_before, own))
 
 

@@ -330,8 +330,11 @@ class Shares:
 
     # -- stops -------------------------------------------------------------------------------------------------
 
-    def harm_of_stop(self, queue: Queue, victim: Account, *, is_reserved: bool = False) -> Harm | None:
-        """Return what it does to stop an engine of ``victim`` for the queue's first item; None if that is unfair."""
+    def harm_of_stop(self, queue: Queue, victim: Account, *, is_reserved: bool = False, lost: float = 0) -> Harm | None:
+        """Return what it does to stop an engine of ``victim`` for the queue's first item; None if that is unfair.
+
+        ``lost`` is what the victim would lose, if that is more than the item gets.
+        """
         taker = account_beside(queue.kind.account, victim)
         waited_ms = self._log_ms - queue.since_log_ms
         if queue.is_throttled or queue.cpu_rival or self.runs_beside_gpus(queue):
@@ -348,7 +351,7 @@ class Shares:
             return None
 
         lead_ms, payback_ms = self._ledger.lead_over(own, other), max(PATIENCE_MS, self._turn_ms((own, other)))
-        if lead_ms > self.lead_allowed_ms(queue, victim, is_reserved=is_reserved):
+        if lead_ms > self.lead_allowed_ms(queue, victim, is_reserved=is_reserved, lost=lost):
             # The account may still exchange room that it holds for room that suits this item.
             is_affordable = lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
             due_ms = self._turn_ms((own, other)) if queue.is_confined else payback_ms
@@ -398,7 +401,7 @@ class Shares:
         priority = self._play_priorities.get(_ranked_as(account_beside(queue.kind.account, victim)), queue.priority)
         return priority - self._play_priority(victim, priority)
 
-    def lead_allowed_ms(self, queue: Queue, victim: Account, *, is_reserved: bool = False) -> float:
+    def lead_allowed_ms(self, queue: Queue, victim: Account, *, is_reserved: bool = False, lost: float = 0) -> float:
         """Return the greatest lead over the victim with which the queue's account may stop one of its engines.
 
         The queue's waiting reservations count only against new ones, because they can turn to stops themselves.
@@ -415,7 +418,8 @@ class Shares:
         is_engine = queue.kind.length is Length.ENGINE
         if queue.kind.demand.work_type == SELFPLAY:
             held[other] -= self._ending[other]  # Those places will come free without a stop.
-        lost = max(queue.size, self._engine_sizes.get(victim, 0))
+        stopped = max(lost, queue.size)
+        lost = max(stopped, self._engine_sizes.get(victim, 0))
         excess = (held[own] + queue.size) / own_weight - (held[other] - lost) / other_weight
         share = self._share_of_held(own, without_awaited=True)
         has_surplus = held[other] / other_weight > share / own_weight + ROUNDING
@@ -429,10 +433,12 @@ class Shares:
         shortfall = held[other] / other_weight - held[own] / own_weight
         if is_engine:
             warm_up_ms = TURN_WARM_UPS * max(warm_up_ms, self.warm_up_ms(queue.kind.account))
-        elif queue.is_single_job and self.is_running(queue) and excess > shortfall + ROUNDING:
+        elif stopped > queue.size and self.is_running(queue):
+            warm_up_ms *= TURN_WARM_UPS
+        if queue.is_single_job and self.is_running(queue) and excess > shortfall + ROUNDING:
             # The shares would be further apart than they are, for as long as the job runs.
             warm_up_ms = max(warm_up_ms, self.expected_item_ms(queue))
-        return -queue.size * warm_up_ms / min(own_weight, other_weight)
+        return -stopped * warm_up_ms / min(own_weight, other_weight)
 
 
 def is_late(queue: Queue, log_ms: int) -> bool:

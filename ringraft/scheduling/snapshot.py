@@ -19,14 +19,9 @@ from ringraft.scheduling.starvation import SIBLINGS_MAX, mark_restricted
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
 from ringraft.state.matching import need_of
-from ringraft.state.model import Purpose
-from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import is_drained
 from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
-from ringraft.state.training import loops
-from ringraft.state.training.continuous import is_continuous
-from ringraft.state.training.releases import FIRST_THAT_ASKS_EARLY, release_of
 
 
 class Proposal(NamedTuple):
@@ -70,8 +65,8 @@ class Memory:
     trainer_unready_since_ms: dict[QueueKey, int] = field(default_factory=dict)
     loop_places: dict[str, LoopPlace] = field(default_factory=dict)
     capacity: Capacity = field(default_factory=Capacity)
-    backfilled: set[tuple[int, str]] = field(default_factory=set)
-    """The reservations, by ``first_log_ms`` and worker, that have let an engine pass because they can stop it."""
+    backfilled: Counter[tuple[int, str]] = field(default_factory=Counter)
+    """How many engines each reservation, by ``first_log_ms`` and worker, has let pass because it can stop them."""
 
     @classmethod
     def from_log(cls, tables: Tables, log_ms: int) -> Memory:
@@ -250,18 +245,6 @@ class Snapshot:
         """Return the items whose programs must exit, besides its stops, before a reserved item can start."""
         workers, demand = map(self.fleet.__getitem__, hold.reservation.workers), hold.queue.kind.demand
         return sorted({name for one in workers for name in one.revoked_in_way_of(demand, hold.reservation.stops)})
-
-    def slow_victims_of(self, reservation: Reservation) -> list[Item]:
-        """Return those of its stops whose engines hear of that only when their items have their games."""
-        queued = (item for item in self.victims_of(reservation) if item.spec.campaign is None)
-        engines = (item for item in queued if is_continuous(self.tables, item) and not self.fleet.is_exiting(item))
-        return [item for item in engines if not self._asks_early(item)]
-
-    def _asks_early(self, engine: Item) -> bool:
-        assert engine.grant is not None
-        node = self.tables.nodes.get(engine.grant.node_id.lower())
-        is_able = node is not None and (release_of(node.version) or 0) >= FIRST_THAT_ASKS_EARLY
-        return is_able and loops.purpose_of(engine) is Purpose.PLAY and may_restart(engine)
 
     def recent_shares(self, level: int) -> dict[Account, float]:
         """Return each account's part of its resource's recent usage. What it holds now counts for a moment."""

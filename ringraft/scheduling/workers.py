@@ -17,14 +17,17 @@ from ringraft.scheduling.shares import ROUNDING, Shares
 from ringraft.scheduling.usage import CPU, GPU, HOUR_MS, Account
 from ringraft.state.commands import Claim
 from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
-from ringraft.state.model import COMMAND_VERSION
+from ringraft.state.model import COMMAND_VERSION, Purpose
 from ringraft.state.queue.decide.reservations import is_preemptible
+from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
 from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import Item, Reservation, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import shuns_worker
 from ringraft.state.training.continuous import SELFPLAY, is_continuous
+from ringraft.state.training.loops import purpose_of
+from ringraft.state.training.releases import FIRST_THAT_ASKS_EARLY, release_of
 
 OPEN_CLAIM_MS: Final = 65_000
 """A claim that got nothing shows for this long that its worker wants work. That is longer than any long poll."""
@@ -161,6 +164,19 @@ class Fleet:
         reported = (self.contacts.engines[token].node_id for token in tokens if token in self.contacts.engines)
         running = (item for name in dict.fromkeys((*names, *reported)) for item in self[name].items)
         return [item for item in running if item.grant is not None and item.grant.token in tokens]
+
+    def slow_victims_of(self, reservation: Reservation) -> list[Item]:
+        """Return those of its stops whose engines hear of that only when their items have their games."""
+        victims = self.items_with(reservation.stops, reservation.workers)
+        queued = (item for item in victims if item.spec.campaign is None)
+        engines = (item for item in queued if is_continuous(self.tables, item) and not self.is_exiting(item))
+        return [item for item in engines if not self._asks_early(item)]
+
+    def _asks_early(self, engine: Item) -> bool:
+        assert engine.grant is not None
+        node = self.tables.nodes.get(engine.grant.node_id.lower())
+        is_able = node is not None and (release_of(node.version) or 0) >= FIRST_THAT_ASKS_EARLY
+        return is_able and purpose_of(engine) is Purpose.PLAY and may_restart(engine)
 
 
 class Worker:
@@ -381,6 +397,8 @@ class Worker:
         if (own is None or own.awaits) and self._is_being_cleared(self.room.shared_gpu_for(demand)):
             return False
         for hold in (hold for hold in self.holds_before(own) if not hold.reservation.awaits):
+            if queue.kind.length is Length.ENGINE and queue.key.campaign and self.has_time_to_fill(hold.reservation):
+                continue
             room, _ = self.future(own, apart_from=hold)
             joined_gpu = self.room.shared_gpu_for(demand)
             if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand, joined_gpu):
@@ -390,6 +408,12 @@ class Worker:
         if self.blocking_holds(queue, own):
             return False
         return (own is not None and self.name in own.workers) or not self.is_kept_from(queue)
+
+    def has_time_to_fill(self, reservation: Reservation) -> bool:
+        """Return whether the reserved item waits for another's end, so that engines can play until then."""
+        if reservation.awaits:
+            return True
+        return not reservation.is_stopping and bool(self._fleet.slow_victims_of(reservation))
 
     def _is_being_cleared(self, shared_gpu: int | None) -> bool:
         """What the stops on a shared GPU leave over is known only when all of them are done."""
@@ -476,7 +500,9 @@ class Worker:
 
     def room_for_loop(self, loop_id: str | None, barred: Length) -> Room:
         """Return what is free once the loop's items have ended, and the work that may fill the time until then."""
-        return self.room.without(one for one in self.running if one.account[-1] == loop_id or one.length < barred)
+        room = self.room
+        occupants = (*self.running, *self._started)
+        return room.without(one for one in occupants if one.account[-1] == loop_id or one.length < barred)
 
     def would_crowd_engines(self, queue: Queue) -> bool:
         """Return whether a job without GPUs fits only because larger items have the engines' GPUs for now."""
@@ -617,4 +643,4 @@ class Worker:
 
 
 def _add(room: Room, kind: Kind) -> Occupant:
-    return Occupant(kind.demand, room.add(kind.demand), kind.account, kind.length)
+    return Occupant(kind.demand, room.add(kind.demand), kind.account, kind.length, size=kind.size)

@@ -1333,7 +1333,7 @@ def test_at_a_quota_a_new_loop_reserves_a_gpu_that_its_owners_engines_cannot_use
 def test_a_large_engine_of_a_high_weight_stays_within_its_owners_share():
     loops = [Loop("large", warm_up_ms=5 * MINUTE_MS, play_gpus=3), Loop("small", warm_up_ms=5 * MINUTE_MS)]
     jobs, weight = Jobs("alice", 15 * MINUTE_MS, from_ms=1), ops.SetWeights(configs=(("large_2p", 50),))
-    history = played([FOUR], [jobs], loops, weight, hours=6, report_ms=5 * MINUTE_MS).history
+    history = played([FOUR], [jobs], loops, weight, hours=24, report_ms=5 * MINUTE_MS).history
     lost_ms = sum(stop.lost_ms * stop.engine.gpus for stop in history.stops if "job" in stop.why)
     assert (history.gpu_ms[jobs] + lost_ms) / sum(history.gpu_ms.values()) == pytest.approx(0.5, abs=0.05)
 
@@ -1369,3 +1369,42 @@ def test_a_training_that_waits_for_games_and_a_preemption_does_not_ask_to_cancel
     leader = run.leader
     run.play(lambda: reasons.append(why_loop_waits(leader.scheduler.view(leader.tables, leader.now_ms), "loop-game")))
     assert "it preempts less urgent work" in next(filter(None, reasons))
+
+
+@pytest.mark.parametrize(("cpus", "jobs"), [((1, 8), []), ((2, 6), [long_job("bob", 0, cpus=4, from_ms=HOUR_MS)])])
+def test_an_engine_that_needs_the_cpus_of_several_takes_long_turns_with_them(cpus, jobs):
+    loops = [Loop(f"game{count}", warm_up_ms=5 * MINUTE_MS, play_cpus=count) for count in cpus]
+    history = played([FOUR], jobs, loops, hours=10, report_ms=5 * MINUTE_MS).history
+    played_ms = [history.gpu_ms[loop] for loop in loops]
+    assert sum(stop.lost_ms for stop in history.stops) < 0.05 * sum(played_ms)
+    assert min(played_ms) > 0.4 * sum(played_ms)
+
+
+@pytest.mark.parametrize("large", [Jobs("alice", 4 * MINUTE_MS, cpus=8), Loop("items", play_cpus=8)])
+def test_short_items_that_need_the_cpus_of_several_engines_do_not_keep_them_restarting(large):
+    small, large = Loop("game", warm_up_ms=5 * MINUTE_MS, play_cpus=2), replace(large, from_ms=10 * MINUTE_MS)
+    jobs, loops = ([large], [small]) if isinstance(large, Jobs) else ([], [small, large])
+    history = played([FOUR], jobs, loops, hours=10, report_ms=5 * MINUTE_MS).history
+    assert sum(stop.lost_ms for stop in history.stops) < 0.05 * sum(history.gpu_ms.values())
+    assert history.gpu_ms[large] > 0.4 * sum(history.gpu_ms.values())
+
+
+def test_a_job_says_that_it_needs_the_cpus_of_too_many_engines():
+    jobs = [long_job("alice", cpus=8), job("alice", cpus=8)]
+    run = played([FOUR], jobs, [replace(ENGINES[0], play_cpus=2, from_ms=1)], hours=1.5)
+    assert "the CPUs or memory of several engines" in why(run)
+
+
+def test_engines_fill_the_wait_for_one_that_plays_its_item_to_the_end(monkeypatch):
+    rounds = replace(ENGINES[0], name="rounds", has_end=True, generation_ms=10 * MINUTE_MS)
+    monkeypatch.setattr("chaos.sim.scheduling.run.__version__", "0.8.0")
+    endless = replace(ENGINES[0], from_ms=2)
+    run = played([FOUR], [job("bob", 4, from_ms=1)], [rounds, endless], hours=1, report_ms=DAY_MS)
+    assert count_starts(run, endless) == 3
+
+
+def test_long_jobs_leave_room_for_a_large_engine_that_pauses_for_a_smaller_training():
+    loop = replace(ENGINES[0], play_gpus=2, generation_ms=HOUR_MS, max_lag=0)
+    starts = played([FOUR], [Jobs("alice", 9 * DAY_MS, from_ms=1)], [loop], hours=6).history.starts
+    assert sum(lease.owner == "alice" for lease in starts) == 2
+    assert sum(lease.work_type == "training" for lease in starts) >= 3

@@ -16,6 +16,7 @@ from chaos.sim.scheduling.worlds import (
     World,
     draw,
     draw_combined,
+    with_engine_cpus,
     with_engine_sizes,
     with_rounds,
 )
@@ -153,9 +154,15 @@ def test_the_promises_hold_with_engines_of_other_sizes(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [80006, 80019, 80060])
-def test_the_promises_hold_for_loops_at_a_quota(seed):
-    drawn = replace(with_engine_sizes(draw_combined(seed), seed), commands=(SetShares((("", "leases", 3),)),))
+@pytest.mark.parametrize("seed", range(82000, 82006))
+def test_the_promises_hold_where_engines_run_out_of_cpus(seed):
+    assert Checker(with_engine_cpus(draw_combined(seed), seed), seed).check() == {}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("seed", "leases"), [(80006, 3), (80019, 3), (80060, 3), (80207, 2)])
+def test_the_promises_hold_for_loops_at_a_quota(seed, leases):
+    drawn = replace(with_engine_sizes(draw_combined(seed), seed), commands=(SetShares((("", "leases", leases),)),))
     assert Checker(drawn, seed).check() == {}
 
 

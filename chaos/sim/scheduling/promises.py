@@ -110,7 +110,7 @@ class Checker:
     def _is_unrestricted(self) -> bool:
         """Return whether only the shares keep anybody from using all GPUs all the time."""
         world = self._world
-        if world.commands or world.preempt_margin or any(loop.max_lag == 0 for loop in world.loops):
+        if world.commands or world.preempt_margin or any(loop.max_lag == 0 or loop.play_cpus for loop in world.loops):
             return False
         has_one_model = len({model for machine in world.machines for model in machine.models}) == 1
         if any(machine.slots for machine in world.machines) and any(jobs.gpus < 1 for jobs in world.jobs):
@@ -185,6 +185,7 @@ class Checker:
         world = self._world
         has_room_for_cpus = any(not machine.slots or machine.slots > machine.gpus for machine in world.machines)
         is_scarce = LOOPS_OWNER in world.quotas or world.limits or any(jobs.cpus for jobs in world.jobs)
+        is_scarce = is_scarce or any(loop.play_cpus for loop in world.loops)
         played_ms = sum(self.run.history.gpu_ms[loop] for loop in world.loops)
         lost_ms = sum(stop.lost_ms for stop in self.run.history.stops if "the next selfplay" in stop.why)
         if lost_ms > ENGINE_LOSS_MAX * played_ms + self._turn_ms / 4:
@@ -263,9 +264,10 @@ class Checker:
     def _has_room(self, worker: str, work: Jobs | Loop) -> bool:
         """A submitter with a quota has none while it runs or uploads all that it may, or has other work waiting."""
         run, world = self.run, self._world
-        owner, work_type, gpus, cpus = LOOPS_OWNER, "selfplay", 0.0, 0
         if isinstance(work, Jobs):
             owner, work_type, gpus, cpus = work.owner, "job", work.gpus, work.cpus
+        else:
+            owner, work_type, gpus, cpus = LOOPS_OWNER, "selfplay", work.play_gpus, work.play_cpus
         if owner in world.quotas:
             leases = run.leader.tables.indexes.leased_of.get("" if owner == LOOPS_OWNER else owner, 0)
             kept = [jobs.members for jobs in set(run.waiting.values()) if jobs.owner == owner and jobs != work]
@@ -279,7 +281,7 @@ class Checker:
         models = run.machines[worker].models
         if work.model and len(set(models)) > 1 and any(not lease.has_known_model for lease in run.running[worker]):
             return False
-        return len(run.free_cards(worker, work.model)) >= (work.play_gpus if isinstance(work, Loop) else gpus)
+        return len(run.free_cards(worker, work.model)) >= gpus
 
     def _first_jobs(self) -> dict[Jobs, str]:
         """Return the oldest waiting job of each kind."""

@@ -73,7 +73,9 @@ class Lease:
 
     @property
     def cpus(self) -> int:
-        return self.work.cpus or int(not self.gpus) if isinstance(self.work, Jobs) else 0
+        if isinstance(self.work, Jobs):
+            return self.work.cpus or int(not self.gpus)
+        return self.work.play_cpus if self.work_type == "selfplay" else 0
 
     @property
     def is_gang(self) -> bool:
@@ -262,7 +264,7 @@ class Run:
         games = loop.generation_ms // GAME_MS or 10**9
         needs = requirements(loop.training_gpus, loop.training_model)
         train = order("training", games=games, window=1, priority=60, requirements=needs)
-        play = order("selfplay", requirements=requirements(loop.play_gpus, loop.model))
+        play = order("selfplay", requirements=requirements(loop.play_gpus, loop.model, loop.play_cpus))
         endless = EndlessOrder(play, train, b"\x80", b"\x80", max_lag=loop.max_lag)
         self.leader.do(ops.StartLoop(loop_id, b"\x80", endless))
 

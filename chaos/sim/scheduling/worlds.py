@@ -77,6 +77,8 @@ class Loop:
     max_lag: int | None = None
     training_model: str = ""
     """The GPU model that an endless loop's training asks for."""
+    play_cpus: int = 0
+    """The CPUs that an endless loop's self-play asks for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +176,14 @@ def with_engine_sizes(world: World, seed: int) -> World:
 
     only = Loop("game0", warm_up_ms=5 * MINUTE_MS, training_ms=15 * MINUTE_MS, generation_ms=3 * HOUR_MS)
     return replace(world, loops=tuple(map(resized, world.loops or [only])))
+
+
+def with_engine_cpus(world: World, seed: int) -> World:
+    """Return a combined world with two loops of engines, which may run out of CPUs before they run out of GPUs."""
+    rng = random.Random(f"{seed} cpus")
+    loop = Loop("", warm_up_ms=5 * MINUTE_MS, training_ms=15 * MINUTE_MS, generation_ms=3 * HOUR_MS)
+    loops = (replace(loop, name=f"game{number}", play_cpus=rng.choice((2, 4, 6, 8, 12))) for number in range(2))
+    return replace(world, loops=tuple(loops))
 
 
 def draw_combined(seed: int, *, machines_max: int = 3) -> World:
