@@ -287,6 +287,7 @@ class RoomSearch:
         harm_to = partial(shares.harm_of_stop, queue, is_reserved=self.reservation is not None, lost=lost)
         spared = {one.account for one in stops if harm_to(one.account) is None}
         safe = [one for one in engines if one.account in spared and not self._is_backfill(worker, one, since_ms)]
+        safe = [one for one in safe if self.reservation is None or one.token not in self.reservation.stops]
         others = [one for one in occupants if one not in safe]
         return self._affordable(worker, room, others, since_ms) if safe else occupants
 
@@ -381,7 +382,7 @@ class RoomSearch:
             return Cost(harm, item.priority, lost_ms=occupant.size * max(1, min(occupant.age_ms, saved_ms)))
         if not is_decided and self.would_be_preempted_by(item):
             return None
-        if is_decided and self.queue.kind.length is Length.ENGINE:
+        if is_decided and self.queue.kind.length is Length.ENGINE and not self._shares_its_stops(worker):
             # Stops for other work may since have taken the victim's surplus.
             assert self.reservation is not None
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
@@ -398,6 +399,10 @@ class RoomSearch:
         if backfill_since_ms is None and self._spares_own_engine(worker, occupant):
             return None
         return self._cost_of_engine(occupant, engine_harm)
+
+    def _shares_its_stops(self, worker: Worker) -> bool:
+        """Return whether later items of the queue get what its stops leave over, and so count as held already."""
+        return any(queue is self.queue and not (held.awaits or held.stops) for queue, held in worker.holds)
 
     def _is_backfill(self, worker: Worker, engine: Occupant, since_ms: int | None) -> bool:
         """Return whether an engine has passed the reservation. Others that started since then had their own turn."""

@@ -1408,3 +1408,13 @@ def test_long_jobs_leave_room_for_a_large_engine_that_pauses_for_a_smaller_train
     starts = played([FOUR], [Jobs("alice", 9 * DAY_MS, from_ms=1)], [loop], hours=6).history.starts
     assert sum(lease.owner == "alice" for lease in starts) == 2
     assert sum(lease.work_type == "training" for lease in starts) >= 3
+
+
+def test_a_decided_stop_of_several_engines_is_not_judged_again():
+    loops = [
+        Loop("gpus", warm_up_ms=5 * MINUTE_MS, play_cpus=4),
+        Loop("cpus", warm_up_ms=5 * MINUTE_MS, play_gpus=0, play_cpus=2, from_ms=1),
+    ]
+    jobs = Jobs("alice", 40 * MINUTE_MS, 0.5, from_ms=10 * MINUTE_MS, cpus=8)
+    run = played([FOUR, Machine(1, cpus=16)], [jobs], loops, hours=0.5, report_ms=5 * MINUTE_MS)
+    assert count_starts(run, jobs) >= 3
