@@ -25,6 +25,7 @@ from ringraft.state.queue.decide.reservations import has_checkpoint, is_preempti
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.storage.indexes import sort_key
 from ringraft.state.records import SCHEDULER_SINCE, Item, QueueKey, Reservation, source_of
+from ringraft.state.training.continuous import SELFPLAY
 
 PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
@@ -201,9 +202,17 @@ class RoomSearch:
         if holds := worker.blocking_holds(self.queue, own):
             return self._behind(worker, holds)
         if own is None:
-            return self._opening(worker, None) or (self._opening(worker, 0) if self._has_turn_on(worker) else None)
+            opening = self._opening(worker, None) or (self._opening(worker, 0) if self._has_turn_on(worker) else None)
+            return None if opening and opening.awaits and self._would_follow_engine(worker) else opening
         # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
         return self._opening(worker, own.first_log_ms) or self._opening(worker, 0)
+
+    def _would_follow_engine(self, worker: Worker) -> bool:
+        """Self-play may fill another engine's wait, but not wait behind it. It would stop that engine at its start."""
+        if self.queue.kind.demand.work_type != SELFPLAY:
+            return False
+        engines = (queue for queue, held in worker.holds if held.awaits and queue.kind.length is Length.ENGINE)
+        return any(worker.would_delay(self.queue, one) for one in engines)
 
     def _has_turn_on(self, worker: Worker) -> bool:
         """An item that may preempt its owner's job has the turn that it would get at that job's end."""

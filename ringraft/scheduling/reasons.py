@@ -14,7 +14,7 @@ from ringraft.scheduling.reserving import QUEUES_MAX, is_silent
 from ringraft.scheduling.room import Length, Room
 from ringraft.scheduling.shares import Shares, account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
+from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
@@ -547,8 +547,13 @@ def _going_before(shares: Shares, queue: Queue, rivals: list[Queue], room: Room 
     """Return the rivals that would get this room before the queue."""
     fitting = [one for one in (queue, *rivals) if room is not None and room.fits(one.kind.demand)]
 
+    def gets_turn_with(job: Queue, poorer: Queue, rival: Queue) -> bool:
+        return rival in fitting and rivals_of(job.kind.account, poorer.kind.account)[1] in levels_of(rival.kind.account)
+
     def yields(job: Queue, rival: Queue) -> bool:
-        return (rival in fitting or bool(rival.key.source)) and shares.would_overdraw(job, rival)
+        if any(shares.would_overdraw(job, one) and gets_turn_with(job, one, rival) for one in fitting):
+            return True
+        return bool(rival.key.source) and shares.would_overdraw(job, rival)
 
     waiting, earlier = [queue, *rivals], {rival for rival in rivals if yields(queue, rival)}
     while (first := shares.first(waiting, fitting)) is not queue:

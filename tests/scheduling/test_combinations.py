@@ -18,6 +18,7 @@ from ringraft.state.records import CampaignOrder, Reservation
 from ringraft.state.training import declaration
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.waiting.stuck import why_waits
+from ringraft.training.history.loops import loop_view
 
 ENGINES = [Loop("game", warm_up_ms=10 * MINUTE_MS)]
 ONE, TWO, FOUR, H100 = Machine(1), Machine(2), Machine(4, cpus=16), Machine(1, "H100")
@@ -1418,3 +1419,20 @@ def test_a_decided_stop_of_several_engines_is_not_judged_again():
     jobs = Jobs("alice", 40 * MINUTE_MS, 0.5, from_ms=10 * MINUTE_MS, cpus=8)
     run = played([FOUR, Machine(1, cpus=16)], [jobs], loops, hours=0.5, report_ms=5 * MINUTE_MS)
     assert count_starts(run, jobs) >= 3
+
+
+def test_an_engine_does_not_wait_behind_another_that_it_would_stop_at_its_start():
+    sizes = enumerate([(0, 8), (3, 0), (2, 12)])
+    loops = [Loop(f"game{n}", warm_up_ms=5 * MINUTE_MS, play_gpus=g, play_cpus=c, from_ms=n) for n, (g, c) in sizes]
+    jobs = [Jobs("eve", 4 * MINUTE_MS, 3, from_ms=10 * MINUTE_MS)]
+    history = played([Machine(4, slots=3, cpus=16)], jobs, loops, hours=7, report_ms=5 * MINUTE_MS).history
+    played_ms = sum(lease.end_ms - lease.start_ms for lease in history.starts if lease.is_engine)
+    assert sum(stop.lost_ms for stop in history.stops) < 0.2 * played_ms
+
+
+def test_a_loop_whose_training_lacks_only_a_worker_is_not_said_to_play():
+    loop = replace(ENGINES[0], training_gpus=2, generation_ms=HOUR_MS, max_lag=0, from_ms=1)
+    machine = played([TWO], [long_job("bob")], [loop], hours=2).leader.machine
+    assert (
+        loop_view(machine.tables, machine.tables.loops["loop-game"], machine.item, None, None)["activity"] == "training"
+    )

@@ -21,7 +21,7 @@ from ringraft.state.records import ACTIVE, FAILED, League, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import board_of, game_of_variant
-from ringraft.state.training.campaigns import awaits_first_model, is_held_back
+from ringraft.state.training.campaigns import awaits_first_model, is_held_back, productive_campaigns
 from ringraft.state.training.datasets import Window, games_of, size_of, window_of
 from ringraft.state.training.decide.cost import cost_of_loop
 from ringraft.state.training.decide.loop import LOOPS_MAX, STAGES
@@ -248,7 +248,8 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
     tallies = [tables.tallies[name] for name in map(campaign_id, orders) if name in tables.tallies]
     error = next((tally.error for tally in tallies if tally.error and not record.has_ended), None)
     is_training = any(one.spec.new.work_type == "training" for one in live)
-    if record.order.train.trainer_plays and not record.gates:
+    is_due = not live and any(one.name == campaign_id(orders[1]) for one in productive_campaigns(tables))
+    if (is_due or record.order.train.trainer_plays) and not record.gates:
         is_training = True  # It waits only for a worker.
     found: LoopReport = {
         "state": "running",
