@@ -161,7 +161,7 @@ class Queue:
     lacks_leases: bool = False
     """Whether its submitter's running items leave too little of the quota for its first item."""
     may_take_leases: bool = False
-    """Whether it is urgent, late or below its share, and so gets its submitter's engines' leases once it has room."""
+    """Whether it is urgent, late or below its share, and so gets its submitter's games' leases once it has room."""
 
     @property
     def members(self) -> int:

@@ -38,7 +38,8 @@ class Quotas:
             if is_first := submitter not in self._first and self._may_be_first(queue):
                 self._first[submitter] = queue
             if queue.lacks_leases and (is_reserved or (is_first and self._outranks_play(queue, queues))):
-                queue.may_take_leases = self._leases_within_reach(queue, is_reserved=is_reserved) >= queue.members
+                within_reach = leases_left(self._tables, submitter) + self._shares.count_playing(submitter)
+                queue.may_take_leases = within_reach >= queue.members
 
     def mark_below_share(self, queues: Collection[Queue]) -> None:
         """Set ``may_take_leases`` of the work with nothing running that may stop its submitter's engines."""
@@ -53,19 +54,16 @@ class Quotas:
         is_self_play = bool(queue.key.source) and not queue.is_loop_step
         if queue.is_throttled or (is_self_play and not is_late(queue, self._fleet.log_ms)):
             return False
+        has_rivals = queue.kind.length is Length.ENGINE and self._shares.engines[queue.kind.account[:SUBMITTER]] > 0
+        if has_rivals or self._shares.turn_wait_ms(queue) > 0:
+            return False  # The shares decide between the engines of one resource, which take long turns.
         workers = self._fleet.kinds.capacity.places(self._tables, queue.key.shape).workers
         return queue.members <= min(self._quota_of(queue) or 0, len(workers))
 
     def _outranks_play(self, queue: Queue, queues: Collection[Queue]) -> bool:
         own = (one for one in queues if one.key.shape.submitter == queue.key.shape.submitter)
         is_urgent = all(queue.priority > one.priority for one in own if one.kind.length is Length.ENGINE)
-        return queue.kind.length is not Length.ENGINE and (is_urgent or is_late(queue, self._fleet.log_ms))
-
-    def _leases_within_reach(self, queue: Queue, *, is_reserved: bool) -> int:
-        """Engines can be stopped. An item that has waited for jobs can also wait for the games that filled the time."""
-        submitter = queue.key.shape.submitter
-        playing = self._shares.count_playing(submitter) if is_reserved or self._is_behind_jobs(queue) else 0
-        return leases_left(self._tables, submitter) + max(playing, self.count_engines(submitter))
+        return is_urgent or is_late(queue, self._fleet.log_ms)
 
     def _quota_of(self, queue: Queue) -> int | None:
         return share_of(self._tables, queue.key.shape.submitter, "leases") if self._tables.shares else None

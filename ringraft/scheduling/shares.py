@@ -100,7 +100,9 @@ class Shares:
         return not queue.key.copy_of and self._running[queue.kind] > 0
 
     def count_playing(self, submitter: str) -> int:
-        return sum(count for account, count in self._playing.items() if account[1] == submitter)
+        """Return the leases of its games and matches, which soon end or can be stopped."""
+        own = ((kind, count) for kind, count in self._running.items() if kind.account[1] == submitter)
+        return sum(count for kind, count in own if kind.length <= Length.SHORT)
 
     def runs_beside_gpus(self, queue: Queue) -> bool:
         """Return whether it has jobs that count as GPU work, although some of them now run without idling a GPU."""

@@ -1436,3 +1436,16 @@ def test_a_loop_whose_training_lacks_only_a_worker_is_not_said_to_play():
     assert (
         loop_view(machine.tables, machine.tables.loops["loop-game"], machine.item, None, None)["activity"] == "training"
     )
+
+
+@pytest.mark.parametrize("warm_up_ms", [0, 5 * MINUTE_MS])
+def test_self_play_on_cpus_does_not_keep_a_quotas_leases_from_an_engine_for_ever(warm_up_ms):
+    loops = [Loop("cpus", warm_up_ms=warm_up_ms, play_gpus=0, play_cpus=2), replace(ENGINES[0], from_ms=1)]
+    assert count_starts(played([FOUR], [BACKLOG], loops, quota("", 2), hours=3), loops[1]) == 1
+
+
+def test_a_training_gets_back_the_lease_that_games_have_used_while_it_waited_for_a_job():
+    loop = Loop("game", model="A100", training_model="H100", generation_ms=HOUR_MS)
+    jobs = [Jobs("alice", 30 * MINUTE_MS, model="H100")]
+    starts = played([FOUR, H100], jobs, [loop], quota("", 2), hours=6).history.starts
+    assert sum(lease.work_type == "training" for lease in starts) >= 4
