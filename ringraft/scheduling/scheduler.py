@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
-from itertools import groupby
+from itertools import groupby, islice
 from typing import Final
 
 from ringraft.scheduling import affinity, claims, copies, upgrade
@@ -13,6 +13,7 @@ from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.plan import Plan, plan
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.revoked import RevokedPrograms
+from ringraft.scheduling.room import gpus_of
 from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
@@ -55,7 +56,12 @@ class Scheduler:
             return True
         if self.memory.reservations or self.memory.loop_places or tables.reservation_lists:
             return True
-        return len(indexes.shapes) > 1 and sum(len(of_class.shapes) for of_class in indexes.classes.values()) > 1
+        ready = list(islice((one for of_class in indexes.classes.values() for one in of_class.shapes.items()), 2))
+        if len(ready) != 1:
+            return bool(ready)
+        # A claim for more than are ready would also get what is added before it is applied, out of turn.
+        [(key, shape)] = ready
+        return shape.ready.size < tables.limits.claim_items_max and gpus_of(tables.requirements_of(key)) > 0
 
     def choose(self, tables: Tables, claim: Claim, log_ms: int) -> Claim:
         """Return the claim with what its worker should get. Call ``applied`` with the entry that has it."""

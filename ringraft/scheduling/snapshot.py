@@ -155,6 +155,8 @@ class Snapshot:
                 is_ending = kind.length <= Length.SHORT and is_drained(self.tables, name)
                 if kind.demand.has_gpu and (is_down or is_ending):
                     yield kind
+                elif kind.as_cpu_work is not None and (is_down or is_drained(self.tables, name)):
+                    yield kind.as_cpu_work  # Its queue has no further place beside the GPUs there.
 
     def _find_cpu_rival(self, job: Queue) -> Account | None:
         if job.kind.as_cpu_work is None or is_late(job, self.log_ms):

@@ -1449,3 +1449,21 @@ def test_a_training_gets_back_the_lease_that_games_have_used_while_it_waited_for
     jobs = [Jobs("alice", 30 * MINUTE_MS, model="H100")]
     starts = played([FOUR, H100], jobs, [loop], quota("", 2), hours=6).history.starts
     assert sum(lease.work_type == "training" for lease in starts) >= 4
+
+
+def test_a_claim_does_not_get_a_gpu_for_a_job_that_is_added_behind_a_larger_one_meanwhile():
+    leader = played([TWO], [], hours=1).leader
+    first, *later = (
+        NewItem("job", b"\x80", f"j{n}", requirements=requirements(gpus)) for n, gpus in enumerate((1, 2, 1))
+    )
+    leader.do(ops.Add(first))
+    claim = leader.scheduler.choose(leader.tables, ops.Claim("w1", None, 6, None, None), leader.now_ms)
+    for item in later:
+        leader.do(ops.Add(item))
+    assert leader.do(claim)["claimed"] == ["j0"]
+
+
+def test_a_cpu_job_does_not_wait_for_one_like_it_on_a_drained_worker():
+    jobs = [long_job("alice", 0, from_ms=1), job("alice", 0)]
+    drain = ((MINUTE_MS, ops.DrainNode("w2")),)
+    assert has_started(played([Machine(4, slots=4), Machine(0, slots=1)], jobs, ENGINES, later_commands=drain))
