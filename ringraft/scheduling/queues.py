@@ -150,6 +150,8 @@ class Queue:
     """Whether its submitter's other work gets room that it cannot use. Known for engines, and after a short wait."""
     is_behind_own: bool = False
     """Whether an earlier item of its account waits for the same GPUs. Known after a short wait."""
+    trained_part: float = 0.0
+    """For a loop's training: its part of the time of the GPUs that suit it, since the last one began."""
     cpu_rival: Account | None = None
     """For a CPU job that counts as GPU work: other CPU work for the same workers, which has had less."""
     only_worker: str | None = None

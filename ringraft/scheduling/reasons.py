@@ -134,7 +134,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         if awaited := _awaited_in(snapshot, queue, filter(None, map(RoomSearch(snapshot, queue).on, workers))):
             message += f", and runs {listed(awaited)}"
         most_ms = UNREADY_MS_MAX if queue.key in snapshot.memory.trainer_unready_since_ms else WAIT_MS_MAX
-        return f"{message}; other workers can have it in {_span(most_ms)}; to move it now, drain that worker"
+        return f"{message}; other workers can have it in {_span(most_ms)}; to end that wait now, drain that worker"
     if len(workers) < queue.members:
         closed = snapshot.memory.contacts.closed
         besides = f" (unhealthy or shutting down: {_names(snapshot, closed)})" if closed else ""
@@ -169,7 +169,15 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         if (holder := _lease_holder(snapshot, queue)) is not None:
             message += f", whose next lease is kept for {holder.first_name(snapshot.tables)}"
         return f"{message}; ringraft work shares sets the leases"
-    for worker in workers:
+    return _why_kept(snapshot, search, slow, openings) or _why_no_room(snapshot, queue, work_id, openings)
+
+
+def _why_kept(
+    snapshot: Snapshot, search: RoomSearch, slow: Mapping[Worker, Hold], openings: list[Opening]
+) -> str | None:
+    """Explain for what a worker's room is kept; None if none is."""
+    queue = search.queue
+    for worker in snapshot.workers_for(queue):
         if worker.would_crowd_engines(queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
         if (stage := worker.stage_barred_by(queue)) is not None:
@@ -189,7 +197,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         if worker.blocking_holds(queue) and (_fits_after_stops(search, worker) or len(openings) < queue.members):
             hold = worker.blocking_holds(queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
-    return _why_no_room(snapshot, queue, work_id, openings)
+    return None
 
 
 def _earlier_takers(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> Iterator[Queue]:
@@ -587,10 +595,11 @@ def _wanted_worker(snapshot: Snapshot, item: Item | None) -> str:
     if item is None or (retries := item.spec.retries) is None or not retries.avoided:
         return "a worker"
     other = f"a worker other than {_names(snapshot, retries.avoided)}"
-    if retries.failures or item.spec.new.work_type != "evaluation":
-        is_last = item.attempt + 1 >= item.spec.new.max_attempts
-        return f"{other}, after a failure, {'for its last attempt' if is_last else 'for up to ten minutes'}"
-    return f"{other} for up to an hour, so that one machine cannot decide the match"
+    if not retries.failures and item.spec.new.origin is not None and item.spec.new.work_type == "evaluation":
+        return f"{other} for up to an hour, so that one machine cannot decide the match"
+    cause = "after a failure" if retries.failures else "because of its avoided_nodes"
+    is_last = item.attempt + 1 >= item.spec.new.max_attempts
+    return f"{other}, {cause}, {'for its last attempt' if is_last else 'for up to ten minutes'}"
 
 
 def _holds_of(queue: Queue, holds: Iterable[Hold]) -> list[Hold]:

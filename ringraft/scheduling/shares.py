@@ -193,6 +193,7 @@ class Shares:
             head = heads[account]
             is_due_step = self._waits_behind_own_play(head) and head.since_log_ms <= unserved_since_ms
             is_owed = is_due_step or (head.is_restricted and self.is_passed_over(head, account))
+            is_owed = is_owed and head.trained_part <= self.weights[account] / sum(self.weights[one] for one in heads)
             return (
                 not (is_owed or self._is_owed_slot(head, account)),
                 account in satisfied,
@@ -321,7 +322,8 @@ class Shares:
 
     def is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
-        started_log_ms = self._log_ms if self.engines[account] else self._usage[account].started_log_ms
+        holds_others = self.engines[account] or (head.is_confined and self.held[account] > ROUNDING)
+        started_log_ms = self._log_ms if holds_others else self._usage[account].started_log_ms
         had_leftovers = self._usage[account].largest < head.kind.footprint or (
             head.is_confined and head.kind.footprint == 1
         )

@@ -24,10 +24,12 @@ SIBLINGS_MAX: Final = 24
 
 
 def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[ShapeKey]) -> None:
-    """Set ``is_restricted``, ``is_confined`` and ``is_behind_own``. ``shapes`` are those that run or wait."""
+    """Set the queues' fields from ``is_restricted`` to ``trained_part``. ``shapes`` are those that run or wait."""
     tables, capacity, log_ms = fleet.tables, fleet.kinds.capacity, fleet.log_ms
     for queue in queues:
         queue.is_restricted = queue.members > 1
+        if queue.kind.length is Length.TRAINING and queue.kind.demand.has_gpu:
+            queue.trained_part = _trained_part(fleet, queue)
     marked = [
         one for one in queues if log_ms - one.since_log_ms > FIRST_PATIENCE_MS or one.kind.length is Length.ENGINE
     ]
@@ -58,6 +60,15 @@ def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[Sh
         # Engines never end, so their owner gets no turn in which a larger item could reserve.
         queue.is_restricted |= is_larger and fleet.shares.engines[GPU, shape.submitter] > 0
         queue.is_behind_own = not queue.key.source and _is_behind_own(fleet, queue, queues)
+
+
+def _trained_part(fleet: Fleet, training: Queue) -> float:
+    tables, shape = fleet.tables, training.key.shape
+    loop = tables.loops.get(training.key.source)
+    if loop is None or (stage := tables.stages.get((loop.key, shape.work_type))) is None:
+        return 0.0
+    last, gpus = stage.runs[-1], fleet.kinds.capacity.places(tables, shape).gpus
+    return training.size * last.took_ms / max(1, gpus * (last.took_ms + fleet.log_ms - last.ended_log_ms))
 
 
 def _is_behind_own(fleet: Fleet, queue: Queue, queues: Iterable[Queue]) -> bool:

@@ -1467,3 +1467,20 @@ def test_a_cpu_job_does_not_wait_for_one_like_it_on_a_drained_worker():
     jobs = [long_job("alice", 0, from_ms=1), job("alice", 0)]
     drain = ((MINUTE_MS, ops.DrainNode("w2")),)
     assert has_started(played([Machine(4, slots=4), Machine(0, slots=1)], jobs, ENGINES, later_commands=drain))
+
+
+def test_trainings_share_the_only_gpu_that_suits_them_with_short_jobs():
+    loop = Loop("game", model="A100", training_model="H100", training_ms=HOUR_MS, generation_ms=HOUR_MS)
+    jobs = Jobs("alice", 5 * MINUTE_MS, model="H100")
+    assert played([TWO, H100], [jobs], [loop], hours=12).history.gpu_ms[jobs] == pytest.approx(6 * HOUR_MS, rel=0.2)
+
+
+def test_a_job_does_not_wait_for_the_end_of_its_owners_jobs_on_another_gpu_model():
+    jobs = [long_job("alice", 4), Jobs("bob", 10 * MINUTE_MS, model="H100"), job("alice", model="H100")]
+    assert has_started(played([FOUR, H100], jobs, hours=2))
+
+
+def test_an_item_that_avoids_a_worker_by_request_is_not_said_to_have_failed():
+    leader = played([ONE, H100], [long_job("alice", model="H100")], hours=1).leader
+    leader.do(ops.Add(NewItem("job", b"\x80", "picky", requirements=requirements(1), avoided_nodes=("w1",))))
+    assert "other than w1, because of its avoided_nodes, for up to ten minutes" in leader.why("picky")

@@ -373,9 +373,10 @@ class Loops(plans.Plans):
             shapes = self._shapes(call, config)
         except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
             return None  # A step that was added by hand. It fails with the reason.
-        return next(
-            (f"its {each.work_type} items wait: {why}" for each in shapes if (why := why_waits(tables, each))), None
-        )
+        for each in shapes:
+            if why := why_waits(tables, each):
+                return f"its {each.work_type} items wait whenever they are due: {why}"
+        return None
 
 
 async def _commit_change(call: Call, loop_id: str, command: Command, verb: Verb) -> LoopChanged:

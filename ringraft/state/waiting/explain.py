@@ -376,25 +376,28 @@ def _worker_reasons(
         advice = standing.why if standing and standing.is_making_room else advice
         yield "QuotaExceeded", f"{message} ({most} at {full[0]}): {advice}"
     else:
-        states = [
-            f"{word} ({listed(names)})"
-            for word, of in (("down", DOWN), ("drained", DRAINING))
-            if (names := [node_id for node_id, code in rejections.items() if code == of])
-        ]
-        closed = {name: unhealthy[name.lower()] for name, of in rejections.items() if of == UNHEALTHY}
-        if stopping := [name for name, problem in closed.items() if not problem]:
-            states.append(f"shutting down ({listed(stopping)})")
-        problems = [f"{name} ({problem})" for name, problem in closed.items() if problem]
-        states += [f"unhealthy: {listed(problems)}"] if problems else []
-        out = [name for name, of in rejections.items() if of == OUT_OF_SERVICE]
-        if out and (record := suspension_of(tables, out[0].lower(), new.work_type)) is not None:
-            states.append(f"out of service ({listed(out)}; {explanation(record)})")
-        advice = "undrain one" if DRAINING in codes or out else "repair one" if problems else "restart one"
-        if avoided := [name for name, of in rejections.items() if of in (FAILED_IT, AVOIDED)]:
-            message = f"it avoids {listed(avoided)}, and every other suitable worker is {' or '.join(states)}"
-            yield "WorkersUnhealthy", f"{message}: wait up to a minute for that to end, {advice}, or start another"
-        else:
-            yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
+        yield "WorkersUnhealthy", _why_unavailable(tables, new.work_type, rejections, unhealthy)
+
+
+def _why_unavailable(tables: Tables, work_type: str, rejections: dict[str, str], unhealthy: UnhealthyWorkers) -> str:
+    states = [
+        f"{word} ({listed(names)})"
+        for word, of in (("down", DOWN), ("drained", DRAINING))
+        if (names := [node_id for node_id, code in rejections.items() if code == of])
+    ]
+    closed = {name: unhealthy[name.lower()] for name, of in rejections.items() if of == UNHEALTHY}
+    if stopping := [name for name, problem in closed.items() if not problem]:
+        states.append(f"shutting down ({listed(stopping)})")
+    problems = [f"{name} ({problem})" for name, problem in closed.items() if problem]
+    states += [f"unhealthy: {listed(problems)}"] if problems else []
+    out = [name for name, of in rejections.items() if of == OUT_OF_SERVICE]
+    if out and (record := suspension_of(tables, out[0].lower(), work_type)) is not None:
+        states.append(f"out of service ({listed(out)}; {explanation(record)})")
+    advice = "undrain one" if DRAINING in rejections.values() or out else "repair one" if problems else "restart one"
+    if avoided := [name for name, of in rejections.items() if of in (FAILED_IT, AVOIDED)]:
+        message = f"it avoids {listed(avoided)}, and every other suitable worker is {' or '.join(states)}"
+        return f"{message}: wait up to a minute for that to end, {advice}, or start another"
+    return f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
 
 
 def _reservation(tables: Tables, shape: ShapeKey, node: NodeRecord, reserved: Mapping[str, ShapeKey]) -> str | None:

@@ -42,7 +42,7 @@ class Reader:
     async def _make_model_loadable(self, loop, model):
         self._fleet.unloadable.discard(model)
 
-    @follows(r"items wait: .*(?:label|size)")
+    @follows(r"items wait[^:]*: .*(?:label|size)")
     async def _start_big_machine(self, loop):
         name = f"big{len(self._fleet.workers)}"
         worker = self._fleet.workers[name] = Worker(name, BIG_MACHINE["labels"])
