@@ -113,6 +113,10 @@ def _due_shapes(tables: Tables, loop: LoopRecord, live: list[Item]) -> set[Shape
     return shapes
 
 
+def why_due_items_wait(tables: Tables, loop: LoopRecord) -> str | None:
+    return _why_waits(tables, _due_shapes(tables, loop, live_items(tables, loop.loop_id)))
+
+
 def _why_waits(tables: Tables, shapes: set[ShapeKey]) -> str | None:
     return min(
         (f"its {one.work_type} items wait: {why}" for one in shapes if (why := why_waits(tables, one))), default=None

@@ -41,6 +41,7 @@ from ringraft.games.description import Description
 from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
 from ringraft.games.manifest import PLACES_OF_STAGE_FIELDS
 from ringraft.problems import short_lives
+from ringraft.problems.work import why_due_items_wait
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
 from ringraft.run_key import RunKey
@@ -356,7 +357,7 @@ class Loops(plans.Plans):
 
     def _view(self, call: Call, record: LoopRecord) -> Loop:
         machine = call.node.replica.machine
-        stuck = self._why_stuck(call, config_of(record)) if record.state == ACTIVE else None
+        stuck = self._why_stuck(call, record) if record.state == ACTIVE else None
         view = loop_view(machine.tables, record, machine.item, stuck, current_league(machine.tables, record))
         if "why" not in view:
             reasons = [why_waits_for_training(machine.tables, record, call.service.wall_ms())]
@@ -366,16 +367,18 @@ class Loops(plans.Plans):
                 view["why"] = "; ".join(filter(None, reasons))
         return view
 
-    def _why_stuck(self, call: Call, config: Body) -> str | None:
+    def _why_stuck(self, call: Call, record: LoopRecord) -> str | None:
         """Explain why no worker can run one of the loop's stages; None if each has one."""
         tables = call.node.replica.machine.tables
+        if why := why_due_items_wait(tables, record):
+            return why
         try:
-            shapes = self._shapes(call, config)
+            shapes = self._shapes(call, config_of(record))
         except (ArgumentError, LookupError, TypeError, ValueError, AttributeError):
             return None  # A step that was added by hand. It fails with the reason.
         for each in shapes:
             if why := why_waits(tables, each):
-                return f"its {each.work_type} items wait whenever they are due: {why}"
+                return f"its {each.work_type} items wait once they are due: {why}"
         return None
 
 
