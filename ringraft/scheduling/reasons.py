@@ -134,7 +134,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         if awaited := _awaited_in(snapshot, queue, filter(None, map(RoomSearch(snapshot, queue).on, workers))):
             message += f", and runs {listed(awaited)}"
         most_ms = UNREADY_MS_MAX if queue.key in snapshot.memory.trainer_unready_since_ms else WAIT_MS_MAX
-        return f"{message}; other workers can have it in {_span(most_ms)}; to end that wait now, drain that worker"
+        return f"{message}; other workers with room can have it in {_span(most_ms)}, or once that one is drained"
     if len(workers) < queue.members:
         closed = snapshot.memory.contacts.closed
         besides = f" (unhealthy or shutting down: {_names(snapshot, closed)})" if closed else ""

@@ -1484,3 +1484,11 @@ def test_an_item_that_avoids_a_worker_by_request_is_not_said_to_have_failed():
     leader = played([ONE, H100], [long_job("alice", model="H100")], hours=1).leader
     leader.do(ops.Add(NewItem("job", b"\x80", "picky", requirements=requirements(1), avoided_nodes=("w1",))))
     assert "other than w1, because of its avoided_nodes, for up to ten minutes" in leader.why("picky")
+
+
+def test_a_loop_stops_no_other_engine_while_its_own_leave_a_shared_gpu():
+    quarters = Loop("quarters", warm_up_ms=5 * MINUTE_MS, play_gpus=0.25)
+    halves = replace(quarters, name="halves", play_gpus=0.5, from_ms=15 * MINUTE_MS)
+    jobs = [job("alice", 0.6, from_ms=40 * MINUTE_MS)]
+    run = played([Machine(2, slots=12)], jobs, [quarters, halves], hours=0.67, report_ms=5 * MINUTE_MS)
+    assert [one.item for one in run.leader.tables.logged_reservations if one.stops] == list(run.waiting)

@@ -378,7 +378,8 @@ class Loops(plans.Plans):
             return None  # A step that was added by hand. It fails with the reason.
         for each in shapes:
             if why := why_waits(tables, each):
-                return f"its {each.work_type} items wait once they are due: {why}"
+                now = why_loop_waits(call.node.replica.scheduling_view(), record.loop_id)
+                return "; ".join(filter(None, [now, f"its {each.work_type} items wait once they are due: {why}"]))
         return None
 
 

@@ -154,7 +154,7 @@ commands.read("list", listed(Campaigns.all), "List campaigns.\n\nDONE is the com
               example="campaign list")  # fmt: skip
 commands.read("show", Campaigns.get, "Show a campaign's progress.", _print_one,
               example="campaign show hex8-selfplay", options=ID)  # fmt: skip
-commands.write("pause", Campaigns.pause, "Stop creating items; running items continue.", CHANGED,
+commands.write("pause", Campaigns.pause, "Stop creating items; running ones continue, but engines stop.", CHANGED,
                example="campaign pause hex8-selfplay", options=ID)  # fmt: skip
 commands.write("resume", Campaigns.resume, "Resume a paused campaign.", CHANGED,
                example="campaign resume hex8-selfplay", options=ID)  # fmt: skip

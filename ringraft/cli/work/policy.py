@@ -15,7 +15,8 @@ from ringraft.client.policy import Policy
 
 WORK_TYPE = click.argument("work_type", shell_complete=completion.work_types)
 commands = Commands(Policy)
-pause = commands.write("pause", Policy.pause, "Stop starting items of a type; running ones continue.",
+pause = commands.write("pause", Policy.pause,
+                       "Stop starting items of a type.\n\nRunning ones continue, but engines stop.",
                        "{work_type} is {status}", example="work pause selfplay", options=[WORK_TYPE])  # fmt: skip
 resume = commands.write("resume", Policy.resume, "Resume a paused work type.", "{work_type} is {status}",
                         example="work resume selfplay", options=[WORK_TYPE])  # fmt: skip
