@@ -221,7 +221,7 @@ class _Planner:
         if engine.is_restricted and snapshot.shares.is_passed_over(engine, engine.kind.account[:SUBMITTER]):
             return []  # It goes first against the shares, and is safe during its first run.
         # A reservation that waits could move here, or lapse once the engine runs. So it counts as waiting work.
-        waiting = (hold for hold in snapshot.holds if hold.reservation.awaits and hold.queue.members == 1)
+        waiting = (hold for hold in snapshot.holds if hold.reservation.awaits)
         movable = [hold for hold in waiting if hold.queue.kind.length is not Length.ENGINE and self._fits_claim(*hold)]
         for hold in movable:
             snapshot.release(hold)
@@ -232,21 +232,15 @@ class _Planner:
         return rivals
 
     def _would_stop(self, rival: Queue, engine: Queue, worker: Worker) -> bool:
-        """Count all the engines that would fill the room of an item which fits now.
-
-        If they would have more GPUs than it needs, it would stop them after a long turn. So it first finishes its own.
-        """
-        own, other, count = rival.kind, engine.kind, 1
+        """Engines that would have more GPUs than an item needs are stopped after a long turn. It first ends its own."""
+        own, other, count = rival.kind, engine.kind, _count_in_room_of(rival, engine, worker)
         if rival.members == 1 and own.account[0] == other.account[0] and worker.room.fits(own.demand):
-            count = math.ceil(rival.size / engine.size)
             is_dear = own.account != other.account and worker.room.count_displaced(other.demand, own.demand) > count
             if is_dear and self._fits_claim(rival) and worker.would_delay(engine, rival):
                 if self._snapshot.memory.ledger.lead_over(*rivals_of(other.account, own.account)) > 0:
                     return True
-        self._snapshot.shares.add(engine.kind, count)
-        would_stop = RoomSearch(self._snapshot, rival).would_stop(engine, worker)
-        self._snapshot.shares.add(engine.kind, -count)
-        return would_stop
+        with self._snapshot.shares.adding(engine.kind, count):
+            return RoomSearch(self._snapshot, rival).would_stop(engine, worker)
 
     def _has_chance(self, queue: Queue) -> bool:
         if queue.count <= 0:
@@ -379,22 +373,36 @@ class _Planner:
         return RoomSearch(self._snapshot, queue, reservation).can_start(claimer)
 
     def _start(self, queue: Queue, reservation: Reservation | None = None) -> bool:
-        """Give the claiming worker an item that fits there. Return False if a gang's other members are not ready."""
+        """Give the claiming worker an item that fits there. Return False if it has to wait after all."""
         assert self._claimer is not None
         snapshot, starts = self._snapshot, self._plan.starts
         if starts and not _may_share_claim(starts[0], queue):
             return False
         if (members := self._ready_members(queue, reservation)) is None:
             return False
-        self._plan.members = members
         if queue.kind.length is Length.ENGINE:
-            passed = (hold.reservation for hold in self._claimer.holds_before(reservation))
-            waiting = filter(self._claimer.has_time_to_fill, passed)
+            passed = list(self._claimer.holds_before(reservation))
+            if any(self._ends_wait_before_backfill(hold, queue, self._claimer) for hold in passed):
+                return False
+            waiting = filter(self._claimer.has_time_to_fill, (hold.reservation for hold in passed))
             self._plan.backfilled.update((one.first_log_ms, self._claimer.name) for one in waiting)
+        self._plan.members = members
         snapshot.start(queue, [self._claimer, *self._plan.members])
         starts.append(queue)
         self._wanted = 0 if queue.key.shape.gang_size else self._wanted - 1
         return True
+
+    def _ends_wait_before_backfill(self, hold: Hold, engine: Queue, worker: Worker) -> bool:
+        """An engine's start can make stops fair, and would be one of them. The reservation gets the others at once."""
+        snapshot, (queue, before) = self._snapshot, hold
+        if not before.awaits or queue.kind.length is Length.ENGINE or not worker.would_delay(engine, queue):
+            return False
+        snapshot.release(hold)
+        with snapshot.shares.adding(engine.kind, _count_in_room_of(queue, engine, worker)):
+            after = self._reserver.renewed(queue, before, search_number=snapshot.memory.rounds) or before
+        has_ended = bool(after.stops) and worker.name in after.workers
+        snapshot.hold(queue, after if has_ended else before)
+        return has_ended
 
     def _ready_members(self, queue: Queue, reservation: Reservation | None = None) -> list[Worker] | None:
         """Return a gang's workers besides the claiming one; None if too few could start it now."""
@@ -420,6 +428,12 @@ class _Planner:
         self._plan.reservations = tuple(reservations)
         self._plan.timed_out, self._plan.absent = self._reserver.timed_out, self._reserver.absent
         return self._plan
+
+
+def _count_in_room_of(item: Queue, engine: Queue, worker: Worker) -> int:
+    """Return how many engines would fill the room in which an item fits now; one if it does not fit."""
+    fits = item.kind.account[0] == engine.kind.account[0] and worker.room.fits(item.kind.demand)
+    return math.ceil(item.kind.size / engine.kind.size) if fits else 1
 
 
 def _of_same_rivals(job: Queue, poorer: Iterable[Queue], queues: Iterable[Queue]) -> list[Queue]:

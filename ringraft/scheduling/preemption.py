@@ -438,10 +438,11 @@ class RoomSearch:
     def first_run_left_ms(self, engine: Occupant, *, is_backfill: bool = False) -> int:
         """Return how long an engine that has gone before the item is safe.
 
-        That holds for a larger one, for its loop's only one, and against a further job that would cut into its share.
+        That holds for a larger one, in its loop's only place, and against a further job that would cut into its share.
         """
         queue, snapshot = self.queue, self._snapshot
-        is_last_place = snapshot.shares.engines[engine.account] == 1 and queue.size <= math.ceil(engine.size)
+        playing = snapshot.shares.engines[engine.account] * engine.size
+        is_last_place = max(playing, queue.size) <= math.ceil(engine.size) + ROUNDING
         is_further_job = queue.is_single_job and snapshot.shares.is_running(queue)
         is_needed = is_last_place or (is_further_job and (self.harm_to(engine.account) or 0) >= Harm.BELOW_SHARE)
         if engine.size <= queue.size and (is_backfill or not is_needed):
@@ -501,9 +502,8 @@ class RoomSearch:
         returning = Queue(QueueKey(spec.shape, source_of(spec)), 1, sort_key(job.item), since_log_ms=snapshot.log_ms)
         returning.kind = snapshot.kinds.of(spec.shape, source_of(spec))
         safe = [account for account in self._playing_accounts() if self.harm_to(account) is None]
-        shares.add(returning.kind, -returning.members)
-        victims = [account for account in safe if shares.harm_of_stop(returning, account) is not None]
-        shares.add(returning.kind, returning.members)
+        with shares.adding(returning.kind, -returning.members):
+            victims = [account for account in safe if shares.harm_of_stop(returning, account) is not None]
         if not victims or self.queue.kind.account[0] == CPU:
             return None
         search = RoomSearch(snapshot, self.queue, self.reservation)

@@ -62,7 +62,8 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     next_lease = ABOUT_TO_PREEMPT if is_preempting else _next_lease(snapshot, queue)
     others = (one for one in snapshot.queues.values() if one.kind.account != queue.kind.account)
     is_contested = is_full and any(worker.suits(one) for one in islice(others, QUEUES_MAX) for worker in suitable)
-    return Standing(rejections, why, ahead, next_lease, is_full, is_preempting or has_stops, is_contested)
+    full_ms = min((one.age_ms for worker in suitable for one in worker.running), default=0) if is_full else 0
+    return Standing(rejections, why, ahead, next_lease, is_full, is_preempting or has_stops, is_contested, full_ms)
 
 
 def _is_being_granted(snapshot: Snapshot, queue: Queue, item: Item) -> bool:
@@ -261,6 +262,8 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
                 return f"{message}, and it takes turns with {_name(rival)} as items end: {comparison}"
     if awaited:
         return f"{message}: wait for that to end, cancel it, or start another worker"
+    if hold := next((hold for worker in workers for hold in worker.holds), None):
+        return f"{message}, and {about_reservation(snapshot, hold, f'{hold.reservation.item}, whose turn it is')}"
     if not in_the_way and all(worker.running for worker in workers):
         return f"{message} beside the engines, which it may not stop now: wait, or start another worker"
     if queue.kind.account[0] == CPU and any(account[0] == GPU for account in in_the_way):
@@ -372,6 +375,9 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         return f"{message} for the end of {names}: cancel that, or start another worker"
     if snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
+    workers = [snapshot.fleet[name] for name in reservation.workers]
+    if starting := {held.item for one in workers for _, held in one.holds if not held.awaits}:
+        return f"{message} for {listed(sorted(starting))} to start there and to end: wait, or start another worker"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
 
 
@@ -545,9 +551,8 @@ def _at_next_room(snapshot: Snapshot, queue: Queue, choose: Callable[[Room | Non
             if kind in choices:
                 continue
             if (room := worker.room.without([one])).fits(demand) or (demand.has_gpu and one.demand.has_gpu):
-                snapshot.shares.add(kind, -leases)
-                choices[kind] = choose(room)
-                snapshot.shares.add(kind, leases)
+                with snapshot.shares.adding(kind, -leases):
+                    choices[kind] = choose(room)
     return list(choices.values()) or [choose(None)]
 
 
@@ -634,7 +639,7 @@ def _compare(snapshot: Snapshot, own: Account, rival: Account) -> str:
     if any(hold.reservation.stops for hold in snapshot.holds):
         message += " after the stops that are decided"
     if snapshot.memory.ledger.lead_over(own, rival) > 0:
-        message += f", and {_name(own)} has had more for its weight"
+        message += f", and {_name(own)} has had more for its weight while both had work"
     return message + _advice(own)
 
 

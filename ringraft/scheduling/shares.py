@@ -11,7 +11,8 @@ from __future__ import annotations
 import copy
 import math
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from enum import IntEnum
 from statistics import fmean
 from typing import Final
@@ -94,6 +95,13 @@ class Shares:
             self._playing[kind.account] += leases
         if kind.as_cpu_work is not None:
             self.add(kind.as_cpu_work, leases, is_awaited=is_awaited)
+
+    @contextmanager
+    def adding(self, kind: Kind, leases: int) -> Iterator[None]:
+        """Try out starts, or with a negative number, ends."""
+        self.add(kind, leases)
+        yield
+        self.add(kind, -leases)
 
     def is_running(self, queue: Queue) -> bool:
         """Return whether one of the queue's items runs, or has a reservation."""

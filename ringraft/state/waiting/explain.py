@@ -190,7 +190,9 @@ def why(
         is_usual = not reasons and not one.spec.shape.gang_size and not (standing and standing.rejections)
         if is_usual and position is not None and grants_per_s:
             grants = _grants_ahead(tables, one, fitting, position, len(competitors)) + int(is_full)
-            estimate_s = round(grants / grants_per_s, 1)
+            # Nor does it hold any longer once those workers have started nothing for the whole of that time.
+            if standing is None or standing.full_ms <= 1000 * grants / grants_per_s:
+                estimate_s = round(grants / grants_per_s, 1)
         of_gang = list(_gang_reasons(tables, one, standing, is_explained=bool(reasons)))
         of_turn = [*_turn_reasons(one, competitors), *of_gang, *_order_reasons(position)]
         if standing is not None and is_full and of_turn and not reasons and not of_gang:

@@ -51,6 +51,8 @@ class Standing(NamedTuple):
     """Whether stops for it are decided, or are about to be."""
     is_contested: bool = False
     """Whether other kinds of work wait for those slots. Who gets the next one can depend on which item ends."""
+    full_ms: int = 0
+    """For how long none of those slots has changed hands."""
 
 
 def listed(names: Sequence[str]) -> str:
