@@ -262,8 +262,9 @@ class RoomSearch:
             lacks_lease = self.lacking_leases > 0 and own.keys().isdisjoint(stops)
             cost = self._with_barred(worker, _total(stops, costs))
             return Opening(worker, room.without(stops), stops, cost, lacks_lease=lacks_lease)
-        # An engine that is only about to start can be stopped in a moment.
+        # An engine that is only about to start can be stopped in a moment, unless it is safe during its first run.
         starting = (one for one in occupants if one.length is Length.ENGINE and one.item is None)
+        starting = (one for one in starting if is_held or queue.is_loop_step or one.size <= queue.kind.size)
         ending = [one for one in starting if is_held or self.harm_to(one.account) is not None]
         ending += (one for one in occupants if one.length > Length.ENGINE)
         ending = [one for one in ending if one not in costs and self.competes(one)]
@@ -441,11 +442,11 @@ class RoomSearch:
         That holds for a larger one, in its loop's only place, and against a further job that would cut into its share.
         """
         queue, snapshot = self.queue, self._snapshot
-        playing = snapshot.shares.engines[engine.account] * engine.size
-        is_last_place = max(playing, queue.size) <= math.ceil(engine.size) + ROUNDING
+        size, playing = queue.kind.size, snapshot.shares.engines[engine.account] * engine.size
+        is_last_place = max(playing / queue.members, size) <= math.ceil(engine.size) + ROUNDING
         is_further_job = queue.is_single_job and snapshot.shares.is_running(queue)
         is_needed = is_last_place or (is_further_job and (self.harm_to(engine.account) or 0) >= Harm.BELOW_SHARE)
-        if engine.size <= queue.size and (is_backfill or not is_needed):
+        if engine.size <= size and (is_backfill or not is_needed):
             return 0
         if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
             return 0

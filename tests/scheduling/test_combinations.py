@@ -1492,3 +1492,38 @@ def test_a_loop_stops_no_other_engine_while_its_own_leave_a_shared_gpu():
     jobs = [job("alice", 0.6, from_ms=40 * MINUTE_MS)]
     run = played([Machine(2, slots=12)], jobs, [quarters, halves], hours=0.67, report_ms=5 * MINUTE_MS)
     assert [one.item for one in run.leader.tables.logged_reservations if one.stops] == list(run.waiting)
+
+
+def backlog(owner, minutes, members=1):
+    return Jobs(owner, minutes * MINUTE_MS, members=members, from_ms=MINUTE_MS)
+
+
+FIRST_RUNS = {
+    "halves in their loop's only place": ([ONE], [backlog("alice", 20), backlog("bob", 20)], [1, 0.5]),
+    "engines beside a gang for all of them": ([ONE, ONE], [backlog("alice", 20, 2), backlog("admin", 8, 2)], [1]),
+    "an engine that is larger than a gang's member": (
+        [TWO, ONE],
+        [backlog("alice", 8, 2), backlog("admin", 8)],
+        [1, 2],
+    ),
+    "backfill that would tip the shares": ([TWO] * 3, [backlog("alice", 20), backlog("bob", 20)], [2, 0.5]),
+}
+
+
+@pytest.mark.parametrize(("machines", "jobs", "sizes"), FIRST_RUNS.values(), ids=FIRST_RUNS)
+def test_an_engine_is_stopped_at_its_first_report_only_if_a_job_has_ended_since(machines, jobs, sizes):
+    loops = [Loop(f"game{number}", warm_up_ms=5 * MINUTE_MS, play_gpus=size) for number, size in enumerate(sizes)]
+    history = played(machines, jobs, loops, hours=4, report_ms=5 * MINUTE_MS).history
+    ends_ms = [lease.end_ms for lease in history.starts if not lease.is_engine]
+    runs = [(stop.engine.start_ms, stop.at_ms) for stop in history.stops if stop.engine.start_ms > 10 * MINUTE_MS]
+    assert runs
+    for start_ms, stop_ms in runs:
+        assert stop_ms - start_ms > 5 * MINUTE_MS or any(start_ms < end_ms <= stop_ms for end_ms in ends_ms)
+
+
+def test_the_rate_of_starts_gives_no_estimate_behind_a_job_that_has_outlasted_it():
+    run = played([Machine(0, slots=1)], [long_job("alice", 0), job("alice", 0)], hours=2)
+    leader, [work_id] = run.leader, run.waiting
+    standing = standing_of(leader.scheduler.view(leader.tables, run.now_ms), leader.tables.items[work_id])
+    assert leader.machine.why(work_id, 0.25, standing=standing)["estimate_s"] is None
+    assert leader.machine.why(work_id, 0.0001, standing=standing)["estimate_s"] == 10_000
