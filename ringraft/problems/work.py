@@ -114,7 +114,10 @@ def _due_shapes(tables: Tables, loop: LoopRecord, live: list[Item]) -> set[Shape
 
 
 def why_due_items_wait(tables: Tables, loop: LoopRecord) -> str | None:
-    return _why_waits(tables, _due_shapes(tables, loop, live_items(tables, loop.loop_id)))
+    live = live_items(tables, loop.loop_id)
+    if "plan" in tables.paused and any(is_for_leader(item.spec) for item in live):
+        return "it takes no next step while the work type plan is paused; run ringraft work resume plan"
+    return _why_waits(tables, _due_shapes(tables, loop, live))
 
 
 def _why_waits(tables: Tables, shapes: set[ShapeKey]) -> str | None:

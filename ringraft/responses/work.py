@@ -16,6 +16,8 @@ class Lease(TypedDict):
     token: int
     expires_at: Time
     shared_gpu: NotRequired[int]
+    gpu_name: NotRequired[str]
+    """On a worker with several models of GPU: the one that the item has got, or must take."""
 
 
 class Attempt(TypedDict):

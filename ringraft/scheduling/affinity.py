@@ -121,9 +121,16 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
         _keep_for_large_play(snapshot, loop_id, place)
         with_gpu = _keep_during_matches(snapshot, loop_id, place, known.get(loop_id, place))
         places[loop_id] = _keep_for_training(snapshot, loop_id, with_gpu, known.get(loop_id))
-    if any(work_type in tables.paused for work_type in STAGES):
-        snapshot.fleet.kept.clear()
+    for name, kept in list(snapshot.fleet.kept.items()) if tables.paused else ():
+        if _may_be_paused_after(tables, places[kept.loop_id].demand.work_type):
+            del snapshot.fleet.kept[name]
     return places
+
+
+def _may_be_paused_after(tables: Tables, stage: str) -> bool:
+    """Return whether a paused work type can keep a loop from going on. Any stage can follow a match."""
+    following = {SELFPLAY: (SELFPLAY, TRAINING), TRAINING: ("evaluation",)}.get(stage, STAGES)
+    return not tables.paused.keys().isdisjoint(("plan", *following))
 
 
 def _keep_for_large_play(snapshot: Snapshot, loop_id: str, place: LoopPlace) -> None:

@@ -47,6 +47,8 @@ class Plan:
     """The queue of each item that the claiming worker gets."""
     members: list[Worker] = field(default_factory=list)
     """The other workers, if that is a gang."""
+    gpu_name: str = ""
+    """The model that it must take, if that is a single item."""
     reservations: tuple[Reservation, ...] = ()
     timed_out: list[Reservation] = field(default_factory=list)
     absent: set[str] = field(default_factory=set)
@@ -261,7 +263,7 @@ class _Planner:
         """Return whether anything was decided."""
         if self._protect(passed, queue, claimer):
             return True
-        if self._plan.starts and not _may_share_claim(self._plan.starts[0], queue):
+        if not self._may_join_claim(queue, claimer):
             self._wanted = 0
             return True
         if self._fits_claim(queue) and (members := self._ready_members(queue)) is not None:
@@ -376,7 +378,7 @@ class _Planner:
         """Give the claiming worker an item that fits there. Return False if it has to wait after all."""
         assert self._claimer is not None
         snapshot, starts = self._snapshot, self._plan.starts
-        if starts and not _may_share_claim(starts[0], queue):
+        if not self._may_join_claim(queue, self._claimer):
             return False
         if (members := self._ready_members(queue, reservation)) is None:
             return False
@@ -386,21 +388,28 @@ class _Planner:
                 return False
             waiting = filter(self._claimer.has_time_to_fill, (hold.reservation for hold in passed))
             self._plan.backfilled.update((one.first_log_ms, self._claimer.name) for one in waiting)
-        self._plan.members = members
+        self._plan.members, self._plan.gpu_name = members, self._claimer.unreserved_model_for(queue)
         snapshot.start(queue, [self._claimer, *self._plan.members])
         starts.append(queue)
-        self._wanted = 0 if queue.key.shape.gang_size else self._wanted - 1
+        self._wanted = 0 if queue.key.shape.gang_size or self._plan.gpu_name else self._wanted - 1
         return True
+
+    def _may_join_claim(self, queue: Queue, claimer: Worker) -> bool:
+        """A claim grants single items, or copies, or one gang, or one item with its GPU model."""
+        if not self._plan.starts:
+            return True
+        is_alike = bool(self._plan.starts[0].key.copy_of) == bool(queue.key.copy_of)
+        return is_alike and not (queue.key.shape.gang_size or claimer.unreserved_model_for(queue))
 
     def _ends_wait_before_backfill(self, hold: Hold, engine: Queue, worker: Worker) -> bool:
         """An engine's start can make stops fair, and would be one of them. The reservation gets the others at once."""
         snapshot, (queue, before) = self._snapshot, hold
-        if not before.awaits or queue.kind.length is Length.ENGINE or not worker.would_delay(engine, queue):
+        if not before.awaits or queue.kind.length is Length.ENGINE:
             return False
         snapshot.release(hold)
         with snapshot.shares.adding(engine.kind, _count_in_room_of(queue, engine, worker)):
             after = self._reserver.renewed(queue, before, search_number=snapshot.memory.rounds) or before
-        has_ended = bool(after.stops) and worker.name in after.workers
+        has_ended = bool(after.stops) and worker.name in after.workers and worker.would_delay(engine, queue)
         snapshot.hold(queue, after if has_ended else before)
         return has_ended
 
@@ -445,8 +454,3 @@ def _of_same_rivals(job: Queue, poorer: Iterable[Queue], queues: Iterable[Queue]
 def _by_progress(hold: Hold) -> tuple[object, ...]:
     reservation = hold.reservation
     return not reservation.is_stopping, reservation.awaits, reservation.first_log_ms, reservation.workers
-
-
-def _may_share_claim(first: Queue, later: Queue) -> bool:
-    """A claim grants single items, or copies, or one gang."""
-    return not later.key.shape.gang_size and bool(first.key.copy_of) == bool(later.key.copy_of)

@@ -251,7 +251,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
                 until = f" until the engines are owed a long turn, or are still behind in {_span(wait_ms)}"
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
     # Who goes first can change with each item that ends.
-    in_the_way = {one.account for worker in workers for one in worker.running if one.length is not Length.ENGINE}
+    in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
     for other in sorted(_rival_queues(snapshot, queue), key=lambda one: one.kind.account not in in_the_way):
         is_contested = other.kind.account in in_the_way
         is_contested |= queue.kind.account in in_the_way and snapshot.shares.turn_wait_ms(other) <= 0
@@ -269,6 +269,14 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     if queue.kind.account[0] == CPU and any(account[0] == GPU for account in in_the_way):
         return f"{message}: work with GPUs goes first there, so wait for room beside that, or start another worker"
     return f"{message}: wait for running work to end, or start another worker"
+
+
+def _accounts_in_way(worker: Worker, queue: Queue) -> set[Account]:
+    """Leave out engines, and work on other models of GPU if the item lacks a GPU."""
+    demand = queue.kind.demand
+    lacks_gpu = not worker.room.has_resources(demand.only_gpus())
+    ending = (one for one in worker.running if one.length is not Length.ENGINE)
+    return {one.account for one in ending if not (lacks_gpu and worker.has_other_gpus(one.demand, demand))}
 
 
 def _outranks_source(other: Queue, queue: Queue) -> bool:

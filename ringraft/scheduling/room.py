@@ -11,7 +11,15 @@ from typing import NamedTuple
 import msgpack
 
 from ringraft.scheduling.usage import Account
-from ringraft.state.matching import WHOLE_GPU, Load, may_take_rarer_gpu, need_of, unpack_map
+from ringraft.state.matching import (
+    WHOLE_GPU,
+    Load,
+    may_take_rarer_gpu,
+    need_of,
+    need_other_gpus,
+    unpack_map,
+    with_gpu_name,
+)
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import NO_SHARED_GPU
 from ringraft.state.records import Item
@@ -57,6 +65,9 @@ class Demand(NamedTuple):
 
     def only_gpus(self) -> Demand:
         return self._replace(requirements=msgpack.packb({"gpu": unpack_map(self.requirements).get("gpu")}))
+
+    def on_model(self, name: str) -> Demand:
+        return self._replace(requirements=with_gpu_name(self.requirements, name)) if name else self
 
     def without_gpus(self) -> Demand:
         return self._replace(requirements=msgpack.packb(unpack_map(self.requirements) | {"gpu": None}))
@@ -152,12 +163,19 @@ class Room:
     def surely_ending(self, occupants: Sequence[Occupant], large: Demand) -> list[Occupant]:
         """Return the occupants beside which an item would not fit even if all others had ended."""
         empty, found = self.without(occupants), []
-        for occupant in occupants:
+        for occupant in (one for one in occupants if not self._shares_other_model(one, occupants, large)):
             empty._count(occupant.demand, 1, occupant.shared_gpu)
             if not empty.has_resources(large):
                 found.append(occupant)
             empty.remove(occupant)
         return found
+
+    def _shares_other_model(self, occupant: Occupant, occupants: Sequence[Occupant], large: Demand) -> bool:
+        """A fraction has the model of those whose GPU it has joined, also before its worker has reported that."""
+        if occupant.shared_gpu is None:
+            return False
+        sharers = (one.demand.requirements for one in occupants if one.shared_gpu == occupant.shared_gpu)
+        return any(need_other_gpus(one, large.requirements, self.capabilities, COMMAND_VERSION) for one in sharers)
 
     def _count(self, demand: Demand, change: int, shared_gpu: int | None) -> None:
         self.slots -= change

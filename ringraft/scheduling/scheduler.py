@@ -87,6 +87,7 @@ class Scheduler:
             copies=tuple((item.spec.id, item.grant.token) for item in to_copy if item.grant is not None),
             picks=tuple((key, len(list(run))) for key, run in groupby(keys)),
             members=tuple((other.node_id, other.lease_ms or tables.limits.lease_default_ms) for other in others),
+            gpu_name=chosen.gpu_name,
         )
 
     def has_work(self, tables: Tables, claim: Claim, log_ms: int, *, with_copies: bool = False) -> bool:

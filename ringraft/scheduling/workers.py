@@ -18,16 +18,16 @@ from ringraft.scheduling.usage import CPU, GPU, HOUR_MS, Account
 from ringraft.state.commands import Claim
 from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION, Purpose
-from ringraft.state.queue.decide.reservations import is_preemptible
+from ringraft.state.queue.decide.reservations import PREEMPTED, is_preemptible
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
 from ringraft.state.queue.storage.indexes import seq_at
-from ringraft.state.records import Item, Reservation, source_of
+from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import shuns_worker
 from ringraft.state.training.continuous import SELFPLAY, is_continuous
 from ringraft.state.training.loops import purpose_of
-from ringraft.state.training.releases import FIRST_THAT_ASKS_EARLY, release_of
+from ringraft.state.training.releases import FIRST_THAT_ASKS_EARLY, FIRST_THAT_TAKES_NAMED_GPUS, release_of
 
 OPEN_CLAIM_MS: Final = 65_000
 """A claim that got nothing shows for this long that its worker wants work. That is longer than any long poll."""
@@ -536,9 +536,18 @@ class Worker:
             return True
         if large.kind.footprint == 1 and self._fleet.shares.would_overdraw(large, queue, large.size, is_reserved=True):
             return True
+        if self._is_about_to_return(hold) and self.room.would_delay(queue.kind.demand, large.kind.demand):
+            return False
         if queue.kind.length < reservation.awaits or not self.would_delay(queue, large):
             return True
         return large.kind.footprint == 1 and self._only_replaces_engines(queue.kind.demand, large.kind.demand)
+
+    def _is_about_to_return(self, hold: Hold) -> bool:
+        """Return whether an item waits only for the end of a short backoff, which leaves no time to fill."""
+        if not hold.queue.is_returning or hold.reservation.awaits > Length.SHORT:
+            return False
+        grant = self._tables.items[hold.queue.first_id].grant
+        return grant is not None and grant.verdict != PREEMPTED
 
     def _only_replaces_engines(self, demand: Demand, reserved: Demand) -> bool:
         """Return whether an item needs engines to stop, and each end that would make room for another still does."""
@@ -594,7 +603,7 @@ class Worker:
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self.capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
-        demand = small.kind.demand
+        demand = small.kind.demand.on_model(self.unreserved_model_for(small))
         if self._gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
             demand = demand.without_gpus()
         stops_engines = large.size > 1 and large.kind.account[0] == GPU and large.kind.demand.work_type != SELFPLAY
@@ -615,6 +624,24 @@ class Worker:
             if leaves_gpus and (holders := self._holders_of_gpus_for(large.kind.demand, room, staying)):
                 return any(room.without([one]).would_delay(demand, large.kind.demand) for one in holders)
         return room.would_delay(demand, large.kind.demand)
+
+    def unreserved_model_for(self, queue: Queue) -> str:
+        """Return the GPU model that keeps an item out of the reservations' way. If empty, the worker chooses."""
+        demand, capabilities = queue.kind.demand, self.capabilities
+        reserved = [
+            other.kind.demand
+            for other, _ in self.holds
+            if may_take_rarer_gpu(demand.requirements, other.kind.demand.requirements, capabilities, COMMAND_VERSION)
+        ]
+        if not reserved or queue.key.shape.gang_size or queue.key.copy_of or self._tables.version < SCHEDULER_SINCE:
+            return ""
+        release = 0 if self._node is None else release_of(self._node.version) or 0
+        if release < FIRST_THAT_TAKES_NAMED_GPUS or self.room.shared_gpu_for(demand) is not None:
+            return ""
+        for name in self.room.load.free_models(demand.requirements, capabilities, COMMAND_VERSION):
+            if all(self.has_other_gpus(demand.on_model(name), other) for other in reserved):
+                return name
+        return ""
 
     def _holders_of_gpus_for(self, large: Demand, room: Room, occupants: Iterable[Occupant]) -> list[Occupant]:
         """Return the occupants of which at least one must end, and so free its CPUs and memory for the item too."""

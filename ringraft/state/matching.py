@@ -11,7 +11,7 @@ GPU. Summing fractions would be wrong: three times 0.6 is less than 2, but does 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache, reduce
 from math import ceil
 from operator import and_
@@ -178,8 +178,13 @@ def with_gpu_name(requirements: bytes, name: str) -> bytes:
     wanted = unpack_map(requirements)
     if (gpu := wanted.get("gpu")) is None:
         return requirements
-    packed: bytes = msgpack.packb(wanted | {"gpu": (gpu if isinstance(gpu, dict) else {}) | {"names": [name]}})
+    packed: bytes = msgpack.packb(wanted | {"gpu": of_model(gpu, name)})
     return packed
+
+
+def of_model(wanted: str | Mapping[str, Any], name: str) -> dict[str, Any]:
+    """Narrow a ``gpu`` requirement to one model."""
+    return {**({} if isinstance(wanted, str) else wanted), "names": [name]}
 
 
 @lru_cache(maxsize=4096)
@@ -313,6 +318,16 @@ class Load:
             free -= min(leases * need_of(other).gpus, (own & _gpus_for(other, capabilities, version)).bit_count())
         free -= sum(1 for sharers in self.shared.values() if own & _gpus_for_all(sharers, capabilities, version))
         return free >= need.gpus
+
+    def free_models(self, requirements: bytes, capabilities: bytes, version: int) -> Iterator[str]:
+        """The names of the node's GPU models of which an item could have all of its GPUs now, smallest first."""
+        suitable, gpus = _gpus_for(requirements, capabilities, version), unpack_map(capabilities).get("gpus") or []
+        for name in dict.fromkeys(gpu["name"] for gpu in sorted(gpus, key=lambda one: one.get("vram_gb") or 0)):
+            narrowed = with_gpu_name(requirements, name)
+            named = _gpus_for(narrowed, capabilities, version)
+            is_suitable = not named & ~suitable and named.bit_count() >= need_of(requirements).gpus > 0
+            if is_suitable and self.leaves_room(narrowed, capabilities, version):
+                yield name
 
     def has_all_gpus_for(self, requirements: bytes, capabilities: bytes, version: int, *, with_shared: bool) -> bool:
         """Whether each GPU that meets the requirements is surely leased: as a whole, or ``with_shared`` in part."""

@@ -115,6 +115,8 @@ def item(one: Item, token: int | None = None) -> WorkItem:
             lease = {"node_id": grant.node_id, "token": grant.token, "expires_at": expires_at}
             if one.shared_gpus:
                 lease["shared_gpu"] = one.shared_gpus[0]
+            if one.gpu_name is not None and one.gpu_name[0] == grant.token:
+                lease["gpu_name"] = one.gpu_name[1]
         if grant.started_wall_ms is not None and (state is RUNNING or state in FINAL):
             started_at = rfc3339(grant.started_wall_ms)
     not_before_ms = new.not_before_wall_ms if one.wake_wall_ms in (None, FOR_LEADER_WALL_MS) else one.wake_wall_ms

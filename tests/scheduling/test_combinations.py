@@ -1527,3 +1527,29 @@ def test_the_rate_of_starts_gives_no_estimate_behind_a_job_that_has_outlasted_it
     standing = standing_of(leader.scheduler.view(leader.tables, run.now_ms), leader.tables.items[work_id])
     assert leader.machine.why(work_id, 0.25, standing=standing)["estimate_s"] is None
     assert leader.machine.why(work_id, 0.0001, standing=standing)["estimate_s"] == 10_000
+
+
+@pytest.mark.parametrize("gpus", [0.5, 1, 2])
+@pytest.mark.parametrize("model", ["A100", "H100"])
+def test_jobs_for_any_gpu_get_the_model_that_is_not_reserved(model, gpus):
+    first, large = Jobs("alice", 3 * HOUR_MS, model=model, count=1), job("bob", 2, model=model, from_ms=1)
+    others = Jobs("carol", HOUR_MS, gpus, from_ms=2)
+    history = played([Machine(4, "A100,H100")], [first, large, others]).history
+    leases = {lease.work: lease for lease in history.starts}
+    assert sum(lease.gpus for lease in history.starts if lease.start_ms == others.from_ms) == 2
+    assert leases[large].start_ms == leases[first].end_ms
+
+
+def test_no_engine_fills_the_short_backoff_of_a_gang_that_has_lost_a_worker():
+    run = played([TWO] * 3, [long_job("alice", members=2, from_ms=1)], ENGINES, hours=1)
+    leader, (lost, left) = run.leader, (lease for lease in run.history.starts if lease.is_gang)
+    leader.do(ops.DrainNode(lost.worker))
+    leader.do(ops.Fail(lost.work_id, lost.token, "crashed", True))
+    leader.do(ops.Renew(left.worker, (ops.LeaseRef(left.work_id, left.token, has_exited=True),)))
+    leader.keep_up()
+    assert not leader.claim(ops.Claim(left.worker, None, 1, None, None))
+
+
+def test_a_job_is_not_said_to_take_turns_with_work_on_another_model():
+    jobs = [Jobs("alice", DAY_MS, from_ms=1), Jobs("bob", DAY_MS, model="H100", from_ms=2)]
+    assert "takes turns with admin" in why(played([Machine(4, "A100,H100")], jobs, [Loop("game", model="H100")]))

@@ -3,6 +3,7 @@
 import msgpack
 import pytest
 
+from ringraft.problems.work import why_due_items_wait
 from ringraft.scheduling.affinity import MATCHES_MS_MAX, UNREADY_MS_MAX, UPLOAD_MS_MAX
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
@@ -57,10 +58,16 @@ def leader(request):
     return leader
 
 
-def test_no_place_is_kept_for_a_stage_that_is_paused(leader):
-    leader.done(ops.PauseType("training"))
+@pytest.mark.parametrize(("paused", "granted"), [("training", ["job"]), ("plan", ["job"]), ("evaluation", [])])
+def test_no_place_is_kept_for_a_stage_that_is_paused(leader, paused, granted):
+    leader.done(ops.PauseType(paused))
     leader.finish(leader.lease, 1)
-    assert leader.gets("w1") == ["job"]
+    assert leader.gets("w1") == granted
+
+
+def test_a_loop_says_that_its_steps_are_paused(leader):
+    leader.done(ops.PauseType("plan"))
+    assert "ringraft work resume plan" in why_due_items_wait(leader.tables, leader.tables.loops[LOOP])
 
 
 def test_the_last_place_is_kept_until_the_training_has_given_up_its_trainer(leader):

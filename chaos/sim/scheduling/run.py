@@ -387,7 +387,9 @@ class Run:
         copy = self.leader.tables.copies.get(lease.work_id)
         lease.is_copy = copy is not None and copy.grant.token == lease.token
         if not lease.is_copy:
-            lease.shared_gpu = self.leader.tables.items[lease.work_id].shared_gpu_on(lease.worker)
+            item = self.leader.tables.items[lease.work_id]
+            lease.shared_gpu = item.shared_gpu_on(lease.worker)
+            model = model if item.gpu_name is None else item.gpu_name[1]
         running = self.running[lease.worker]
         sharers = [one for one in running if one.shared_gpu is not None and one.shared_gpu == lease.shared_gpu]
         free = self.free_cards(lease.worker, model)

@@ -79,6 +79,8 @@ class Claim(Op):
     """Set by the leader: the queues to take items from, in order, each with a count. None if there was no choice."""
     members: Annotated[tuple[tuple[str, int], ...], Since(13, is_hint=True)] = ()
     """Set by the leader if it picks a gang: (node id, lease in ms) of the other members."""
+    gpu_name: Annotated[str, Since(13, is_hint=True)] = ""
+    """Set by the leader if the first pick must take this model of GPU, because the node's others are reserved."""
 
     def weight(self) -> int:
         return OP_WEIGHT + max(1, self.max_items)

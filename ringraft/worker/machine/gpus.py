@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.state.matching import WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction
+from ringraft.state.matching import WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction, of_model
 from ringraft.worker.executors import Executor
 
 EMPTY_SHARE: Final = 0.1
@@ -265,4 +265,7 @@ class Gpus:
 
 def _request(item: Mapping[str, Any]) -> tuple[int, Wanted, int | None]:
     """A claimed item's fencing token, the GPUs that it asks for, and the id of the GPU that it shares, if any."""
-    return item["lease"]["token"], (item.get("requirements") or {}).get("gpu"), item["lease"].get("shared_gpu")
+    lease, wanted = item["lease"], (item.get("requirements") or {}).get("gpu")
+    if wanted is not None and "gpu_name" in lease:
+        wanted = of_model(wanted, lease["gpu_name"])
+    return lease["token"], wanted, lease.get("shared_gpu")

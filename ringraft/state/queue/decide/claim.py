@@ -8,12 +8,12 @@ from typing import Any
 
 from ringraft.state.legacy import claims as legacy_claims
 from ringraft.state.legacy import preemption as legacy_preemption
-from ringraft.state.matching import capabilities_fault
+from ringraft.state.matching import Load, capabilities_fault
 from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, WAITING_CHARS_MAX, Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide import copies, gang, reclaim
 from ringraft.state.queue.decide.checkpoint import with_gang_delay
-from ringraft.state.queue.decide.claimant import has_gang_to_collect, leased, spare_of, why_empty
+from ringraft.state.queue.decide.claimant import capabilities_of, has_gang_to_collect, leased, spare_of, why_empty
 from ringraft.state.queue.decide.item import check_token, failed_event, item_event_data, lease_event_data, wrong_state
 from ringraft.state.queue.decide.reservations import with_preemptions
 from ringraft.state.queue.decide.restarts import released
@@ -105,6 +105,8 @@ def _lease(
         if item.spec.new.requirements:
             spare = spare or spare_of(tables, op)
             shared_gpus = spare.take(item.spec.shape, token)
+        if op.gpu_name and token == first_token and shared_gpus in ((), (token,)) and _has_model(tables, op, item):
+            item = item._replace(gpu_name=(token, op.gpu_name))
         items[name] = leased(item, ASSIGNED, grant, item.progress, shared_gpus)
         if name in made:
             events.append(("WORK_ADDED", item_event_data(item.spec)))
@@ -123,6 +125,12 @@ def _lease(
         records=NOTHING if maker is None else maker.records(),
         key_lifetime=KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.key_grace_ms, leases=leases),
     )
+
+
+def _has_model(tables: QueueTables, op: ops.Claim, item: Item) -> bool:
+    """Whether the model that the leader has chosen is still free. Otherwise the node chooses."""
+    load = tables.indexes.loads.get(op.node_id.lower()) or Load()
+    return op.gpu_name in load.free_models(item.spec.new.requirements, capabilities_of(tables, op), tables.version)
 
 
 def could_claim(tables: QueueTables, op: ops.Claim) -> bool:

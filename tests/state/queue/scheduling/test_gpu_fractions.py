@@ -163,6 +163,18 @@ def test_a_reported_model_frees_the_others_until_the_lease_ends():
     assert cluster.granted() and cluster.machine.tables.item(first["work_id"]).gpu_name is None
 
 
+@pytest.mark.parametrize("count", [1, 0.6])
+def test_a_worker_takes_the_model_that_the_leader_names_if_that_is_still_free(count):
+    cluster, gpus, taken = Cluster([H100, RTX]), Gpus([H100, RTX], ["large", "small"]), []
+    for _ in range(2):
+        cluster.add(count)
+        [work_id] = cluster.done(ops.Claim("w1", None, 1, None, None, gpu_name=H100["name"]))["claimed"]
+        item = cluster.machine.item(work_id)
+        gpus.admit([(item, None)])
+        taken.append((item["lease"].get("gpu_name"), *gpus.gpu_ids_of(item["lease"]["token"])))
+    assert taken == [(H100["name"], "large"), (None, "small")]
+
+
 wanted_gpus = st.fixed_dictionaries(
     {"count": st.sampled_from([0.1, 0.25, 0.4, 0.5, 0.6, 0.75, 1, 2])},
     optional={"names": st.sampled_from([["H100"], ["4090"]])},
