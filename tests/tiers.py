@@ -45,7 +45,8 @@ TIERS = {
         "scheduling/test_choice_of_copies.py", "scheduling/test_promises.py", "scheduling/test_engines.py",
         # Schedules that need many samples.
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
-        "scheduling/test_machine_time.py", "state/training/test_history_properties.py",
+        "scheduling/test_combinations.py", "scheduling/test_machine_time.py",
+        "state/training/test_history_properties.py",
         "state/queue/test_failing_workers.py", "state/queue/scheduling/test_submitters.py", "state/test_old_logs.py",
         # The manual's commands against such a cluster.
         "docs/test_commands.py", "docs/test_python.py", "docs/test_renting.py",
@@ -108,7 +109,7 @@ PARTS = {
 """The parts of ``bin/test --long``. Each should end within 30 minutes on 2 cores."""
 
 STARTED_FIRST = (
-    "integration/test_upgrade.py", "compat", "cli/laptop", "test_house.py",
+    "integration/test_upgrade.py", "compat", "cli/laptop", "test_house.py", "scheduling/test_combinations.py",
     "fleet/test_rolling.py", "run/test_cluster.py", "worker/test_not_root.py", "dashboard/test_dashboard.py",
     "release/test_bare_machine.py", "integration", "node", "state/queue/test_model_queue.py", "cli/demo", "worker",
 )  # fmt: skip

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice, tee
@@ -150,6 +150,8 @@ class Queue:
     """Whether its submitter's other work gets room that it cannot use. Known for engines, and after a short wait."""
     is_behind_own: bool = False
     """Whether an earlier item of its account waits for the same GPUs. Known after a short wait."""
+    peers: Sequence[Account] = ()
+    """For a confined engine: its submitter's other engines whose places all suit it, so that they can take turns."""
     trained_part: float = 0.0
     """For a loop's training: its part of the time of the GPUs that suit it, since the last one began."""
     cpu_rival: Account | None = None

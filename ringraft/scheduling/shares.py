@@ -69,7 +69,7 @@ class Shares:
         self._running = Counter[Kind]()
         self._playing = Counter[Account]()
         self._play_priorities: dict[Account, int] = {}
-        self._confined: set[Account] = set()
+        self._confined: dict[Account, Queue] = {}
 
     def note_waiting(self, queue: Queue) -> None:
         """A running engine has the priority of the items that it would go on with."""
@@ -77,7 +77,7 @@ class Shares:
             account = _ranked_as(queue.kind.account)
             self._play_priorities[account] = max(queue.priority, self._play_priorities.get(account, 0))
             if queue.is_confined:
-                self._confined.add(queue.kind.account)
+                self._confined[queue.kind.account] = queue
 
     def add(self, kind: Kind, leases: int, *, is_awaited: bool = False, is_outdated: bool = False) -> None:
         for level in levels_of(kind.account):
@@ -330,6 +330,8 @@ class Shares:
 
     def is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
+        if self._has_playing_peer(head):
+            return False
         holds_others = self.engines[account] or (head.is_confined and self.held[account] > ROUNDING)
         started_log_ms = self._log_ms if holds_others else self._usage[account].started_log_ms
         had_leftovers = self._usage[account].largest < head.kind.footprint or (
@@ -339,6 +341,9 @@ class Shares:
         if head.kind.length is Length.ENGINE:
             patience_ms = max(patience_ms, self._turn_ms([head.kind.account]))
         return started_log_ms - head.since_log_ms > patience_ms and not (self.is_running(head) or head.is_behind_own)
+
+    def _has_playing_peer(self, engine: Queue) -> bool:
+        return any(self.engines[account] > 0 for account in engine.peers)
 
     # -- stops -------------------------------------------------------------------------------------------------
 
@@ -379,7 +384,7 @@ class Shares:
 
     def spares_last_engine(self, queue: Queue, victim: Account) -> bool:
         """A loop that cannot use its owner's other places would soon be passed over, and get its last one back."""
-        if victim not in self._confined or self.engines[victim] != 1:
+        if victim not in self._confined or self.engines[victim] != 1 or self._has_playing_peer(self._confined[victim]):
             return False
         _, other = rivals_of(account_beside(queue.kind.account, victim), victim)
         return self.held[other] > self.held[victim] and self.is_running(queue) and queue.kind.footprint == 1

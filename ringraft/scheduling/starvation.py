@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
+from functools import partial
 from itertools import islice
 from typing import Final
 
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import FIRST_PATIENCE_MS, is_late
-from ringraft.scheduling.usage import GPU
+from ringraft.scheduling.usage import GPU, SUBMITTER
 from ringraft.scheduling.workers import Fleet
 from ringraft.state.matching import Need, need_of
 from ringraft.state.records import ShapeKey
@@ -60,6 +61,17 @@ def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[Sh
         # Engines never end, so their owner gets no turn in which a larger item could reserve.
         queue.is_restricted |= is_larger and fleet.shares.engines[GPU, shape.submitter] > 0
         queue.is_behind_own = not queue.key.source and _is_behind_own(fleet, queue, queues)
+        if queue.is_confined and queue.kind.length is Length.ENGINE:
+            queue.peers = [one.kind.account for one in islice(marked, SIBLINGS_MAX) if _is_peer(fleet, queue, one)]
+
+
+def _is_peer(fleet: Fleet, engine: Queue, other: Queue) -> bool:
+    own, theirs = engine.kind, other.kind
+    is_sibling = own.account != theirs.account and own.account[:SUBMITTER] == theirs.account[:SUBMITTER]
+    if not is_sibling or theirs.length is not Length.ENGINE or own.demand != theirs.demand:
+        return False
+    places = partial(fleet.kinds.capacity.places, fleet.tables)
+    return set(places(other.key.shape).workers) <= set(places(engine.key.shape).workers)
 
 
 def _trained_part(fleet: Fleet, training: Queue) -> float:

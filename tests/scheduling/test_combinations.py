@@ -1553,3 +1553,11 @@ def test_no_engine_fills_the_short_backoff_of_a_gang_that_has_lost_a_worker():
 def test_a_job_is_not_said_to_take_turns_with_work_on_another_model():
     jobs = [Jobs("alice", DAY_MS, from_ms=1), Jobs("bob", DAY_MS, model="H100", from_ms=2)]
     assert "takes turns with admin" in why(played([Machine(4, "A100,H100")], jobs, [Loop("game", model="H100")]))
+
+
+def test_loops_for_the_same_gpu_model_take_turns_within_their_owners_share():
+    loops = [Loop(name, warm_up_ms=5 * MINUTE_MS, model="A100") for name in ("x", "y", "z")]
+    jobs = Jobs("alice", HOUR_MS, model="A100", from_ms=30 * MINUTE_MS)
+    history = played([FOUR, Machine(2, "H100")], [jobs], [*loops, *ENGINES], hours=16).history
+    assert history.gpu_ms[jobs] / sum(history.gpu_ms.values()) == pytest.approx(0.5, abs=0.05)
+    assert min(history.gpu_ms[loop] for loop in loops) > 3 * HOUR_MS and len(history.stops) < 24
