@@ -72,12 +72,14 @@ class RoomSearch:
         *,
         has_turn: bool = False,
         has_waited: bool = False,
+        is_passed: bool = False,
     ) -> None:
         """An item ``has_turn`` if its owner's later work would get room now. Smaller engines then give way.
 
-        With ``has_waited``, the answers are those for after ``PREEMPT_AFTER_MS``.
+        With ``has_waited``, the answers are those for after ``PREEMPT_AFTER_MS``. A large item ``is_passed`` if a
+        later job would take its room, which no earlier reservation prevents.
         """
-        self._has_turn, self._has_waited = has_turn, has_waited
+        self._has_turn, self._has_waited, self._is_passed = has_turn, has_waited, is_passed
         self._snapshot, self.queue, self.reservation = snapshot, queue, reservation
         self._harms: dict[Account, Harm | None] = {}
         self._preferred: set[Occupant] = set()
@@ -222,14 +224,15 @@ class RoomSearch:
         return any(one.length is Length.JOB and self.may_stop(worker, one) for one in own)
 
     def _behind(self, worker: Worker, holds: Sequence[Hold]) -> Opening | None:
-        """An item stays behind earlier holds on its own worker. Only a job goes there anew, and only behind gangs.
+        """An item stays behind earlier holds on its own worker. It goes there anew if a job would pass it.
 
-        Gangs can have reserved all workers, and smaller jobs would otherwise always get the room that they leave.
+        A job also does behind gangs. Those can reserve all workers, and smaller jobs get the room that they leave.
         """
-        if self.reservation is None:
-            if not self.queue.is_single_job or any(hold.queue.members == 1 for hold in holds):
-                return None
-        elif worker.name not in self.reservation.workers or any(hold.queue is self.queue for hold in holds):
+        if self.reservation is not None:
+            may_follow = worker.name in self.reservation.workers
+        else:
+            may_follow = self._is_passed or (self.queue.is_single_job and all(one.queue.members > 1 for one in holds))
+        if not may_follow or any(hold.queue is self.queue for hold in holds):
             return None
         if (opening := self._opening(worker, None)) is None:
             return None

@@ -456,7 +456,10 @@ def _in_the_way(search: RoomSearch, worker: Worker, shortest: Length, awaits: in
     longest = [one for one in worker.running if one.length == awaits and one not in gone and search.competes(one)]
     with_gpu = [one for one in longest if one.demand.has_gpu and not worker.has_other_gpus(one.demand, demand)]
     with_cpus = [one for one in longest if one.demand.has_cpus_or_memory]
-    in_the_way = next((some for some in (with_gpu, with_cpus) if room.without(some).fits(demand)), longest)
+    needed = room.surely_ending(longest, demand)
+    in_the_way = next(
+        (some for some in (needed, with_gpu, with_cpus) if some and room.without(some).fits(demand)), longest
+    )
     return [one.item.spec.work_id for one in in_the_way if one.item is not None]
 
 

@@ -41,9 +41,11 @@ class Reserver:
         self.absent: set[str] = set()
         """The workers that did not claim what was reserved on them."""
 
-    def on(self, worker: Worker, queue: Queue, *, has_turn: bool = False) -> Reservation | None:
+    def on(
+        self, worker: Worker, queue: Queue, *, has_turn: bool = False, is_passed: bool = False
+    ) -> Reservation | None:
         """Choose this worker and a gang's others, unless the item can have room by cheaper stops elsewhere."""
-        search = RoomSearch(self._snapshot, queue, has_turn=has_turn)
+        search = RoomSearch(self._snapshot, queue, has_turn=has_turn, is_passed=is_passed)
         if search.lacking_leases >= queue.members and (queue.awaiting or not queue.may_take_leases):
             return None
         if (here := search.on(worker)) is None:
@@ -54,7 +56,7 @@ class Reserver:
             openings += islice(filter(None, others), GANG_CHOICE * queue.members)
         elif here.stops:
             openings += self._ready_openings(RoomSearch(self._snapshot, queue))
-        openings.sort(key=lambda one: (one.awaits, one.age_ms, _by_cost(one)))
+        openings.sort(key=lambda one: (one.is_behind, one.awaits, one.age_ms, _by_cost(one)))
         return self._reservation(search, openings)
 
     def _members_for(self, gang: Queue) -> Iterator[Worker]:
@@ -63,8 +65,7 @@ class Reserver:
         others = (one for one in snapshot.queues.values() if one.count > 0 and claimer and not claimer.asks_for(one))
         earlier = [queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue]
         earlier = [queue for queue in earlier if snapshot.quotas.left(queue) > 0 and queue.members == 1]
-        unreserved = (one for one in snapshot.candidates_for(gang) if not one.blocking_holds(gang))
-        for worker in sorted(unreserved, key=lambda one: (-one.gpus_within_reach, one.used_slots)):
+        for worker in sorted(snapshot.candidates_for(gang), key=lambda one: (-one.gpus_within_reach, one.used_slots)):
             if worker.suits(gang) and not any(worker.suits(one) and worker.would_delay(gang, one) for one in earlier):
                 yield worker
 

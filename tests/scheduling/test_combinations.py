@@ -1561,3 +1561,18 @@ def test_loops_for_the_same_gpu_model_take_turns_within_their_owners_share():
     history = played([FOUR, Machine(2, "H100")], [jobs], [*loops, *ENGINES], hours=16).history
     assert history.gpu_ms[jobs] / sum(history.gpu_ms.values()) == pytest.approx(0.5, abs=0.05)
     assert min(history.gpu_ms[loop] for loop in loops) > 3 * HOUR_MS and len(history.stops) < 24
+
+
+@pytest.mark.parametrize("members", [1, 2])
+@pytest.mark.parametrize("owner", ["alice", "carol", "eve"])
+def test_a_long_job_does_not_pass_a_large_item_that_is_second_in_line(owner, members):
+    running = Jobs("alice", HOUR_MS, 3, count=members)
+    first, second = job("bob", 2, count=members, from_ms=1), job("carol", 4, members=members, from_ms=2)
+    assert has_started(played([FOUR] * members, [running, first, long_job(owner, from_ms=3), second]))
+
+
+def test_the_reason_names_only_the_job_whose_end_makes_room():
+    jobs = [long_job("alice", 3), long_job("eve"), job("bob", 2)]
+    run = played([FOUR], jobs, hours=2)
+    named = [lease.work for lease in run.history.starts if lease.work_id in why(run)]
+    assert named == jobs[:1]
