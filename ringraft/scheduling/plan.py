@@ -316,7 +316,7 @@ class _Planner:
                     continue  # Its owner has given the turn to that job.
                 is_own = is_own and not (later.key.source or queue.key.source)
                 has_turn = is_own and not self._snapshot.shares.is_running(queue)
-                is_passed = later.kind.length is Length.JOB and queue.kind.footprint > later.kind.footprint
+                is_passed = later.kind.length is Length.JOB
                 if reservation := self._reserver.on(worker, queue, has_turn=has_turn, is_passed=is_passed):
                     if reservation.awaits == Length.JOB and self._waits_for_long_turn(queue, worker):
                         continue

@@ -76,7 +76,7 @@ class RoomSearch:
     ) -> None:
         """An item ``has_turn`` if its owner's later work would get room now. Smaller engines then give way.
 
-        With ``has_waited``, the answers are those for after ``PREEMPT_AFTER_MS``. A large item ``is_passed`` if a
+        With ``has_waited``, the answers are those for after ``PREEMPT_AFTER_MS``. An item ``is_passed`` if a
         later job would take its room, which no earlier reservation prevents.
         """
         self._has_turn, self._has_waited, self._is_passed = has_turn, has_waited, is_passed
@@ -230,8 +230,11 @@ class RoomSearch:
         """
         if self.reservation is not None:
             may_follow = worker.name in self.reservation.workers
+        elif self._is_passed:
+            # It would stop an engine of its size at that one's start.
+            may_follow = all(one.kind.length is not Length.ENGINE or one.size < self.queue.size for one, _ in holds)
         else:
-            may_follow = self._is_passed or (self.queue.is_single_job and all(one.queue.members > 1 for one in holds))
+            may_follow = self.queue.is_single_job and all(one.members > 1 for one, _ in holds)
         if not may_follow or any(hold.queue is self.queue for hold in holds):
             return None
         if (opening := self._opening(worker, None)) is None:

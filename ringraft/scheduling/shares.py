@@ -142,7 +142,8 @@ class Shares:
         """Return the queue whose turn it is. Those in ``fitting`` could start now. GPUs are given out before CPUs."""
         if len(queues) == 1:
             return queues[0]
-        groups = [(queue.is_throttled, queue.kind.account[0] == CPU) for queue in queues]
+        # CPU jobs that are not charged for GPUs would stay behind in GPU time, and so go first for ever.
+        groups = [(one.is_throttled, one.kind.account[0] == CPU, self.runs_beside_gpus(one)) for one in queues]
         best = min(groups)
         chosen = [queue for queue, group in zip(queues, groups, strict=True) if group == best]
         first = self._first_at(SUBMITTER, chosen, fitting)

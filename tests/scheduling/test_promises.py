@@ -166,6 +166,10 @@ def test_the_promises_hold_for_loops_at_a_quota(seed, leases):
     assert Checker(drawn, seed).check() == {}
 
 
+def test_cpu_jobs_beside_a_loop_do_not_starve_gpu_jobs_that_need_their_cpus():
+    assert Checker(draw_combined(85023), 85023).check() == {}
+
+
 @pytest.mark.long
 def test_a_gang_keeps_its_stops_between_two_claims_of_its_free_worker():
     assert Checker(draw(50004, machines_max=3), 50004).check() == {}
