@@ -234,7 +234,7 @@ class _Planner:
         return rivals
 
     def _would_stop(self, rival: Queue, engine: Queue, worker: Worker) -> bool:
-        """Engines that would have more GPUs than an item needs are stopped after a long turn. It first ends its own."""
+        """An item that would displace more engines than it needs GPUs keeps its place until it has caught up."""
         own, other, count = rival.kind, engine.kind, _count_in_room_of(rival, engine, worker)
         if rival.members == 1 and own.account[0] == other.account[0] and worker.room.fits(own.demand):
             is_dear = own.account != other.account and worker.room.count_displaced(other.demand, own.demand) > count

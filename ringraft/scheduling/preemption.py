@@ -224,9 +224,9 @@ class RoomSearch:
         return any(one.length is Length.JOB and self.may_stop(worker, one) for one in own)
 
     def _behind(self, worker: Worker, holds: Sequence[Hold]) -> Opening | None:
-        """An item stays behind earlier holds on its own worker. It goes there anew if a job would pass it.
+        """Return a place behind earlier holds: for an item that has it already, or that a later job would pass.
 
-        A job also does behind gangs. Those can reserve all workers, and smaller jobs get the room that they leave.
+        A job may also wait behind gangs, which can reserve all workers and leave their room to smaller jobs.
         """
         if self.reservation is not None:
             may_follow = worker.name in self.reservation.workers

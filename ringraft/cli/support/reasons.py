@@ -37,7 +37,7 @@ WORKER_STATES = {
     "leases": "the worker holds as many leases as one node may",
     "node_limit": "the worker has reached its limit for this work type",
     "gang": "the worker is reserved for a gang",
-    "reserved": "its room there, or its lease, is kept for another item",
+    "reserved": "the worker's room, or the next lease of a quota, is kept for another item",
     "trainer_state": "another training has the trainer's state",
     "busy": "the worker's resources are in use",
 }
