@@ -92,7 +92,8 @@ class _Planner:
             snapshot.release(hold)
             if self._is_done_with(hold):
                 continue
-            may_search = self._claimer is None and queue not in settled
+            # A gang that moves leaves its free worker to other work, so it moves before that one's claim is served.
+            may_search = (self._claimer is None or (is_due and is_concerned)) and queue not in settled
             search_number = snapshot.memory.rounds // groups if may_search else None
             if (after := self._reserver.renewed(queue, before, search_number=search_number)) is not None:
                 snapshot.hold(queue, after)

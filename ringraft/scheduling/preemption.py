@@ -487,8 +487,8 @@ class RoomSearch:
 
     def _is_larger_than(self, engine: Occupant) -> bool:
         """Only then can the engine have taken room that was freed for the item."""
-        if self.reservation is None and engine.size > self.queue.kind.size:
-            return False  # Its owner has not had the turn, but only room that is too small for the engine.
+        if self.reservation is None and (engine.size > self.queue.kind.size or self.first_run_left_ms(engine) > 0):
+            return False  # Its owner has not had the turn, but only room that the engine has left over.
         own, other = need_of(self.queue.kind.demand.requirements), need_of(engine.demand.requirements)
         if self.queue.members > 1 or self.queue.kind.size > engine.size:
             return True

@@ -148,13 +148,13 @@ def test_the_promises_hold_where_features_meet(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [9079, 12011, 42011, 61014, 61019, 62003, 62054, 62057, 77026, 78065])
+@pytest.mark.parametrize("seed", [9079, 12011, 42011, 61014, 61019, 62003, 62054, 62057, 77026, 78065, 83022])
 def test_the_promises_hold_with_engines_of_other_sizes(seed):
     assert Checker(with_engine_sizes(draw_combined(seed), seed), seed).check() == {}
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(82000, 82006))
+@pytest.mark.parametrize("seed", [*range(82000, 82006), 83120])
 def test_the_promises_hold_where_engines_run_out_of_cpus(seed):
     assert Checker(with_engine_cpus(draw_combined(seed), seed), seed).check() == {}
 
