@@ -36,7 +36,7 @@ from ringraft.pools.providers.base import Account, Cause, Made, NotMade, Pace, P
 from ringraft.pools.providers.spec import Spec
 from ringraft.pools.start import start_of, unreachable
 from ringraft.pools.status import PoolProblem
-from ringraft.pools.waiting import Activity, Waiting, campaign_shapes, survey
+from ringraft.pools.waiting import Activity, Waiting, campaign_shapes, could_form, survey
 from ringraft.state.commands import MoveMachine, NoteHome, NoteMachine, Op, RentMachine
 from ringraft.state.model import Applied, Done, Rejected
 from ringraft.state.pools.machines import DELETING, MICROS, REFUSED, STARTING, label_prefix, machines_of
@@ -291,8 +291,8 @@ class Pools(Duty):
             now_ms, term.since_ms, term.sites[record.order.site].listings, self._activity, term.unwell, is_wanted,
             watch.wanted_ms, watch.peak.highest(now_ms / 1000, idle_s),
             ignored={one.requirements for one in waiting if one.is_ignored},
-            gathering={one.requirements for one in waiting if one.gang_size}, creating=term.creating,
-            released_ms=term.released_ms, lacking=term.lacking,
+            gathering={one.requirements for one in waiting if one.gang_size and could_form(self._tables, one.shape)},
+            creating=term.creating, released_ms=term.released_ms, lacking=term.lacking,
         )  # fmt: skip
 
     async def _list(self, site: _Site, record: PoolRecord) -> None:

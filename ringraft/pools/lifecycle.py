@@ -17,7 +17,7 @@ from ringraft.base.pool_trial import lock_of
 from ringraft.pools.accounts import Listing, is_entry_of, is_foreign
 from ringraft.pools.delivery import shortfall
 from ringraft.pools.document import Pool, dollars, micros, pool_of
-from ringraft.pools.fit import FIXES
+from ringraft.pools.fit import FIXES, hardware_refusal
 from ringraft.pools.growth import FAILURES_MAX, offer_key
 from ringraft.pools.losses import explain_loss
 from ringraft.pools.providers.base import Blame, Cause, Machine, MachineOffer, Phase, ProviderError
@@ -114,7 +114,7 @@ class Observed:
     ignored: Collection[bytes] = ()
     """The requirements of work that waits beside idle workers which should take it."""
     gathering: Collection[bytes] = ()
-    """The requirements of the waiting gangs."""
+    """The requirements of the waiting gangs that could get enough workers."""
     creating: Collection[str] = ()
     """The machines whose request is under way."""
     released_ms: Mapping[str, int] = field(default_factory=dict)
@@ -448,7 +448,8 @@ class _Round:
         age_ms = seen.now_ms - max(machine.changed_wall_ms, seen.leading_since_ms)
         if self._tables.is_busy(name) or age_ms < max(idle_ms, KEPT_MS_MIN * is_unused):
             return None
-        if seen.gathering and seen.now_ms - seen.wanted_ms < GANG_MS:
+        suits_gang = any(hardware_refusal(wanted, machine.capabilities) is None for wanted in seen.gathering)
+        if suits_gang and seen.now_ms - seen.wanted_ms < GANG_MS:
             return None
         if is_unused and machine.purpose in seen.gathering:
             return self._failed(machine, "the gang that it was rented for did not form")

@@ -13,6 +13,7 @@ from typing import Final
 from ringraft.pools.demand import SHAPES_MAX, RunTimes, ready_shapes, within_quota
 from ringraft.state.model import PENDING, Applied
 from ringraft.state.queue.scheduling.policy import (
+    able_workers,
     is_allowed,
     is_quarantined,
     limit_of,
@@ -178,6 +179,12 @@ def survey(
             soon_free = sum(_is_soon_free(tables, runs, name) for name in busy if shape.gang_size)
             waiting.append(replace(work, slots_max=slots_max, soon_free=soon_free))
     return waiting
+
+
+def could_form(tables: Tables, gang: ShapeKey) -> bool:
+    """Whether a gang would have enough workers if all pools were full."""
+    own = sum(name not in tables.machines for name in able_workers(tables, gang))
+    return own + sum(pool.order.machines_max for pool in tables.pools.values()) >= gang.gang_size
 
 
 def _in_slots(tables: Tables) -> tuple[Counter[ConfigKey], dict[ConfigKey, float]]:

@@ -192,6 +192,17 @@ async def test_a_machine_whose_gang_cannot_be_completed_counts_as_a_failure(worl
     assert "did not form" in world.tables.pools["cheap"].error
 
 
+@pytest.mark.parametrize(("size", "gpus"), [(3, 1), (2, 8)])
+@simulated
+async def test_no_idle_machine_is_kept_for_a_gang_that_it_cannot_join(world, size, gpus):
+    world.add_pool(machines_max=2, idle_s=10)
+    world.add(1, {"gang_size": size, "gang_timeout_ms": 60_000}, gpu={"count": gpus})
+    world.add()
+    await world.until(world.completed, 200)
+    await world.after(120)
+    assert not world.machines()
+
+
 @simulated
 async def test_only_the_cheaper_pool_rents_for_an_item_and_the_other_takes_the_overflow(world):
     world.add_pool(name="dear", price_max_per_hour=2)
