@@ -71,9 +71,9 @@ def is_preemptible(item: Item) -> bool:
 def with_preemptions(tables: QueueTables, renewal: Decision, at: EntryContext) -> Decision:
     """Change a renewal so that it preempts the jobs that are named as stops, if their places are still wanted."""
     wanted_by = {
-        token: reservation.item
+        token: taker
         for reservation in tables.logged_reservations
-        if reservation.stops and _still_waits(tables, reservation)
+        if reservation.stops and (taker := _waiting_for(tables, reservation)) is not None
         for token in reservation.stops
     }
     for item in list(renewal.items.values()):
@@ -82,9 +82,19 @@ def with_preemptions(tables: QueueTables, renewal: Decision, at: EntryContext) -
     return renewal
 
 
-def _still_waits(tables: QueueTables, reservation: Reservation) -> bool:
-    item = tables.item(reservation.item)
-    return item is None or item.is_ready
+def _waiting_for(tables: QueueTables, reservation: Reservation) -> str | None:
+    """Return the item that still wants the room. If its own has taken the room of a later one, that gets this."""
+    item, queue = tables.item(reservation.item), reservation.queue
+    if item is None or item.is_ready:
+        return reservation.item
+    holders = set(item.holders())
+    beside = (tables.items[work_id] for name in holders for work_id in tables.indexes.leases.get(name, ()))
+    running = {one.grant.token for one in beside if one.grant is not None}
+    there = (one for one in tables.logged_reservations if one.queue == queue and holders == set(one.workers))
+    if not any(one is not reservation and running.isdisjoint(one.stops) for one in there):
+        return None
+    ready = tables.indexes.ready_of(queue.shape, queue.source)
+    return next((tables.items[work_id].spec.work_id for _, work_id in ready), None)
 
 
 def preempted(tables: QueueTables, renewal: Decision, victim: Item, waiting: str, at: EntryContext) -> Decision:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgpack
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -102,6 +103,21 @@ def test_a_preempted_item_can_complete_until_it_is_granted_again() -> None:
     assert cluster.renew("n1", PREEMPT_AFTER_MS) | cluster.renew("n2") == {"a": "preempted"}
     cluster.done(ops.Complete("a", tokens["a"]))
     assert cluster.item("a")["state"] == "COMPLETED"
+
+
+@pytest.mark.parametrize("order", [NODES, NODES[::-1]])
+def test_two_items_preempt_at_the_next_renewals_in_either_order(order) -> None:
+    cluster = GpuCluster(10)
+    cluster.done(ops.AddBatch(tuple(new_item(name, requirements=GPU) for name in ("a", "b"))))
+    for node_id in NODES:
+        assert cluster.claim_and_start(node_id) and not cluster.renew(node_id)
+    cluster.done(ops.AddBatch(tuple(new_item(name, priority=60, requirements=GPU) for name in ("c", "d"))))
+    cluster.done(ops.Tick(), PREEMPT_AFTER_MS)
+    for node_id, urgent in zip(order, "cd", strict=True):
+        [(victim, token)] = cluster.runs[node_id].items()
+        assert cluster.renew(node_id) == {victim: "preempted"}
+        cluster.done(ops.Renew(node_id, (ops.LeaseRef(victim, token, has_exited=True),)))
+        assert cluster.claim_and_start(node_id) == [urgent]
 
 
 steps = st.lists(
