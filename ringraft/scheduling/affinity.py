@@ -116,14 +116,14 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
             continue
         places[loop_id] = place._replace(left_log_ms=left_log_ms, until_log_ms=until_log_ms)
         if log_ms < until_log_ms and _is_between_stages(snapshot, loop_id, place.worker):
-            snapshot.fleet.kept[place.worker] = KeptRoom(loop_id, place.demand)
+            snapshot.fleet.kept[place.worker][loop_id] = KeptRoom(place.demand)
     for loop_id, place in places.items():
         _keep_for_large_play(snapshot, loop_id, place)
         with_gpu = _keep_during_matches(snapshot, loop_id, place, known.get(loop_id, place))
         places[loop_id] = _keep_for_training(snapshot, loop_id, with_gpu, known.get(loop_id))
-    for name, kept in list(snapshot.fleet.kept.items()) if tables.paused else ():
-        if _may_be_paused_after(tables, places[kept.loop_id].demand.work_type):
-            del snapshot.fleet.kept[name]
+        if tables.paused and _may_be_paused_after(tables, place.demand.work_type):
+            for kept in snapshot.fleet.kept.values():
+                kept.pop(loop_id, None)
     return places
 
 
@@ -144,11 +144,11 @@ def _keep_for_large_play(snapshot: Snapshot, loop_id: str, place: LoopPlace) -> 
         return
     if place.worker not in snapshot.memory.capacity.places(tables, shape).workers:
         return
-    if (kept := snapshot.fleet.kept.get(place.worker)) is not None:
-        if kept.loop_id == loop_id and gpus_of(demand.requirements) > gpus_of(kept.demand.requirements):
-            snapshot.fleet.kept[place.worker] = kept._replace(demand=demand)
+    if (kept := snapshot.fleet.kept[place.worker].get(loop_id)) is not None:
+        if gpus_of(demand.requirements) > gpus_of(kept.demand.requirements):
+            snapshot.fleet.kept[place.worker][loop_id] = kept._replace(demand=demand)
     elif not any(key.source == loop_id and key.shape.work_type == SELFPLAY for key in snapshot.queues):
-        snapshot.fleet.kept[place.worker] = KeptRoom(loop_id, demand, Length.JOB, HOUR_MS)
+        snapshot.fleet.kept[place.worker][loop_id] = KeptRoom(demand, Length.JOB, HOUR_MS)
 
 
 def _keep_during_matches(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace) -> LoopPlace:
@@ -169,7 +169,7 @@ def _keep_during_matches(snapshot: Snapshot, loop_id: str, place: LoopPlace, bef
     if idle_ms >= MATCHES_MS_MAX or any(one.has_gpu or one.work_type == TRAINING for one in stages):
         return place
     if not plays_on_cpus or _has_games_to_train_on(tables, loop):
-        snapshot.fleet.kept[worker] = KeptRoom(loop_id, kept.only_gpus(), Length.JOB, JOB_FACTOR * idle_ms)
+        snapshot.fleet.kept[worker][loop_id] = KeptRoom(kept.only_gpus(), Length.JOB, JOB_FACTOR * idle_ms)
     return place
 
 
@@ -200,10 +200,10 @@ def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, befor
         return place._replace(ending_log_ms=ending_log_ms)  # The loop's last place is enough.
     barred = Length.TRAINING if place.playing else Length.ENGINE
     for name in (trainer_for(tables, loop.key, training), place.worker):
-        if demand.has_gpu and name in able and snapshot.fleet[name].room_for_loop(loop_id, barred).fits(demand):
-            if snapshot.fleet.kept.get(place.worker) == KeptRoom(loop_id, place.demand):
-                del snapshot.fleet.kept[place.worker]
-            snapshot.fleet.kept[name] = KeptRoom(loop_id, demand, barred)
+        if demand.has_gpu and name in able and snapshot.fleet[name].room_for_loops(barred, loop_id).fits(demand):
+            if snapshot.fleet.kept[place.worker].get(loop_id) == KeptRoom(place.demand):
+                del snapshot.fleet.kept[place.worker][loop_id]
+            snapshot.fleet.kept[name][loop_id] = KeptRoom(demand, barred)
             break
     return place._replace(ending_log_ms=ending_log_ms)
 

@@ -255,7 +255,8 @@ class RoomSearch:
         room, occupants = worker.future(self.reservation)
         if room.fits(demand):
             return Opening(worker, room, lacks_lease=self.lacking_leases > 0)
-        if demand.has_cpus_or_memory and not (self.reservation and self.reservation.is_stopping):
+        has_begun = self.reservation is not None and self.reservation.is_stopping
+        if demand.has_cpus_or_memory and not has_begun:
             occupants = self._affordable(worker, room, occupants, backfill_since_ms)
         costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
         if queue.kind.length is Length.JOB:
@@ -265,6 +266,8 @@ class RoomSearch:
             submitter = queue.key.shape.submitter if self.lacking_leases else None
             own = {one: cost for one, cost in costs.items() if one.account[1] == submitter}
             stops = _cheapest(room, demand, own if own and room.without(own).fits(demand) else costs)
+            if not has_begun and worker.would_miss_room(demand, stops):
+                return None
             lacks_lease = self.lacking_leases > 0 and own.keys().isdisjoint(stops)
             cost = self._with_barred(worker, _total(stops, costs))
             return Opening(worker, room.without(stops), stops, cost, lacks_lease=lacks_lease)

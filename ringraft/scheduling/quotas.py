@@ -129,7 +129,7 @@ class Quotas:
             return False
         if queue not in self._beside_jobs:
             names = self._fleet.kinds.capacity.places(self._tables, queue.key.shape).workers
-            rooms = ((one, one.room_for_loop(None, Length.TRAINING)) for one in map(self._fleet.__getitem__, names))
+            rooms = ((one, one.room_for_loops(Length.TRAINING)) for one in map(self._fleet.__getitem__, names))
             self._beside_jobs[queue] = [worker for worker, room in rooms if room.fits(queue.kind.demand)]
         own = next((hold.reservation for hold in self._holds if hold.queue is queue), None)
 
@@ -143,7 +143,7 @@ class Quotas:
         if job not in self._fitting:
             names = self._fleet.kinds.capacity.places(self._tables, job.key.shape).workers if job.members == 1 else ()
             workers = (one for one in map(self._fleet.__getitem__, names) if one.suits(job) and not one.holds)
-            self._fitting[job] = any(one.room_for_loop(None, Length.SHORT).fits(job.kind.demand) for one in workers)
+            self._fitting[job] = any(one.room_for_loops(Length.SHORT).fits(job.kind.demand) for one in workers)
         return self._fitting[job]
 
     def count_engines(self, submitter: str) -> int:

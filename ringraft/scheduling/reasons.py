@@ -11,7 +11,7 @@ from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Kind, Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent
-from ringraft.scheduling.room import Length, Room
+from ringraft.scheduling.room import Length, Occupant, Room
 from ringraft.scheduling.shares import Shares, account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account, levels_of
@@ -184,8 +184,7 @@ def _why_kept(
         if (stage := worker.stage_barred_by(queue)) is not None:
             message = f"{_names(snapshot, [worker.name])} is the last worker with room for the {stage.demand.work_type}"
             return f"{message} of {stage.loop_id}, so it waits for its turn on another: wait, or add a worker"
-        if worker.is_kept_from(queue):
-            loop_id = snapshot.fleet.kept[worker.name].loop_id
+        if (loop_id := worker.loop_barred_by(queue)) is not None:
             name = _names(snapshot, [worker.name])
             return f"{name} keeps its room for the next stage of {loop_id}: wait, or pause that loop"
         if (urgent := search.preemptor_for(worker)) is not None:
@@ -403,7 +402,7 @@ def _rival_that_passes(snapshot: Snapshot, hold: Hold) -> Queue | None:
     job, worker = hold.queue, snapshot.fleet[hold.reservation.workers[0]]
     rivals = list(filter(worker.suits, _rival_queues(snapshot, job))) if job.kind.footprint == 1 else []
 
-    def poorer(_: Room | None) -> set[Queue]:
+    def poorer(*_: object) -> set[Queue]:
         return {one for one in rivals if snapshot.shares.would_overdraw(job, one, is_reserved=True)}
 
     choices = _at_next_room(snapshot, job, poorer) if rivals else []
@@ -549,7 +548,9 @@ def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
     return worker.room.slots <= 0 or not worker.has_other_gpus(queue.kind.demand, other.kind.demand)
 
 
-def _at_next_room(snapshot: Snapshot, queue: Queue, choose: Callable[[Room | None], set[Queue]]) -> list[set[Queue]]:
+def _at_next_room(
+    snapshot: Snapshot, queue: Queue, choose: Callable[[Room | None, list[Occupant]], set[Queue]]
+) -> list[set[Queue]]:
     """Return a choice for each kind of running work in the queue's way, as if one such item had just ended."""
     workers, demand = snapshot.workers_for(queue), queue.kind.demand
     choices: dict[Kind, set[Queue]] = {}
@@ -563,12 +564,14 @@ def _at_next_room(snapshot: Snapshot, queue: Queue, choose: Callable[[Room | Non
                 continue
             if (room := worker.room.without([one])).fits(demand) or (demand.has_gpu and one.demand.has_gpu):
                 with snapshot.shares.adding(kind, -leases):
-                    choices[kind] = choose(room)
-    return list(choices.values()) or [choose(None)]
+                    choices[kind] = choose(room, [other for other in worker.running if other is not one])
+    return list(choices.values()) or [choose(None, [])]
 
 
-def _going_before(shares: Shares, queue: Queue, rivals: list[Queue], room: Room | None) -> set[Queue]:
-    """Return the rivals that would get this room before the queue."""
+def _going_before(
+    shares: Shares, queue: Queue, rivals: list[Queue], room: Room | None, staying: list[Occupant]
+) -> set[Queue]:
+    """Return the rivals that would get or reserve this room before the queue."""
     fitting = [one for one in (queue, *rivals) if room is not None and room.fits(one.kind.demand)]
 
     def gets_turn_with(job: Queue, poorer: Queue, rival: Queue) -> bool:
@@ -584,7 +587,10 @@ def _going_before(shares: Shares, queue: Queue, rivals: list[Queue], room: Room 
         waiting.remove(first)
         if not yields(first, queue):
             earlier.add(first)
-    return earlier
+    if room is None or queue not in fitting:
+        return earlier
+    would_delay = partial(room.would_delay_at_any_end, queue.kind.demand, occupants=staying)
+    return {one for one in earlier if one in fitting or would_delay(one.kind.demand)}
 
 
 def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:

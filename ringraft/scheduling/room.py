@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import lru_cache
-from typing import NamedTuple
+from itertools import chain
+from typing import Final, NamedTuple
 
 import msgpack
 
@@ -23,6 +25,9 @@ from ringraft.state.matching import (
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import NO_SHARED_GPU
 from ringraft.state.records import Item
+
+ENDS_MAX: Final = 24
+"""Beyond this many ways to make room for an item, it is taken to need all that is free now."""
 
 
 class Length(IntEnum):
@@ -146,6 +151,33 @@ class Room:
         room.load.add(large.requirements)
         # A shared GPU that is refilled never becomes free, so a fraction counts as a whole GPU.
         return not room.load.leaves_room(small.requirements, self.capabilities, COMMAND_VERSION, NO_SHARED_GPU)
+
+    def would_delay_at_any_end(self, small: Demand, large: Demand, occupants: Sequence[Occupant]) -> bool:
+        """Return whether the ends of some occupants would make room for an item, but not beside another."""
+        if self.fits(large) or not self.without(occupants).fits(large):
+            return self.would_delay(small, large)
+        sorts: defaultdict[tuple[Demand, int | None], list[Occupant]] = defaultdict(list)
+        for occupant in occupants:
+            sorts[occupant.demand, occupant.shared_gpu].append(occupant)
+        beside = self.without()
+        beside.add(small)
+        for count, ending in enumerate(self._ends_for(large, list(sorts.values()))):
+            if not beside.without(ending).fits(large):
+                return True
+            if count == ENDS_MAX:
+                return self.would_delay(small, large)
+        return False
+
+    def _ends_for(self, demand: Demand, sorts: Sequence[Sequence[Occupant]]) -> Iterator[Sequence[Occupant]]:
+        """Yield sets of occupants whose ends make room, among them all smallest ones. Those of one sort are alike."""
+        if not self.without(chain.from_iterable(sorts)).fits(demand):
+            return
+        first, *others = sorts
+        for count in range(len(first) + 1):
+            if (room := self.without(first[:count])).fits(demand):
+                yield first[:count]
+                return
+            yield from ([*first[:count], *rest] for rest in room._ends_for(demand, others))
 
     def count_displaced(self, small: Demand, large: Demand) -> int:
         """Return how many fewer items of one kind fit beside an item that fits now."""

@@ -106,7 +106,6 @@ class Hold(NamedTuple):
 class KeptRoom(NamedTuple):
     """The room that a worker keeps for a loop's next stage (``affinity``)."""
 
-    loop_id: str
     demand: Demand
     barred: Length = Length.ENGINE
     """Shorter work can use it meanwhile."""
@@ -138,7 +137,8 @@ class Fleet:
         self.holds: defaultdict[str, list[Hold]] = defaultdict(list)
         self.starting: defaultdict[str, list[Kind]] = defaultdict(list)
         """What the claims that are on their way through the log will start."""
-        self.kept: dict[str, KeptRoom] = {}
+        self.kept: defaultdict[str, dict[str, KeptRoom]] = defaultdict(dict)
+        """By worker, and by loop."""
         self.engine_queues: list[Queue] = []
         self.outdated: set[Kind] = set()
         """The engines whose loops now want another size. They end by themselves."""
@@ -422,6 +422,11 @@ class Worker:
         stops = {token for hold in self.holds for token in hold.reservation.stops}
         return bool(stops) and any(one.shared_gpu == shared_gpu and one.token in stops for one in self.running)
 
+    def would_miss_room(self, demand: Demand, stops: Collection[Occupant]) -> bool:
+        """Return whether a fraction would join a GPU that is being cleared, rather than take the place of its stops."""
+        joined = self.room.without(stops).shared_gpu_for(demand) if self.holds else None
+        return all(one.shared_gpu != joined for one in stops) and self._is_being_cleared(joined)
+
     def has_room_beside_holds(self, queue: Queue) -> bool:
         """Return whether the decided stops make room for all reserved items, and for the queue's first one."""
         room, occupants = self.future()
@@ -440,15 +445,24 @@ class Worker:
         """Return whether the queue's first item would take the room of a loop's next stage, or of its engines."""
         if self.would_crowd_engines(queue) or self.stage_barred_by(queue) is not None:
             return True
-        if self.name not in self._fleet.kept:
-            return False
-        (loop_id, kept, barred, job_ms_min), demand = self._fleet.kept[self.name], queue.kind.demand
-        if queue.key.source == loop_id or queue.kind.length < barred:
-            return False
-        if job_ms_min and self._fleet.shares.expected_item_ms(queue) < job_ms_min:
-            return False
-        room, free = self.room_for_loop(loop_id, barred), self.room_for_loop(None, barred)
-        return room.fits(kept) and free.fits(demand) and room.would_delay(demand, kept)
+        return self.name in self._fleet.kept and self.loop_barred_by(queue) is not None
+
+    def loop_barred_by(self, queue: Queue) -> str | None:
+        """Return a loop whose kept room the queue's first item would take. The loops' rooms add up, if they fit."""
+        demand, earlier = queue.kind.demand, dict[str, Demand]()
+        for loop_id, (kept, barred, job_ms_min) in self._fleet.kept[self.name].items():
+            if queue.key.source == loop_id or queue.kind.length < barred:
+                continue
+            if job_ms_min and self._fleet.shares.expected_item_ms(queue) < job_ms_min:
+                continue
+            alone, together = self.room_for_loops(barred, loop_id), self.room_for_loops(barred, loop_id, *earlier)
+            for other in filter(together.fits, earlier.values()):
+                together.add(other)
+            rooms = (room for room in (alone, together) if room.fits(kept))
+            if any(room.would_delay(demand, kept) for room in rooms) and self.room_for_loops(barred).fits(demand):
+                return loop_id
+            earlier[loop_id] = kept
+        return None
 
     def stage_barred_by(self, job: Queue) -> LargeStage | None:
         """Return a stage whose last room a long job would take here, while no job is in its way on another worker.
@@ -498,11 +512,11 @@ class Worker:
     def has_other_gpus(self, one: Demand, other: Demand) -> bool:
         return need_other_gpus(one.requirements, other.requirements, self.capabilities, COMMAND_VERSION)
 
-    def room_for_loop(self, loop_id: str | None, barred: Length) -> Room:
-        """Return what is free once the loop's items have ended, and the work that may fill the time until then."""
+    def room_for_loops(self, barred: Length, *loop_ids: str) -> Room:
+        """Return what is free once the loops' items have ended, and the work that may fill the time until then."""
         room = self.room
         occupants = (*self.running, *self._started)
-        return room.without(one for one in occupants if one.account[-1] == loop_id or one.length < barred)
+        return room.without(one for one in occupants if one.account[-1] in loop_ids or one.length < barred)
 
     def would_crowd_engines(self, queue: Queue) -> bool:
         """Return whether a job without GPUs fits only because larger items have the engines' GPUs for now."""
@@ -620,9 +634,7 @@ class Worker:
             if joined is not None and any(one.shared_gpu == joined for one in ending):
                 return True
             room, staying = room.without(ending), [one for one in occupants if one not in ending]
-            leaves_gpus = not demand.has_gpu or self.has_other_gpus(demand, large.kind.demand)
-            if leaves_gpus and (holders := self._holders_of_gpus_for(large.kind.demand, room, staying)):
-                return any(room.without([one]).would_delay(demand, large.kind.demand) for one in holders)
+            return room.would_delay_at_any_end(demand, large.kind.demand, staying)
         return room.would_delay(demand, large.kind.demand)
 
     def unreserved_model_for(self, queue: Queue) -> str:
@@ -642,12 +654,6 @@ class Worker:
             if all(self.has_other_gpus(demand.on_model(name), other) for other in reserved):
                 return name
         return ""
-
-    def _holders_of_gpus_for(self, large: Demand, room: Room, occupants: Iterable[Occupant]) -> list[Occupant]:
-        """Return the occupants of which at least one must end, and so free its CPUs and memory for the item too."""
-        if not large.has_gpu or room.has_resources(large.only_gpus()):
-            return []
-        return [one for one in occupants if one.demand.has_gpu and not self.has_other_gpus(one.demand, large)]
 
     def _leaves_fraction(self, small: Demand, large: Demand) -> bool:
         """Return whether both fit on the shared GPU that one joins, once the items have ended that bar the other."""

@@ -1576,3 +1576,42 @@ def test_the_reason_names_only_the_job_whose_end_makes_room():
     run = played([FOUR], jobs, hours=2)
     named = [lease.work for lease in run.history.starts if lease.work_id in why(run)]
     assert named == jobs[:1]
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_each_loop_on_a_worker_keeps_its_last_place(count):
+    rounds = Loop("", MINUTE_MS, training_ms=MINUTE_MS, generation_ms=2 * MINUTE_MS, has_end=True)
+    loops = [replace(rounds, name=name) for name in "abc"[:count]]
+    jobs = Jobs("alice", 9 * DAY_MS, from_ms=1)
+    assert count_starts(played([Machine(2 * count)], [jobs], loops, hours=0.5, upload_ms=30_000), jobs) == count
+
+
+@pytest.mark.parametrize(
+    ("machine", "running", "large", "small", "may_start"),
+    [
+        (Machine(5), [(2, 0), (2, 0)], (2, 0), (1, 0), True),
+        (Machine(5), [(2, 0), (1, 0), (1, 0)], (2, 0), (1, 0), False),
+        (Machine(4, cpus=32), [(1, 20), (1, 7), (1, 2)], (1, 7), (1, 2), True),
+        (Machine(4, cpus=32), [(1, 20), (1, 5), (1, 4)], (1, 7), (1, 2), False),
+    ],
+)
+def test_a_job_backfills_if_each_end_that_makes_room_still_does(machine, running, large, small, may_start):
+    jobs = [long_job("alice", gpus, cpus=cpus, from_ms=at_ms) for at_ms, (gpus, cpus) in enumerate(running)]
+    jobs += [job("bob", large[0], cpus=large[1], from_ms=9), job("alice", small[0], cpus=small[1], priority=50)]
+    assert has_started(played([machine], jobs, hours=2)) == may_start
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_fraction_that_stops_an_engine_does_not_join_a_gpu_that_is_being_cleared(seed):
+    halves = [Jobs("eve", ms, 0.5, count=1, from_ms=at_ms) for at_ms, ms in enumerate([HOUR_MS, MINUTE_MS, DAY_MS])]
+    jobs = [*halves, Jobs("alice", DAY_MS, 0.25, from_ms=3 * MINUTE_MS), job("bob", from_ms=2 * MINUTE_MS)]
+    loop = replace(ENGINES[0], play_gpus=0.5, from_ms=6 * MINUTE_MS)
+    run = Run(World([Machine(2, slots=12)], jobs, [loop], 2 * HOUR_MS, 10 * MINUTE_MS), seed)
+    run.play()
+    assert has_started(run)
+
+
+def test_a_job_that_waits_for_cpus_is_not_said_to_go_before_those_that_pass_it():
+    run = played([FOUR], [Jobs("alice", DAY_MS, cpus=10), Jobs("bob", HOUR_MS, cpus=1, from_ms=1)])
+    first = next(name for name, jobs in run.waiting.items() if jobs.owner == "bob")
+    assert "first" not in run.leader.why(first)
