@@ -252,11 +252,12 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     # Who goes first can change with each item that ends.
     in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
     for other in sorted(_rival_queues(snapshot, queue), key=lambda one: one.kind.account not in in_the_way):
-        is_contested = other.kind.account in in_the_way
-        is_contested |= queue.kind.account in in_the_way and snapshot.shares.turn_wait_ms(other) <= 0
-        if is_contested and (accounts := _accounts_of(queue, other)) and accounts[0] != accounts[1]:
-            if not snapshot.shares.priority_over(queue, other.kind.account):
-                own, rival = rivals_of(*accounts)
+        if (accounts := _accounts_of(queue, other)) and accounts[0] != accounts[1]:
+            (own, rival), shares = rivals_of(*accounts), snapshot.shares
+            is_due = shares.standing(rival)[0] <= shares.standing(own)[0] and shares.turn_wait_ms(other) <= 0
+            is_contested = other.kind.account in in_the_way or (queue.kind.account in in_the_way and is_due)
+            is_contested = is_contested and any(worker.would_delay(other, queue) for worker in workers)
+            if is_contested and not shares.priority_over(queue, other.kind.account):
                 comparison = _compare(snapshot, own, rival)
                 return f"{message}, and it takes turns with {_name(rival)} as items end: {comparison}"
     if awaited:
@@ -271,10 +272,12 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
 
 
 def _accounts_in_way(worker: Worker, queue: Queue) -> set[Account]:
-    """Leave out engines, and work on other models of GPU if the item lacks a GPU."""
+    """Leave out engines, work that need not end, and work on other models of GPU if the item lacks a GPU."""
     demand = queue.kind.demand
     lacks_gpu = not worker.room.has_resources(demand.only_gpus())
-    ending = (one for one in worker.running if one.length is not Length.ENGINE)
+    needed = worker.room.surely_ending(worker.running, demand)
+    in_the_way = needed if needed and worker.room.without(needed).fits(demand) else worker.running
+    ending = (one for one in in_the_way if one.length is not Length.ENGINE)
     return {one.account for one in ending if not (lacks_gpu and worker.has_other_gpus(one.demand, demand))}
 
 

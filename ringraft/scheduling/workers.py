@@ -20,7 +20,7 @@ from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION, Purpose
 from ringraft.state.queue.decide.reservations import PREEMPTED, is_preemptible
 from ringraft.state.queue.decide.restarts import may_restart
-from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
+from ringraft.state.queue.scheduling.policy import NO_SHARED_GPU, is_drained, limit_of, refused_because, room_for
 from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, source_of
 from ringraft.state.tables import Tables
@@ -394,13 +394,16 @@ class Worker:
         demand = queue.kind.demand
         if not self.fits_now(demand):
             return False
-        if (own is None or own.awaits) and self._is_being_cleared(self.room.shared_gpu_for(demand)):
-            return False
+        if self._is_being_cleared(self.room.shared_gpu_for(demand)):
+            if own is None or own.awaits or any(one.token in own.stops for one in self.running):
+                return False
         for hold in (hold for hold in self.holds_before(own) if not hold.reservation.awaits):
             if queue.kind.length is Length.ENGINE and queue.key.campaign and self.has_time_to_fill(hold.reservation):
                 continue
             room, _ = self.future(own, apart_from=hold)
             joined_gpu = self.room.shared_gpu_for(demand)
+            if joined_gpu is None and 0 < gpus_of(demand.requirements) < 1:
+                joined_gpu = NO_SHARED_GPU  # It takes a free GPU now, also if the stops will leave part of another.
             if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand, joined_gpu):
                 return False
             if own is not None and self._would_overtake(Hold(queue, own), hold):

@@ -1601,12 +1601,13 @@ def test_a_job_backfills_if_each_end_that_makes_room_still_does(machine, running
     assert has_started(played([machine], jobs, hours=2)) == may_start
 
 
-@pytest.mark.parametrize("seed", range(4))
-def test_a_fraction_that_stops_an_engine_does_not_join_a_gpu_that_is_being_cleared(seed):
-    halves = [Jobs("eve", ms, 0.5, count=1, from_ms=at_ms) for at_ms, ms in enumerate([HOUR_MS, MINUTE_MS, DAY_MS])]
-    jobs = [*halves, Jobs("alice", DAY_MS, 0.25, from_ms=3 * MINUTE_MS), job("bob", from_ms=2 * MINUTE_MS)]
+@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("runs_ms", [(HOUR_MS, MINUTE_MS, DAY_MS), (DAY_MS, MINUTE_MS, HOUR_MS)])
+def test_a_fraction_that_stops_an_engine_does_not_join_a_gpu_that_is_being_cleared(runs_ms, seed):
+    halves = [Jobs("eve", run_ms, 0.5, count=1, from_ms=at_ms) for at_ms, run_ms in enumerate(runs_ms)]
+    jobs = [*halves, Jobs("alice", DAY_MS, 0.5, from_ms=3 * MINUTE_MS), job("bob", from_ms=2 * MINUTE_MS)]
     loop = replace(ENGINES[0], play_gpus=0.5, from_ms=6 * MINUTE_MS)
-    run = Run(World([Machine(2, slots=12)], jobs, [loop], 2 * HOUR_MS, 10 * MINUTE_MS), seed)
+    run = Run(World([Machine(2, slots=12)], jobs, [loop], 2 * HOUR_MS, 10 * MINUTE_MS, exit_ms=5000), seed)
     run.play()
     assert has_started(run)
 
@@ -1615,3 +1616,15 @@ def test_a_job_that_waits_for_cpus_is_not_said_to_go_before_those_that_pass_it()
     run = played([FOUR], [Jobs("alice", DAY_MS, cpus=10), Jobs("bob", HOUR_MS, cpus=1, from_ms=1)])
     first = next(name for name, jobs in run.waiting.items() if jobs.owner == "bob")
     assert "first" not in run.leader.why(first)
+
+
+def test_a_job_that_waits_only_for_its_owners_job_is_not_said_to_take_turns():
+    jobs = [Jobs("alice", DAY_MS, cpus=10, count=2), Jobs("bob", HOUR_MS, cpus=1, from_ms=1)]
+    run = played([FOUR], jobs)
+    assert "wait for that to end" in run.leader.why(next(iter(run.waiting)))
+
+
+def test_a_fraction_takes_no_free_gpu_from_an_item_that_waits_for_an_engines_lease():
+    jobs = [long_job("eve", 0.5), long_job("bob", 0.25, from_ms=HOUR_MS + 2), job("admin", 2, from_ms=HOUR_MS + 1)]
+    loop = replace(ENGINES[0], play_gpus=0.25, from_ms=1)
+    assert has_started(played([Machine(3, slots=12)], jobs, [loop], quota("", 2), hours=2))
