@@ -162,11 +162,15 @@ class Room:
         beside = self.without()
         beside.add(small)
         for count, ending in enumerate(self._ends_for(large, list(sorts.values()))):
-            if not beside.without(ending).fits(large):
+            # A fraction's GPU depends on whether it starts before or after those ends.
+            if not beside.without(ending).fits(large) or self._delays_after(ending, small, large):
                 return True
             if count == ENDS_MAX:
                 return self.would_delay(small, large)
         return False
+
+    def _delays_after(self, ending: Sequence[Occupant], small: Demand, large: Demand) -> bool:
+        return not self.fits(small) and self.without(ending).would_delay(small, large)
 
     def _ends_for(self, demand: Demand, sorts: Sequence[Sequence[Occupant]]) -> Iterator[Sequence[Occupant]]:
         """Yield sets of occupants whose ends make room, among them all smallest ones. Those of one sort are alike."""
