@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import pytest
 
 from ringraft.client import Client, Stream
-from tests.integration.cluster import fresh
+from tests.integration.cluster import Cluster, fresh
 
 ROUNDS = 5
 
@@ -56,3 +58,13 @@ async def test_a_list_includes_the_writes_that_the_stream_acknowledged(shared, n
             added = await stream.call("add", {"work_type": kind})
             page = await client.get("/work/items", params={"work_type": kind})
             assert [item["work_id"] for item in page["items"]] == [added["work_id"]]
+
+
+def test_the_first_read_after_a_crash_has_the_last_write(tmp_path):
+    with contextlib.closing(Cluster(tmp_path, voters=1)) as cluster:
+        voter = cluster.start().nodes["n1"]
+        for _ in range(ROUNDS):
+            work_id = cluster.add(work_type="kept")
+            voter.kill()
+            voter.start().wait_ready()
+            assert work_id in ids(cluster, "n1", "/work/items")

@@ -157,12 +157,14 @@ async def read_own_writes(call: Call, forwarded: Forwarded, *, may_be_old: bool)
     """
     service = call.service
     index = service.acknowledged.needed_by(call.request.headers)
-    while not await service.acknowledged.wait_applied(index) and forwarded.path not in OWN_VIEWS:
+    # What it acknowledged before a restart is only known to be in its log. That is worth a wait, but no refusal.
+    wanted = max(index, service.acknowledged.before_start)
+    while not await service.acknowledged.wait_applied(wanted) and forwarded.path not in OWN_VIEWS:
         if not is_cut_off(service.status(), call.node.membership.members()):
             with suppress(TimeoutError, Problem):
                 async with asyncio.timeout(ASK_LEADER_S):
                     return await ensure_fresh(call, Consistency.LINEARIZABLE, forwarded)
-            if not may_be_old and call.left_s() > CATCH_UP_S:
+            if not may_be_old and call.node.replica.machine.index < index and call.left_s() > CATCH_UP_S:
                 await asyncio.sleep(CATCH_UP_S)
                 continue
         if may_be_old or call.node.replica.machine.index >= index:

@@ -34,6 +34,8 @@ class AcknowledgedIndex:
 
     def __init__(self, node: ServedNode) -> None:
         self.index = 0
+        self.before_start: int = 0 if node.replica is None else node.replica.status().last_index
+        """The end of the log that this process has found. It applies the last entries only once there is a leader."""
         self._node = node
         self._missed = 0
         """The last log index for which a wait timed out.
@@ -54,7 +56,8 @@ class AcknowledgedIndex:
         replica = self._node.replica
         if self._missed <= replica.machine.index < index:
             with suppress(WaitersFull):
-                # Only an index from the leader proves a lag; a caller can send any number.
-                if not await replica.wait_index(index, timeout_s=CATCH_UP_S) and index <= self.index:
+                # A caller can send any number, which proves no lag.
+                is_known = index <= max(self.index, self.before_start)
+                if not await replica.wait_index(index, timeout_s=CATCH_UP_S) and is_known:
                     self._missed = index
         return bool(replica.machine.index >= index)

@@ -8,6 +8,7 @@ import aiohttp
 import msgpack
 import pytest
 
+from ringraft.api.app import SERVICE
 from ringraft.api.server import read_your_writes
 from tests.api.fake_node import SECRET, ApiClient
 from tests.waiting import until
@@ -101,3 +102,13 @@ async def test_a_callers_index_changes_no_other_request(cluster, index):
     async with ApiClient(cluster.nodes["n2"]) as api:
         assert await listed(api, headers={"X-Ringraft-Min-Index": index}) == []
         assert "X-Ringraft-Served-By" not in (await api.get("/work/items"))[2]
+
+
+async def test_a_restarted_voter_asks_the_leader_for_the_end_of_its_log_but_answers_without_one(cluster, follower):
+    async with ApiClient(cluster.nodes["n1"]) as leader:
+        await add_by_http(leader)
+    follower.node.app[SERVICE].acknowledged.before_start = cluster.nodes["n1"].replica.machine.index
+    assert await listed(follower) == ["mine"]
+    cluster.lead(None)
+    cluster.is_connected = False
+    assert await listed(follower) == []
