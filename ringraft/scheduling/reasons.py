@@ -232,6 +232,8 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         return f"{message}: wait for items to end, or raise worker.slots"
     names = _names(snapshot, (worker.name for worker in workers))
     message = f"every suitable worker that is up ({names}) has too few free resources for it"
+    if queue.members > 1:
+        message = f"fewer than {queue.members} of the suitable workers that are up ({names}) have room for it"
     at_own_turn = filter(None, map(RoomSearch(snapshot, queue, has_turn=True).on, workers))
     if awaited := _awaited_in(snapshot, queue, openings) or _awaited_in(snapshot, queue, at_own_turn):
         message += f" beside {listed(awaited)}"
@@ -275,9 +277,7 @@ def _accounts_in_way(worker: Worker, queue: Queue) -> set[Account]:
     """Leave out engines, work that need not end, and work on other models of GPU if the item lacks a GPU."""
     demand = queue.kind.demand
     lacks_gpu = not worker.room.has_resources(demand.only_gpus())
-    needed = worker.room.surely_ending(worker.running, demand)
-    in_the_way = needed if needed and worker.room.without(needed).fits(demand) else worker.running
-    ending = (one for one in in_the_way if one.length is not Length.ENGINE)
+    ending = (one for one in worker.room.in_way_of(demand, worker.running) if one.length is not Length.ENGINE)
     return {one.account for one in ending if not (lacks_gpu and worker.has_other_gpus(one.demand, demand))}
 
 
@@ -413,7 +413,7 @@ def _rival_that_passes(snapshot: Snapshot, hold: Hold) -> Queue | None:
 
 
 def _about_revoked(work_ids: Iterable[str]) -> str:
-    return f"it waits for {listed(sorted(set(work_ids)))} to save and to exit, which can take its grace_s"
+    return f"it waits for {listed(sorted(set(work_ids)))} to exit, which can take its grace_s"
 
 
 def _how_many(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> str:
@@ -457,11 +457,7 @@ def _in_the_way(search: RoomSearch, worker: Worker, shortest: Length, awaits: in
         return []
     longest = [one for one in worker.running if one.length == awaits and one not in gone and search.competes(one)]
     with_gpu = [one for one in longest if one.demand.has_gpu and not worker.has_other_gpus(one.demand, demand)]
-    with_cpus = [one for one in longest if one.demand.has_cpus_or_memory]
-    needed = room.surely_ending(longest, demand)
-    in_the_way = next(
-        (some for some in (needed, with_gpu, with_cpus) if some and room.without(some).fits(demand)), longest
-    )
+    in_the_way = room.in_way_of(demand, with_gpu if with_gpu and room.without(with_gpu).fits(demand) else longest)
     return [one.item.spec.work_id for one in in_the_way if one.item is not None]
 
 

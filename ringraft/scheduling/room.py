@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, islice
 from typing import Final, NamedTuple
 
 import msgpack
@@ -156,18 +156,24 @@ class Room:
         """Return whether the ends of some occupants would make room for an item, but not beside another."""
         if self.fits(large) or not self.without(occupants).fits(large):
             return self.would_delay(small, large)
-        sorts: defaultdict[tuple[Demand, int | None], list[Occupant]] = defaultdict(list)
-        for occupant in occupants:
-            sorts[occupant.demand, occupant.shared_gpu].append(occupant)
         beside = self.without()
         beside.add(small)
-        for count, ending in enumerate(self._ends_for(large, list(sorts.values()))):
+        for count, ending in enumerate(self._ends_for(large, _sorts_of(occupants))):
             # A fraction's GPU depends on whether it starts before or after those ends.
             if not beside.without(ending).fits(large) or self._delays_after(ending, small, large):
                 return True
             if count == ENDS_MAX:
                 return self.would_delay(small, large)
         return False
+
+    def in_way_of(self, demand: Demand, occupants: Sequence[Occupant]) -> Sequence[Occupant]:
+        """Return the occupants whose ends can help to make room for an item; all if that is not known."""
+        sorts = _sorts_of(occupants)
+        ways = [] if self.fits(demand) else list(islice(self._ends_for(demand, sorts), ENDS_MAX + 1))
+        if not 0 < len(ways) <= ENDS_MAX:
+            return occupants
+        needed = {one for ending in ways for one in ending if not self.without(set(ending) - {one}).fits(demand)}
+        return [one for sort in sorts if not needed.isdisjoint(sort) for one in sort]
 
     def _delays_after(self, ending: Sequence[Occupant], small: Demand, large: Demand) -> bool:
         return not self.fits(small) and self.without(ending).would_delay(small, large)
@@ -218,3 +224,10 @@ class Room:
         self.load.add(demand.requirements, change, shared_gpu)
         if demand.work_type in self.limits:
             self.limits[demand.work_type] -= change
+
+
+def _sorts_of(occupants: Iterable[Occupant]) -> list[list[Occupant]]:
+    sorts: defaultdict[tuple[Demand, int | None], list[Occupant]] = defaultdict(list)
+    for occupant in occupants:
+        sorts[occupant.demand, occupant.shared_gpu].append(occupant)
+    return list(sorts.values())

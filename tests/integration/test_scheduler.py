@@ -235,7 +235,7 @@ def test_no_item_is_placed_behind_a_cancelled_gang_that_still_saves(go):  # noqa
     job(go, "first", "--gpus", "1")
     job(go, "second", "--gpus", "1")
     go.cli("work", "cancel", "slow")
-    assert "it waits for slow to save and to exit" in why(go, "first")
+    assert "it waits for slow to exit" in why(go, "first")
     machine(go, "w3", 1)
     runs(go, "first")
     assert go.item("second")["state"] == "PENDING"

@@ -904,7 +904,7 @@ def test_an_engine_plays_on_until_a_cancelled_job_has_left_the_rest_of_the_room(
     old, engine = sorted(run.history.starts, key=lambda lease: lease.is_engine)
     report = Engine(1, False, True, True, MINUTE_MS, 6)
     run.leader.do(ops.Cancel(old.work_id))
-    assert run.leader.report(engine.work_id, report)[0] == "keep" and "to save and to exit" in why(run)
+    assert run.leader.report(engine.work_id, report)[0] == "keep" and "to exit" in why(run)
     run.leader.do(ops.Renew("w1", (ops.LeaseRef(old.work_id, old.token, has_exited=True),)))
     assert run.leader.report(engine.work_id, report)[0] == "stop"
 
@@ -1628,3 +1628,14 @@ def test_a_fraction_takes_no_free_gpu_from_an_item_that_waits_for_an_engines_lea
     jobs = [long_job("eve", 0.5), long_job("bob", 0.25, from_ms=HOUR_MS + 2), job("admin", 2, from_ms=HOUR_MS + 1)]
     loop = replace(ENGINES[0], play_gpus=0.25, from_ms=1)
     assert has_started(played([Machine(3, slots=12)], jobs, [loop], quota("", 2), hours=2))
+
+
+def test_a_reason_names_no_job_whose_end_cannot_help():
+    jobs = [long_job("alice", cpus=9), long_job("bob", cpus=5), long_job("eve", cpus=1), job("bob", cpus=4)]
+    run = played([FOUR], jobs, hours=2)
+    assert [lease.work.owner for lease in run.history.starts if lease.work_id in why(run)] == ["alice", "bob"]
+
+
+def test_a_gang_is_not_told_that_all_workers_are_in_its_way():
+    run = played([ONE] * 2, [long_job("alice"), job("bob", members=2)], [replace(ENGINES[0], from_ms=1)], hours=2)
+    assert "fewer than 2 of" in why(run)

@@ -41,7 +41,7 @@ def test_the_next_item_waits_for_the_exit_also_under_a_new_leader(needs, end):
     leader, token = running(*needs)
     leader.do(end(token))
     leader.elect()
-    assert not claim(leader) and "it waits for old to save and to exit" in leader.why("next")
+    assert not claim(leader) and "it waits for old to exit" in leader.why("next")
     leader.do(renewal(token, has_exited=True))
     assert "next" in claim(leader)
 
