@@ -93,8 +93,9 @@ def note_large_stages(snapshot: Snapshot) -> None:
             demand_of(tables, shape): capacity.places(tables, shape) for shape in shapes if not shape.excluded_nodes
         }
         most_gpus = max((places.gpus for places in stages.values()), default=0)
+        smallest = min((gpus_of(demand.requirements) or 1 for demand in stages), default=1)
         for demand, places in stages.items():
-            if gpus_of(demand.requirements) > 1 or 0 < places.gpus < most_gpus:
+            if gpus_of(demand.requirements) > min(1, smallest) or 0 < places.gpus < most_gpus:
                 dataset = tables.datasets.get(loop.key) if demand.work_type == TRAINING else None
                 stage = LargeStage(loop_id, demand, places.workers, dataset.trainer if dataset else None, waiting)
                 snapshot.fleet.large_stages.append(stage)

@@ -199,7 +199,7 @@ class RoomSearch:
 
     def _find_opening(self, worker: Worker) -> Opening | None:
         own = self.reservation if self.reservation and worker.name in self.reservation.workers else None
-        if own is None and worker.is_kept_from(self.queue):
+        if worker.is_kept_from(self.queue, own):
             return None
         if holds := worker.blocking_holds(self.queue, own):
             return self._behind(worker, holds)

@@ -182,8 +182,8 @@ def _why_kept(
         if worker.would_crowd_engines(queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
         if (stage := worker.stage_barred_by(queue)) is not None:
-            message = f"{_names(snapshot, [worker.name])} is the last worker with room for the {stage.demand.work_type}"
-            return f"{message} of {stage.loop_id}, so it waits for its turn on another: wait, or add a worker"
+            message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type}"
+            return f"{message} of {stage.loop_id}, so it waits for its turn on other GPUs: wait, or add a worker"
         if (loop_id := worker.loop_barred_by(queue)) is not None:
             name = _names(snapshot, [worker.name])
             return f"{name} keeps its room for the next stage of {loop_id}: wait, or pause that loop"

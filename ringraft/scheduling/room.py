@@ -123,6 +123,14 @@ class Room:
             return None
         return self.load.shared_gpu_for(demand.requirements, self.capabilities, COMMAND_VERSION)
 
+    def gpu_for(self, demand: Demand) -> int | None:
+        """Return where a fraction would start now: on a shared GPU, or on a free one as ``NO_SHARED_GPU``."""
+        if not need_of(demand.requirements).fraction:
+            return None
+        if (shared_gpu := self.shared_gpu_for(demand)) is not None:
+            return shared_gpu
+        return NO_SHARED_GPU if self.has_resources(demand) else None
+
     def remove(self, occupant: Occupant) -> None:
         self._count(occupant.demand, -1, occupant.shared_gpu)
 

@@ -20,7 +20,7 @@ from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION, Purpose
 from ringraft.state.queue.decide.reservations import PREEMPTED, is_preemptible
 from ringraft.state.queue.decide.restarts import may_restart
-from ringraft.state.queue.scheduling.policy import NO_SHARED_GPU, is_drained, limit_of, refused_because, room_for
+from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
 from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, source_of
 from ringraft.state.tables import Tables
@@ -114,7 +114,7 @@ class KeptRoom(NamedTuple):
 
 
 class LargeStage(NamedTuple):
-    """A loop's training or self-play that needs several GPUs, or ones that few workers have (``affinity``)."""
+    """A loop's training or self-play that needs more GPUs than its other stages, several, or rare ones."""
 
     loop_id: str
     demand: Demand
@@ -401,16 +401,13 @@ class Worker:
             if queue.kind.length is Length.ENGINE and queue.key.campaign and self.has_time_to_fill(hold.reservation):
                 continue
             room, _ = self.future(own, apart_from=hold)
-            joined_gpu = self.room.shared_gpu_for(demand)
-            if joined_gpu is None and 0 < gpus_of(demand.requirements) < 1:
-                joined_gpu = NO_SHARED_GPU  # It takes a free GPU now, also if the stops will leave part of another.
-            if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand, joined_gpu):
+            if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand, self.room.gpu_for(demand)):
                 return False
             if own is not None and self._would_overtake(Hold(queue, own), hold):
                 return False
         if self.blocking_holds(queue, own):
             return False
-        return (own is not None and self.name in own.workers) or not self.is_kept_from(queue)
+        return not self.is_kept_from(queue, own)
 
     def has_time_to_fill(self, reservation: Reservation) -> bool:
         """Return whether the reserved item waits for another's end, so that engines can play until then."""
@@ -444,8 +441,13 @@ class Worker:
             return False
         return self.room.would_delay(own.queue.kind.demand, other.queue.kind.demand)
 
-    def is_kept_from(self, queue: Queue) -> bool:
-        """Return whether the queue's first item would take the room of a loop's next stage, or of its engines."""
+    def is_kept_from(self, queue: Queue, own: Reservation | None = None) -> bool:
+        """Return whether the queue's first item would take the room of a loop's next stage, or of its engines.
+
+        An item that has reserved this worker has had its turn, but until its stops begin it can still go elsewhere.
+        """
+        if own is not None and self.name in own.workers:
+            return not own.is_stopping and self.stage_barred_by(queue) is not None
         if self.would_crowd_engines(queue) or self.stage_barred_by(queue) is not None:
             return True
         return self.name in self._fleet.kept and self.loop_barred_by(queue) is not None
@@ -468,7 +470,7 @@ class Worker:
         return None
 
     def stage_barred_by(self, job: Queue) -> LargeStage | None:
-        """Return a stage whose last room a long job would take here, while no job is in its way on another worker.
+        """Return a stage whose last room a long job would take here, while no job is in its way in another place.
 
         The loop could then stand still for days. Nothing idles for this, because its work uses the worker instead.
         """
@@ -477,7 +479,8 @@ class Worker:
             return None
         if fleet.shares.expected_item_ms(job) < HOUR_MS:
             return None
-        for stage in (one for one in self._barred_stages(demand) if any(map(self.suits, one.waiting))):
+        stages = self._barred_stages(demand, self.room.gpu_for(demand))
+        for stage in (one for one in stages if any(map(self.suits, one.waiting))):
             rooms = (fleet[name]._room_beside_jobs() for name in stage.workers if name != self.name)
             if not any(room.fits(stage.demand) for room in rooms):
                 others = map(fleet.__getitem__, fleet.kinds.capacity.places(self._tables, job.key.shape).workers)
@@ -493,11 +496,11 @@ class Worker:
         """A training counts twice on its own trainer."""
         return sum(1 + (self.name == one.trainer) for one in self._barred_stages(job))
 
-    def _barred_stages(self, job: Demand) -> list[LargeStage]:
-        """Return the stages that fit beside its jobs, but only without this one."""
+    def _barred_stages(self, job: Demand, joined_gpu: int | None = None) -> list[LargeStage]:
+        """Return the stages that fit beside its jobs, but only without this one. By default a fraction joins a job."""
         room = self._room_beside_jobs()
         fitting = (one for one in self._fleet.large_stages if self.name in one.workers and room.fits(one.demand))
-        return [one for one in fitting if room.would_delay(job, one.demand)]
+        return [one for one in fitting if room.would_delay(job, one.demand, joined_gpu)]
 
     def _room_beside_jobs(self) -> Room:
         """The jobs that are about to start count too."""

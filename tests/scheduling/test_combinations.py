@@ -987,6 +987,15 @@ def test_long_jobs_leave_a_loop_the_last_worker_that_its_stage_fits_on(large, se
     assert {"selfplay", "training"} <= {lease.work_type for lease in starts if lease.start_ms > 2 * HOUR_MS}
 
 
+@pytest.mark.parametrize(("machines", "warm_up_ms"), [([TWO], 0), ([ONE, ONE], 0), ([ONE, ONE], 3 * MINUTE_MS)])
+def test_long_fractions_leave_a_loop_the_last_whole_gpu(machines, warm_up_ms):
+    loop = Loop("game", 5 * MINUTE_MS, warm_up_ms, 1, 10 * MINUTE_MS, HOUR_MS, play_gpus=0.5, match_gpus=0.5)
+    jobs = [long_job("alice", 0.5, from_ms=minute * MINUTE_MS) for minute in (10, 72 if warm_up_ms else 44)]
+    run = played(machines, jobs, [loop], hours=3.5, report_ms=2 * MINUTE_MS)
+    assert not run.waiting
+    assert any(lease.work_type == "training" and lease.start_ms > 2 * HOUR_MS for lease in run.history.starts)
+
+
 @pytest.mark.parametrize("leaving", [ops.DrainNode("w2"), ops.NodeStatus("w2", 1, False)], ids=["drained", "down"])
 def test_jobs_get_their_share_of_the_workers_that_stay(leaving):
     jobs = Jobs("alice", DAY_MS, from_ms=HOUR_MS + 2)

@@ -274,7 +274,7 @@ class Run:
         purpose, items, gpus = {
             "selfplay": (Purpose.PLAY, loop.generation_ms // loop.item_ms, 1),
             "training": (Purpose.TRAIN, 1, loop.training_gpus),
-            "evaluation": (Purpose.GATE, MATCHES, 1),
+            "evaluation": (Purpose.GATE, MATCHES, loop.match_gpus),
         }[work_type]
         origin = Origin(loop_id, 1, purpose)
         new = NewItem(work_type, b"\x80", class_key=variant, requirements=requirements(gpus), origin=origin)
@@ -295,8 +295,8 @@ class Run:
     def _judge(self, loop: Loop) -> None:
         """End the gate's step in place of the controller, with a fixed number of matches."""
         tables, variant = self.leader.tables, f"{loop.name}_2p"
-        origin = Origin(f"loop-{loop.name}", 1, Purpose.GATE)
-        match = NewItem("evaluation", b"\x80", None, 60, class_key=variant, requirements=requirements(1), origin=origin)
+        origin, needs = Origin(f"loop-{loop.name}", 1, Purpose.GATE), requirements(loop.match_gpus)
+        match = NewItem("evaluation", b"\x80", None, 60, class_key=variant, requirements=needs, origin=origin)
         for step in loops.due_steps(tables, variant, tables.wall_ms):
             revision = loops.revision_of(tables, variant, loops.loop_of(tables, step))
             self.leader.do(ops.TakeStep(step.spec.id, revision, b"\x80", spawn=(match,) * MATCHES))
@@ -363,7 +363,7 @@ class Run:
         elif new.work_type == "training":
             gpus, model, run_ms = work.training_gpus, work.training_model, work.training_ms
         else:
-            gpus, model, run_ms = 1, "", work.item_ms
+            gpus, model, run_ms = work.match_gpus, "", work.item_ms
         lease = Lease(work_id, token, worker, work, new.work_type, gpus, self.now_ms, self.now_ms)
         self._give_cards(lease, model)
         lease.is_resumed = has_checkpoint(self.leader.tables.items[work_id])

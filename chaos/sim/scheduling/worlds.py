@@ -79,6 +79,7 @@ class Loop:
     """The GPU model that an endless loop's training asks for."""
     play_cpus: int = 0
     """The CPUs that an endless loop's self-play asks for."""
+    match_gpus: float = 1
 
 
 @dataclass(frozen=True, slots=True)
