@@ -202,12 +202,16 @@ def use_one_blas_thread() -> None:
     os.putenv("OPENBLAS_NUM_THREADS", "1")
 
 
-def inherited_environment() -> dict[str, str]:
-    """Return this process's environment without ringraft's settings, for a child that is configured by flags."""
+def inherited_environment(*only: str) -> dict[str, str]:
+    """Return this process's environment without ringraft's settings, for a child that is configured by flags.
+
+    Reading ``only`` a few variables is much quicker than decoding all of them.
+    """
     aliases = {name for name, *_ in (*ALIASES, *SWITCHES)} | {ENV_JOIN_TOKEN}
     return {
         name: value
-        for name, value in os.environ.items()
+        for name in only or os.environ
+        if (value := os.environ.get(name)) is not None
         if name not in aliases and not (name.startswith(ENV_PREFIX) and "__" in name)
     }
 

@@ -44,7 +44,7 @@ def given_amd_gpus() -> tuple[str, ...] | None:
 
 def gpu_variables(ids: Sequence[str] | None) -> dict[str, str]:
     """Return the variables that show a program the GPUs with these ids, or with None all that this process sees."""
-    environment = inherited_environment()
+    environment = inherited_environment(CUDA, HIP, ROCR)
     lists: dict[str, Sequence[str] | None] = {ROCR: _rocr_entries(environment), CUDA: ids}
     if ids is None:
         lists |= {CUDA: _entries(environment, CUDA), HIP: _entries(environment, HIP)}

@@ -150,7 +150,8 @@ def free_swap_bytes() -> int:
 
 def _of_slurm_job(name: str) -> int:
     """A figure of the Slurm job in which this process runs, or 0. Memory is in MiB."""
-    text = inherited_environment().get(f"SLURM_{name}", "")
+    variable = f"SLURM_{name}"
+    text = inherited_environment(variable).get(variable, "")
     return int(text) if text.isdecimal() else 0
 
 
