@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from ringraft.scheduling.capacity import Capacity, demand_of
 from ringraft.scheduling.room import Demand, Length, gpus_of
 from ringraft.scheduling.usage import CPU, GPU, Account
-from ringraft.state.matching import need_of
+from ringraft.state.matching import WHOLE_GPU, need_of
 from ringraft.state.queue.scheduling.policy import is_allowed, is_quarantined, share_of
 from ringraft.state.queue.storage.indexes import SEQ_BITS, priority_at, sort_key
 from ringraft.state.records import ACTIVE, CAMPAIGN_SOURCE, CampaignRecord, Item, QueueKey, ShapeKey, source_of
@@ -104,9 +104,16 @@ class Kinds:
             is_engine = plays_continuously(tables, shape.work_type, shape.variant)
             kind = _kind(shape, source, demand, gpus, is_engine)
             if need_of(demand.requirements).fraction:
-                kind = kind._replace(size=max(kind.size, self.capacity.places(tables, shape).fraction_min))
+                fraction_min = self.capacity.places(tables, shape).fraction_min
+                kind = kind._replace(size=max(kind.size, fraction_min, self._with_unusable_rest(demand)))
             self._known[shape, source] = kind
         return kind
+
+    def _with_unusable_rest(self, demand: Demand) -> float:
+        """Return a fraction with its part of what such items leave of a GPU, unless other sizes can share that GPU."""
+        own = need_of(demand.requirements).fraction
+        others = {need_of(self._tables.requirements_of(shape)).fraction for shape in self._gpu_shapes} - {0, own}
+        return own / WHOLE_GPU if any(own + other <= WHOLE_GPU for other in others) else 1 / (WHOLE_GPU // own)
 
 
 @lru_cache(maxsize=8192)

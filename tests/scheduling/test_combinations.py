@@ -1648,3 +1648,10 @@ def test_a_reason_names_no_job_whose_end_cannot_help():
 def test_a_gang_is_not_told_that_all_workers_are_in_its_way():
     run = played([ONE] * 2, [long_job("alice"), job("bob", members=2)], [replace(ENGINES[0], from_ms=1)], hours=2)
     assert "fewer than 2 of" in why(run)
+
+
+@pytest.mark.parametrize(("fraction", "starts"), [(0.6, 1), (0.4, 2), (0.3, 3)])
+def test_fractions_that_leave_an_unusable_rest_take_only_their_share_of_the_gpus(fraction, starts):
+    jobs = Jobs("alice", 9 * DAY_MS, fraction, from_ms=20 * MINUTE_MS)
+    loop = replace(ENGINES[0], generation_ms=HOUR_MS)
+    assert count_starts(played([ONE, ONE], [jobs], [loop], hours=4), jobs) == starts
