@@ -285,7 +285,7 @@ class Shares:
         for account in siblings:
             debt_ms = (leads_ms[account] - leads_ms[creditor]) * self.weights.get(account, 1)
             beside_large = min(debt_ms // max(PAYBACK_MS, turn_ms, job_ms), 2 * (largest - 1))
-            is_far_ahead = debt_ms >= 2 * max(PATIENCE_MS, turn_ms)
+            is_far_ahead = debt_ms >= max(2 * PATIENCE_MS, turn_ms)
             held[account] = self.held[account] + max(beside_large, int(is_far_ahead))
         return held
 

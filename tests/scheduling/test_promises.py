@@ -201,3 +201,8 @@ def test_a_lead_from_long_jobs_or_from_an_odd_gpu_is_evened_out(seed):
 @pytest.mark.parametrize("seed", [9456, 9484, 20158])
 def test_jobs_for_whole_machines_get_their_share_beside_gangs_and_small_jobs(seed):
     assert Checker(draw(seed, machines_max=6), seed).check() == {}
+
+
+@pytest.mark.long
+def test_engines_that_short_jobs_keep_stopping_get_the_odd_gpu_once_they_are_owed_one_turn():
+    assert Checker(draw(90024, machines_max=2), 90024).check() == {}
