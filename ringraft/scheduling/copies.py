@@ -163,8 +163,9 @@ def _slowness(tables: Tables, item: Item, holder: str, worker: str) -> float:
     kind = size_of(tables, item).kind
     by_games = speeds.slowness(tables, variant, holder, worker)
     if plays_continuously(tables, SELFPLAY, variant) and not speeds.self_play_of(tables, holder, variant):
-        # An engine is timed only after hours, and a trainer's may never run that long. A slow one's item gets overdue.
-        by_games = 1 if speeds.predecessors(tables, item) else by_games
+        # An engine is timed only after hours, and a trainer's may never run that long. A slow one's item gets overdue,
+        # or as the first of its kind counts as hung.
+        by_games = 1
     if item.spec.new.work_type == TRAINING and speeds.has_trained(tables, holder):
         trainings, own_trainings = speeds.timings_of(tables, holder, kind), speeds.timings_of(tables, worker, kind)
         if trainings and own_trainings:

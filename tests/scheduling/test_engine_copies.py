@@ -32,3 +32,11 @@ def test_the_copy_of_a_hung_training_takes_the_slot_of_another_loops_engine():
 
     fleet.done(ops.Tick(), hangs.NEW_KIND_HUNG_MS_MIN)
     assert fleet.ask(engine) == "stop"
+
+
+def test_a_first_training_gets_no_copy_because_only_another_workers_engine_has_been_timed():
+    fleet = Fleet(2)
+    fleet.add_run("a", items=1)
+    assert fleet.finish(fleet.claim_on("w0"), 1, engine={"item": 2}) == "done"
+    assert ".train" in fleet.claim_on("w1")[0]
+    assert ".play" in fleet.claim_on("w0")[0] and not fleet.tables.copies
