@@ -388,7 +388,7 @@ class _Planner:
             passed = list(self._claimer.holds_before(reservation))
             if any(self._ends_wait_before_backfill(hold, queue, self._claimer) for hold in passed):
                 return False
-            waiting = filter(self._claimer.has_time_to_fill, (hold.reservation for hold in passed))
+            waiting = (hold.reservation for hold in passed if hold.reservation.awaits)
             self._plan.backfilled.update((one.first_log_ms, self._claimer.name) for one in waiting)
         self._plan.members, self._plan.gpu_name = members, self._claimer.unreserved_model_for(queue)
         snapshot.start(queue, [self._claimer, *self._plan.members])

@@ -17,7 +17,7 @@ from ringraft.scheduling.room import gpus_of
 from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
-from ringraft.scheduling.workers import NEXT_CLAIM_MS, OPEN_CLAIM_MS, EngineReport, OpenClaim
+from ringraft.scheduling.workers import NEXT_CLAIM_MS, OPEN_CLAIM_MS, EngineReport, OpenClaim, plays_to_end
 from ringraft.state.commands import Claim, Complete, GrantSuccessor, NodeStatus, Op, Renew, SetReservations, SetUsage
 from ringraft.state.model import Applied, Done, Entry, Epoch
 from ringraft.state.payloads import unpacked_map
@@ -191,7 +191,7 @@ class Scheduler:
         memory.contacts.engines[token] = report = EngineReport(name, warm_up_ms, log_ms, started_ms)
         if name not in tables.nodes or not tables.nodes[name].slots:
             memory.contacts.slots[name] = worker_slots
-        snapshot = self._snapshot(tables, log_ms)
+        snapshot = self._snapshot(tables, log_ms, is_item_ending=may_stop and plays_to_end(tables, item))
         if name in memory.contacts.absent and snapshot.fleet[name].used_slots >= worker_slots:
             memory.contacts.absent.remove(name)  # It has no slot to claim for.
         victim = snapshot.kinds.of(item.spec.shape, source_of(item.spec))
@@ -296,7 +296,9 @@ class Scheduler:
             self._epoch, self.memory = tables.epoch, Memory.from_log(tables, log_ms)
             self._hung = [one.queue.copy_of for one in tables.logged_reservations if one.queue.copy_of]
 
-    def _snapshot(self, tables: Tables, log_ms: int, claim: Claim | None = None) -> Snapshot:
+    def _snapshot(
+        self, tables: Tables, log_ms: int, claim: Claim | None = None, *, is_item_ending: bool = False
+    ) -> Snapshot:
         if claim is not None:
             self._note_claim(tables, claim, log_ms)
         memory = self.memory
@@ -305,7 +307,7 @@ class Scheduler:
         copied_ids = (*self._hung, *(work_id for work_id, _ in (claim.copies if claim else ())))
         uncopied = (tables.items.get(work_id) for work_id in copied_ids if work_id not in tables.copies)
         to_copy = [item for item in uncopied if item is not None and item.is_leased]
-        snapshot = Snapshot(tables, memory, self.revoked, log_ms, to_copy)
+        snapshot = Snapshot(tables, memory, self.revoked, log_ms, to_copy, is_item_ending=is_item_ending)
         memory.ledger.note_work(snapshot.shares.weights)
         memory.waiting_since_ms = {key: queue.since_log_ms for key, queue in snapshot.queues.items()}
         memory.queued_since_ms = {key: memory.queued_since_ms.get(key, log_ms) for key in snapshot.queues}

@@ -78,7 +78,14 @@ class Snapshot:
     """A pass tries out its decisions on this view. Nothing that it does here changes the state."""
 
     def __init__(
-        self, tables: Tables, memory: Memory, revoked: RevokedPrograms, log_ms: int, to_copy: Iterable[Item]
+        self,
+        tables: Tables,
+        memory: Memory,
+        revoked: RevokedPrograms,
+        log_ms: int,
+        to_copy: Iterable[Item],
+        *,
+        is_item_ending: bool = False,
     ) -> None:
         self.tables, self.memory, self.log_ms = tables, memory, log_ms
         self.wall_ms = tables.wall_ms + log_ms - tables.log_ms
@@ -91,6 +98,8 @@ class Snapshot:
         shapes = [*(shape for shape, _ in tables.indexes.running), *(key.shape for key in self.queues)]
         self.kinds = Kinds(tables, memory.capacity, shapes)
         self.fleet = Fleet(tables, memory.contacts, revoked, self.kinds, log_ms)
+        self.fleet.is_item_ending = is_item_ending
+        self.fleet.begun_stops = {token for one in memory.reservations if one.is_stopping for token in one.stops}
         for key, queue in self.queues.items():
             queue.kind = self.kinds.of(key.shape, key.source)
         self._leases = self._count_leases()

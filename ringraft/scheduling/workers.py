@@ -140,6 +140,9 @@ class Fleet:
         self.kept: defaultdict[str, dict[str, KeptRoom]] = defaultdict(dict)
         """By worker, and by loop."""
         self.engine_queues: list[Queue] = []
+        self.begun_stops: Collection[int] = ()
+        self.is_item_ending = False
+        """Whether this pass is for an engine that plays its items to the end, and has got there."""
         self.outdated: set[Kind] = set()
         """The engines whose loops now want another size. They end by themselves."""
         self.paused = {source for _, source in tables.indexes.running if is_paused(tables, source)}
@@ -168,15 +171,7 @@ class Fleet:
     def slow_victims_of(self, reservation: Reservation) -> list[Item]:
         """Return those of its stops whose engines hear of that only when their items have their games."""
         victims = self.items_with(reservation.stops, reservation.workers)
-        queued = (item for item in victims if item.spec.campaign is None)
-        engines = (item for item in queued if is_continuous(self.tables, item) and not self.is_exiting(item))
-        return [item for item in engines if not self._asks_early(item)]
-
-    def _asks_early(self, engine: Item) -> bool:
-        assert engine.grant is not None
-        node = self.tables.nodes.get(engine.grant.node_id.lower())
-        is_able = node is not None and (release_of(node.version) or 0) >= FIRST_THAT_ASKS_EARLY
-        return is_able and purpose_of(engine) is Purpose.PLAY and may_restart(engine)
+        return [item for item in victims if plays_to_end(self.tables, item) and not self.is_exiting(item)]
 
 
 class Worker:
@@ -317,12 +312,18 @@ class Worker:
             unheard = EngineReport(self.name, 0, max(fleet.log_ms - age_ms, fleet.contacts.since_log_ms))
             report = fleet.contacts.engines.get(token, unheard)
             is_silent = fleet.log_ms - report.log_ms > max(SILENT_ENGINE_MS, 2 * report.warm_up_ms)
-            length = Length.JOB if is_silent else Length.ENGINE
+            length = Length.JOB if is_silent or self._is_within_item(item, token) else Length.ENGINE
         demand = Demand(spec.new.work_type, item.held_requirements)
         if item.grant.started_log_ms is None and (setup := setup_wait_in(item.waiting)) is not None:
             age_ms = int(1000 * setup.ran_s)
         size = kind.size * (spec.shape.gang_size or 1)
         return Occupant(demand, item.shared_gpu_on(self.name), kind.account, length, age_ms, item, token, size)
+
+    def _is_within_item(self, engine: Item, token: int) -> bool:
+        """An engine that plays its items to the end is a job, until one of them ends and the stops can begin."""
+        if self._fleet.is_item_ending or not plays_to_end(self._tables, engine) or self._fleet.is_exiting(engine):
+            return False
+        return token not in self._fleet.begun_stops
 
     def _copies(self) -> Iterator[Occupant]:
         for work_id in self._tables.indexes.copies.get(self.name, ()):
@@ -398,8 +399,6 @@ class Worker:
             if own is None or own.awaits or any(one.token in own.stops for one in self.running):
                 return False
         for hold in (hold for hold in self.holds_before(own) if not hold.reservation.awaits):
-            if queue.kind.length is Length.ENGINE and queue.key.campaign and self.has_time_to_fill(hold.reservation):
-                continue
             room, _ = self.future(own, apart_from=hold)
             if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand, self.room.gpu_for(demand)):
                 return False
@@ -408,12 +407,6 @@ class Worker:
         if self.blocking_holds(queue, own):
             return False
         return not self.is_kept_from(queue, own)
-
-    def has_time_to_fill(self, reservation: Reservation) -> bool:
-        """Return whether the reserved item waits for another's end, so that engines can play until then."""
-        if reservation.awaits:
-            return True
-        return not reservation.is_stopping and bool(self._fleet.slow_victims_of(reservation))
 
     def _is_being_cleared(self, shared_gpu: int | None) -> bool:
         """What the stops on a shared GPU leave over is known only when all of them are done."""
@@ -558,7 +551,8 @@ class Worker:
             return True
         if self._is_about_to_return(hold) and self.room.would_delay(queue.kind.demand, large.kind.demand):
             return False
-        if queue.kind.length < reservation.awaits or not self.would_delay(queue, large):
+        is_by_hand = queue.kind.length is Length.ENGINE and not queue.key.source  # It would be played to its end.
+        if (queue.kind.length < reservation.awaits and not is_by_hand) or not self.would_delay(queue, large):
             return True
         return large.kind.footprint == 1 and self._only_replaces_engines(queue.kind.demand, large.kind.demand)
 
@@ -679,6 +673,15 @@ class Worker:
         return room.fits(small) and room.load.has_all_gpus_for(
             large.requirements, self.capabilities, COMMAND_VERSION, with_shared=room.shared_gpu_for(small) is None
         )
+
+
+def plays_to_end(tables: Tables, item: Item) -> bool:
+    """Return whether an item's engine can be stopped only when the item has its games."""
+    if item.spec.campaign is not None or item.grant is None or not is_continuous(tables, item):
+        return False
+    node = tables.nodes.get(item.grant.node_id.lower())
+    asks_early = node is not None and (release_of(node.version) or 0) >= FIRST_THAT_ASKS_EARLY
+    return not (asks_early and purpose_of(item) is Purpose.PLAY and may_restart(item))
 
 
 def _add(room: Room, kind: Kind) -> Occupant:

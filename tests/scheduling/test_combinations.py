@@ -281,9 +281,10 @@ def test_the_reason_names_the_engine_that_must_first_reach_its_items_games(jobs,
     monkeypatch.setattr("chaos.sim.scheduling.run.__version__", "0.8.0")
     run = played([TWO], jobs, [rounds, replace(ENGINES[0], from_ms=3)], hours=1, report_ms=DAY_MS)
     snapshot = run.leader.scheduler.view(run.leader.tables, run.leader.tables.log_ms)
-    assert "to its last game first" in why_loop_waits(snapshot, "loop-game")
+    playing = run.history.starts[0].work_id
+    assert playing in why_loop_waits(snapshot, "loop-game")
     for item in map(run.leader.tables.item, run.waiting):
-        assert "to its last game first" in str(standing_of(snapshot, item))
+        assert playing in str(standing_of(snapshot, item))
 
 
 @pytest.mark.parametrize("gpus", [0.5, 1, 2])
@@ -1033,8 +1034,8 @@ def test_a_preempted_job_stops_no_engine_whose_item_would_preempt_it_again():
     leader.do(ops.Renew("w1", (ops.LeaseRef(old.work_id, old.token, has_exited=True),)))
     leader.do(ops.Start(*leader.claim(ops.Claim("w1", None, 1, None, None))[0]))
     leader.now_ms += 5 * MINUTE_MS
-    leader.keep_up()
-    assert leader.why(old.work_id).startswith("play has a higher priority, and would preempt it")
+    leader.do(ops.Add(NewItem("selfplay", b"\x80", "next", class_key="game_2p", requirements=requirements(1))))
+    assert leader.report("play", Engine(20, True, True, True, MINUTE_MS, 4)) == ("next", "")
 
 
 def test_jobs_take_the_gpus_of_a_paused_loop_and_stop_no_other():

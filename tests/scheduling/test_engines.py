@@ -470,3 +470,15 @@ def test_a_cpu_job_keeps_an_engines_place_only_in_its_turn_among_the_cpu_jobs(ha
     fleet.scheduler.run(fleet.tables, fleet.tables.log_ms)
     fleet.done(ops.Complete(*large), 5000)
     assert fleet.tables.items[fleet.claim_on("w")[0]].spec.new.work_type == next_type
+
+
+def test_a_loop_trains_while_a_gang_waits_for_an_item_that_is_played_to_its_end():
+    fleet = Fleet(2)
+    fleet.add_run("a", items=2)
+    fleet.leases = {"w0": fleet.claim_on("w0")}
+    config = fleet.tables.items[fleet.leases["w0"][0]].spec.new.config
+    fleet.done(ops.Add(new_item("hand", work_type="selfplay", class_key="a_2p", config=config), by="bob"))
+    assert fleet.claim_on("w1")[0] == "hand"
+    fleet.done(ops.Add(new_item("gang", work_type="job", gang_size=2, gang_timeout_ms=REPORT_MS), by="carol"))
+    fleet.run(5)
+    assert fleet.holders() == {"training": 1}
