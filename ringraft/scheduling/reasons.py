@@ -469,7 +469,9 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
         cannot_reserve = bool(queue.key.source) and search.on(worker) is None
         for engine in engines if cannot_reserve or _fits_after_stops(search, worker) else ():
             taker = account_beside(queue.kind.account, engine.account)
-            if (queue.kind.account[0] == CPU and engine.account[0] == GPU) or shares.runs_beside_gpus(queue):
+            if shares.runs_beside_gpus(queue):
+                yield "it needs no GPU, and items like it run, so no engine is stopped: wait for those, or add a worker"
+            elif queue.kind.account[0] == CPU and engine.account[0] == GPU:
                 lacks_slot = worker.room.has_resources(queue.kind.demand)
                 advice = "raise worker.slots" if lacks_slot else "ask for fewer CPUs or less memory,"
                 yield f"it needs no GPU, so it waits for room that no engine needs: {advice} or add a worker"
