@@ -118,6 +118,8 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
         places[loop_id] = place._replace(left_log_ms=left_log_ms, until_log_ms=until_log_ms)
         if log_ms < until_log_ms and _is_between_stages(snapshot, loop_id, place.worker):
             snapshot.fleet.kept[place.worker][loop_id] = KeptRoom(place.demand)
+            if loop_id not in uploading:
+                snapshot.fleet.kept_leases[loop_id] = place.submitter
     for loop_id, place in places.items():
         _keep_for_large_play(snapshot, loop_id, place)
         with_gpu = _keep_during_matches(snapshot, loop_id, place, known.get(loop_id, place))
@@ -125,6 +127,7 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
         if tables.paused and _may_be_paused_after(tables, place.demand.work_type):
             for kept in snapshot.fleet.kept.values():
                 kept.pop(loop_id, None)
+            snapshot.fleet.kept_leases.pop(loop_id, None)
     return places
 
 
@@ -228,7 +231,7 @@ def _places_of_leases(tables: Tables) -> tuple[dict[str, LoopPlace], dict[str, L
     for (shape, _, _), work_ids in tables.indexes.loop_leases.items():
         for item in (tables.items[work_id] for work_id in reversed(work_ids)):
             assert item.grant is not None
-            place = LoopPlace(item.grant.node_id.lower(), demand_of(tables, shape))
+            place = LoopPlace(item.grant.node_id.lower(), demand_of(tables, shape), shape.submitter)
             if not item.has_exited:
                 if place.demand.has_gpu or source_of(item.spec) not in running:
                     running[source_of(item.spec)] = place

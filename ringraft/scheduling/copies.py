@@ -22,7 +22,7 @@ from ringraft.state.model import RUNNING
 from ringraft.state.queue.decide.claim import could_claim
 from ringraft.state.queue.decide.claimant import spare_of
 from ringraft.state.queue.decide.copies import COPIES_SINCE, can_start, is_alive, may_copy
-from ringraft.state.queue.scheduling.policy import is_drained, room_for
+from ringraft.state.queue.scheduling.policy import is_drained, leases_left, room_for
 from ringraft.state.records import ACTIVE, CopyRecord, Item
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import is_awaited
@@ -70,11 +70,15 @@ def choose(tables: Tables, claim: Claim, log_ms: int) -> list[Item]:
         if (worker, new.work_type) in tables.worker_faults or not can_start(tables, first.spec.shape, spare):
             continue
         behind += hangs.hung_among(tables, items, log_ms)
+        leases = leases_left(tables, first.spec.submitter) - count_copies(tables, first.spec.submitter) - len(behind)
+        if leases <= 0:
+            continue  # Only a hung item's copy may exceed a quota, because that item might never free its lease.
         if not _has_queue(tables, first) and is_awaited(tables, first, work_types, spare):
-            behind += _behind_among(tables, items, worker, log_ms)
+            late = list(_behind_among(tables, items, worker, log_ms))
             in_setup = [item for item in items if setups.is_in_long_setup(item)]
             if in_setup and setups.is_set_up(tables, worker, new.class_key):
-                behind += in_setup
+                late += in_setup
+            behind += _allowed(tables, late, worker)[:leases]
         if new.work_type == SELFPLAY and not speeds.self_play_of(tables, worker, new.class_key):
             # An item that has not started may need its one copy for a worker that is set up.
             trials += [item for item in items if item.state is RUNNING]
@@ -82,6 +86,12 @@ def choose(tables: Tables, claim: Claim, log_ms: int) -> list[Item]:
     if not chosen and trials and not tables.is_busy(worker) and not could_claim(tables, claim):
         return [] if _has_trial(tables) else _allowed(tables, trials, worker)[:1]
     return chosen
+
+
+def count_copies(tables: Tables, submitter: str) -> int:
+    """Return the submitter's copies that can still win. They count against its quota."""
+    items = (tables.items.get(copy.id) for copy in tables.copies.values() if not copy.is_beaten)
+    return sum(item is not None and item.spec.submitter == submitter for item in items)
 
 
 def _has_trial(tables: Tables) -> bool:

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Container, Iterator, Sequence
 from itertools import islice
 
+from ringraft.scheduling.copies import count_copies
 from ringraft.scheduling.queues import Kind, Queue, count_running, leases_over_quota
 from ringraft.scheduling.room import Length, Occupant
 from ringraft.scheduling.shares import Shares, is_late
@@ -77,7 +78,7 @@ class Quotas:
             earlier = [one for one in self._about_to_start(submitter) if one.priority > queue.priority]
         else:
             earlier = self.earlier_than(queue)
-        return self._free(submitter) - sum(one.members for one in earlier)
+        return self._free(queue) - sum(one.members for one in earlier)
 
     def lacking(self, queue: Queue, *, is_reserved: bool = False) -> int:
         """Return how many leases the queue's first item lacks once the decided stops and short uploads are over."""
@@ -85,7 +86,7 @@ class Quotas:
         if self._quota_of(queue) is None:
             return 0
         earlier = self._about_to_start(submitter) if is_reserved else self.earlier_than(queue)
-        lacking = queue.members + sum(one.members for one in earlier) - self._free(submitter)
+        lacking = queue.members + sum(one.members for one in earlier) - self._free(queue)
         if lacking <= 0:
             return 0
         return max(0, lacking - self._count_stopping(submitter) - self._count_uploads(submitter))
@@ -100,7 +101,7 @@ class Quotas:
         is_play = bool(queue.key.source) and not queue.is_loop_step
         late = [hold for hold in own if is_play and is_late(hold.queue, self._fleet.log_ms)]
         own = [one for one in own if one in late or not one.reservation.awaits or one.queue.priority >= queue.priority]
-        if queue.is_loop_step and self._free(submitter) <= 0:
+        if queue.is_loop_step and self._free(queue) <= 0:
             # It takes an engine's lease, as it would backfill a worker while the other item waits for a job.
             return [other for other, reservation in own if reservation.awaits < Length.JOB]
         earlier = [hold.queue for hold in own]
@@ -157,8 +158,11 @@ class Quotas:
                 if one.length is Length.ENGINE and one.account[1] == submitter and one.token not in stops:
                     yield worker, one
 
-    def _free(self, submitter: str) -> int:
-        return leases_left(self._tables, submitter) - self._taken[submitter]
+    def _free(self, queue: Queue) -> int:
+        """A loop that keeps its place between two stages keeps a lease too."""
+        tables, submitter = self._tables, queue.key.shape.submitter
+        kept = sum(owner == submitter and loop != queue.key.source for loop, owner in self._fleet.kept_leases.items())
+        return leases_left(tables, submitter) - self._taken[submitter] - count_copies(tables, submitter) - kept
 
     def _about_to_start(self, submitter: str) -> list[Queue]:
         return [one for one, held in self._holds if one.key.shape.submitter == submitter and not held.awaits]

@@ -38,6 +38,7 @@ class LoopPlace(NamedTuple):
 
     worker: str
     demand: Demand
+    submitter: str
     left_log_ms: int | None = None
     until_log_ms: int | None = None
     playing: int = 0

@@ -139,6 +139,8 @@ class Fleet:
         """What the claims that are on their way through the log will start."""
         self.kept: defaultdict[str, dict[str, KeptRoom]] = defaultdict(dict)
         """By worker, and by loop."""
+        self.kept_leases: dict[str, str] = {}
+        """The submitter of each loop that keeps a place, and has no lease."""
         self.engine_queues: list[Queue] = []
         self.begun_stops: Collection[int] = ()
         self.is_item_ending = False

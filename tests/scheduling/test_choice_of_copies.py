@@ -255,3 +255,22 @@ def test_other_thresholds_change_what_the_leader_proposes_but_no_digest(monkeypa
         follower.apply(index, entry)
     assert follower.digest() == leader.machine.digest()
     assert eventful_log().entries != leader.entries
+
+
+@pytest.mark.parametrize(("leases", "ran", "is_copied"), [(2, 1.6, True), (1, 1.6, False), (1, 5.1, True)])
+def test_only_the_copy_of_a_hung_item_exceeds_a_quota(leases, ran, is_copied):
+    leader = measured(holder=1, other=1)
+    leader.done(ops.SetShares((("", "leases", leases),)))
+    leader.start("holder")
+    leader.advance(ran)
+    assert bool(leader.start("other")) == is_copied
+
+
+def test_a_copy_takes_a_lease_of_the_quota():
+    leader = measured(holder=1, other=1)
+    leader.done(ops.SetShares((("", "leases", 2),)))
+    leader.start("holder")
+    leader.advance(1.6)
+    assert leader.start("other")
+    leader.done(ops.Add(new_item(work_type="job")))
+    assert not leader.start("third", "job")

@@ -1656,3 +1656,15 @@ def test_fractions_that_leave_an_unusable_rest_take_only_their_share_of_the_gpus
     jobs = Jobs("alice", 9 * DAY_MS, fraction, from_ms=20 * MINUTE_MS)
     loop = replace(ENGINES[0], generation_ms=HOUR_MS)
     assert count_starts(played([ONE, ONE], [jobs], [loop], hours=4), jobs) == starts
+
+
+def test_at_a_quota_no_engine_starts_between_two_stages_of_another_loop():
+    rounds = Loop("rounds", generation_ms=10 * MINUTE_MS, has_end=True, from_ms=HOUR_MS)
+    run = played([Machine(3)] * 2, [], [*ENGINES, rounds], quota("", 3), hours=4, upload_ms=5000)
+    assert not [lease for lease in run.history.starts if lease.is_engine and lease.start_ms > 3 * HOUR_MS / 2]
+
+
+def test_a_cpu_gang_behind_one_like_it_is_not_told_to_ask_for_less():
+    loop, gangs = replace(ENGINES[0], play_cpus=2), job("bob", 0, members=2, cpus=8, count=2)
+    run = played([Machine(4, cpus=16), Machine(2, cpus=8)], [gangs], [loop], hours=1.5)
+    assert has_started(run) and "fewer CPUs" not in why(run)
