@@ -249,7 +249,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
                 continue  # That step only takes the place of its own self-play, so no weight would help.
             until = " for now"
             if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
-                until = f" until the engines are owed a long turn, or are still behind in {_span(wait_ms)}"
+                until = f" for {_span(wait_ms)} more, or until the engines are owed a long turn"
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
     # Who goes first can change with each item that ends.
     in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
@@ -507,6 +507,8 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                     yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
                 else:
                     span = _span(excess_ms / rate)
+                    if shares.is_running(queue):
+                        span += ", or until an item like it ends"
                     yield (
                         f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped: "
                         f"{_name(own)} has had its share, counting any games that were lost for it{_advice(own)}"

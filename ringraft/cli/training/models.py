@@ -298,6 +298,11 @@ def _print_priorities(found: Answer) -> None:
     print_table(("VARIANT", "!WEIGHT#", *(f"{name.upper()}#" for name in names), "!POINTS#"), rows)
     if not rows:
         echo_err(f"no game variant has queued work or a campaign; the default weight is {found['default']}")
+    if len({row["is_overridden"] for row in found["items"]}) > 1:
+        echo_err(
+            f"beside a manual weight, the computed ones are scaled to a mean of {found['default']}; "
+            "ringraft work weights shows the weights in force"
+        )
 
 
 def _curriculum_value(text: str) -> tuple[str, float | None]:

@@ -111,6 +111,9 @@ def test_priorities_show_each_factors_points(node: FakeNode, run: Any) -> None:
     assert run("priorities", "hex8_2p=0.9", "hex8_3p=none")[0] == 0
     assert node.requests[-2][2] == {"curriculum": {"hex8_2p": 0.9, "hex8_3p": None}}
     assert run("priorities", "hex8_2p")[0] == 2
+    assert "work weights" not in run("priorities")[2]
+    response["items"].append(row | {"config": "hex8_4p", "is_overridden": True})
+    assert "work weights" in run("priorities")[2]
 
 
 def test_unmet_requirements_are_spelled_out_except_in_json(node: FakeNode, run: Any) -> None:
