@@ -79,7 +79,7 @@ class Capacity:
             if self._checks_left <= 0:
                 return 0
             self._checks_left -= len(workers) * len(gpu_shapes)
-            counts = sorted(self._displaced_on(tables, name, shape, gpu_shapes) for name in workers)
+            counts = sorted(self.displaced_on(tables, name, shape, gpu_shapes) for name in workers)
             self._displaced[key] = max(
                 counts[: shape.gang_size or 1], default=int(not demand_of(tables, shape).has_gpu)
             )
@@ -90,7 +90,7 @@ class Capacity:
         places = self.places(tables, shape)
         return places.all_gpus / places.items if places.all_gpus and 0 < places.items < math.inf else math.inf
 
-    def _displaced_on(self, tables: Tables, name: str, shape: ShapeKey, gpu_shapes: Collection[ShapeKey]) -> float:
+    def displaced_on(self, tables: Tables, name: str, shape: ShapeKey, gpu_shapes: Collection[ShapeKey]) -> float:
         demand, most = demand_of(tables, shape), 0.0
         suited = [one for one in gpu_shapes if worker_refused_because(tables, one, tables.nodes[name]) is None]
         if demand.has_gpu:

@@ -401,6 +401,8 @@ class RoomSearch:
             return Cost(harm, item.priority, lost_ms=occupant.size * max(1, min(occupant.age_ms, saved_ms)))
         if not is_decided and self.would_be_preempted_by(item):
             return None
+        if occupant.demand.has_gpu and snapshot.kinds.has_place_beside_gpus(self.queue, worker.name):
+            return None
         if is_decided and self.queue.kind.length is Length.ENGINE and not self._shares_its_stops(worker):
             # Stops for other work may since have taken the victim's surplus.
             assert self.reservation is not None

@@ -109,6 +109,12 @@ class Kinds:
             self._known[shape, source] = kind
         return kind
 
+    def has_place_beside_gpus(self, gang: Queue, name: str) -> bool:
+        """Return whether a member of a gang that counts as GPU work would leave no GPU idle on this worker."""
+        if gang.members == 1 or gang.kind.as_cpu_work is None or name not in self._tables.nodes:
+            return False
+        return not self.capacity.displaced_on(self._tables, name, gang.key.shape, self._gpu_shapes)
+
     def _with_unusable_rest(self, demand: Demand) -> float:
         """Return a fraction with its part of what such items leave of a GPU, unless other sizes can share that GPU."""
         own = need_of(demand.requirements).fraction

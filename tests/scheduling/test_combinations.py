@@ -1668,3 +1668,10 @@ def test_a_cpu_gang_behind_one_like_it_is_not_told_to_ask_for_less():
     loop, gangs = replace(ENGINES[0], play_cpus=2), job("bob", 0, members=2, cpus=8, count=2)
     run = played([Machine(4, cpus=16), Machine(2, cpus=8)], [gangs], [loop], hours=1.5)
     assert has_started(run) and "fewer CPUs" not in why(run)
+
+
+@pytest.mark.parametrize("spare", [Machine(0, slots=2), Machine(2, slots=3)], ids=["CPU worker", "spare slot"])
+def test_a_cpu_gang_stops_engines_only_for_the_members_that_have_no_other_place(spare):
+    jobs = [Jobs("alice", 90 * MINUTE_MS, 0, from_ms=1), job("bob", 0, members=2)]
+    run = played([Machine(2, slots=2), Machine(2, slots=2), spare], jobs, ENGINES, hours=2.5, report_ms=3 * MINUTE_MS)
+    assert has_started(run) and len(run.history.stops) == 1
