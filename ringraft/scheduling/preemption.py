@@ -217,9 +217,16 @@ class RoomSearch:
         return any(worker.would_delay(self.queue, one) for one in engines)
 
     def _has_turn_on(self, worker: Worker) -> bool:
-        """An item that may preempt its owner's job has the turn that it would get at that job's end."""
-        if self._has_turn or self._preempts_up_to < 0 or self._snapshot.shares.is_running(self.queue):
-            return self._has_turn
+        """An item that may preempt its owner's job has the turn that it would get at that job's end.
+
+        Room for an owner that is far ahead is no turn, but only what the engines have left over.
+        """
+        shares = self._snapshot.shares
+        if self._has_turn:
+            engines = (one for one in worker.future(self.reservation)[1] if one.length is Length.ENGINE)
+            return all(shares.can_afford(self.queue, engine.account) for engine in engines)
+        if self._preempts_up_to < 0 or shares.is_running(self.queue):
+            return False
         own = (one for one in worker.future(self.reservation)[1] if one.account == self.queue.kind.account)
         return any(one.length is Length.JOB and self.may_stop(worker, one) for one in own)
 

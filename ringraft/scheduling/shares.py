@@ -371,17 +371,24 @@ class Shares:
         lead_ms, payback_ms = self._ledger.lead_over(own, other), max(PATIENCE_MS, self._turn_ms((own, other)))
         if lead_ms > self.lead_allowed_ms(queue, victim, is_reserved=is_reserved, lost=lost):
             # The account may still exchange room that it holds for room that suits this item.
-            is_affordable = lead_ms * self.weights.get(own, 1) <= queue.size * payback_ms
             due_ms = self._turn_ms((own, other)) if queue.is_confined else payback_ms
             is_overdue = waited_ms > due_ms and self.is_passed_over(queue, own)
             is_overdue = is_overdue and (queue.is_restricted or queue.size > 1)
-            if not (is_affordable and self._is_blocked_step(queue, victim)) and not is_overdue:
+            if not (self.can_afford(queue, victim) and self._is_blocked_step(queue, victim)) and not is_overdue:
                 return None
         share = self._share_of_held(other)
         keeps_share = self.held[other] - max(queue.kind.size, self._engine_sizes.get(victim, 0)) >= share - ROUNDING
         if self.would_get_engine_back(victim, len(other) + 1):
             return Harm.UNEVEN if keeps_share else Harm.BELOW_SHARE_AND_UNEVEN
         return Harm.NONE if keeps_share else Harm.BELOW_SHARE
+
+    def can_afford(self, queue: Queue, victim: Account) -> bool:
+        """Return whether the queue's account is ahead of an engine's by less than its item's GPUs for one turn."""
+        if (taker := account_beside(queue.kind.account, victim)) == victim:
+            return True
+        own, other = rivals_of(taker, victim)
+        payback_ms = max(PATIENCE_MS, self._turn_ms((own, other)))
+        return self._ledger.lead_over(own, other) * self.weights.get(own, 1) <= queue.size * payback_ms
 
     def spares_last_engine(self, queue: Queue, victim: Account) -> bool:
         """A loop that cannot use its owner's other places would soon be passed over, and get its last one back."""

@@ -206,3 +206,7 @@ def test_jobs_for_whole_machines_get_their_share_beside_gangs_and_small_jobs(see
 @pytest.mark.long
 def test_engines_that_short_jobs_keep_stopping_get_the_odd_gpu_once_they_are_owed_one_turn():
     assert Checker(draw(90024, machines_max=2), 90024).check() == {}
+
+
+def test_large_jobs_do_not_starve_loops_by_the_room_that_their_engines_leave_over():
+    assert Checker(with_engine_cpus(draw_combined(91005), 91005), 91005).check() == {}
