@@ -219,12 +219,12 @@ class RoomSearch:
     def _has_turn_on(self, worker: Worker) -> bool:
         """An item that may preempt its owner's job has the turn that it would get at that job's end.
 
-        Room for an owner that is far ahead is no turn, but only what the engines have left over.
+        What an engine leaves over is no turn, if that engine has just gone first or the owner is far ahead.
         """
         shares = self._snapshot.shares
         if self._has_turn:
             engines = (one for one in worker.future(self.reservation)[1] if one.length is Length.ENGINE)
-            return all(shares.can_afford(self.queue, engine.account) for engine in engines)
+            return all(one.item is not None and shares.can_afford(self.queue, one.account) for one in engines)
         if self._preempts_up_to < 0 or shares.is_running(self.queue):
             return False
         own = (one for one in worker.future(self.reservation)[1] if one.account == self.queue.kind.account)
