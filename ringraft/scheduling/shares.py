@@ -293,8 +293,8 @@ class Shares:
         """Return whether one more job would exceed its account's share against a rival, by more than that owes it.
 
         Nothing takes a job's place back, so a moment's turn must not decide days. ``free`` is the room at stake:
-        by default enough for either item, with what the rival's loops are about to give up. A loop's step is a single
-        item, so its size does not raise the job's share.
+        by default enough for either item, or for one member of a gang, with what the rival's loops are about to give
+        up. A loop's step is a single item, so its size does not raise the job's share.
         """
         if job.kind.length < Length.JOB or not (job.kind.demand.has_gpu and rival.kind.demand.has_gpu):
             return False
@@ -306,7 +306,8 @@ class Shares:
         mine, theirs = (self.held[one] - self._awaited[one] for one in (own, other))
         theirs -= self._idled[other]
         if free is None:
-            free = max(job.size, 0 if rival.is_loop_step else rival.size - self._ending[other] + self._idled[other])
+            for_rival = 0 if rival.is_loop_step else rival.size - self._ending[other] + self._idled[other]
+            free = max(job.kind.size, for_rival)
         share = (mine + theirs + free) * self.weights[own] / (self.weights[own] + self.weights[other])
         owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
         other_reservations = job.awaiting - 1 if is_reserved else job.awaiting

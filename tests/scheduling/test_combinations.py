@@ -1675,3 +1675,11 @@ def test_a_cpu_gang_stops_engines_only_for_the_members_that_have_no_other_place(
     jobs = [Jobs("alice", 90 * MINUTE_MS, 0, from_ms=1), job("bob", 0, members=2)]
     run = played([Machine(2, slots=2), Machine(2, slots=2), spare], jobs, ENGINES, hours=2.5, report_ms=3 * MINUTE_MS)
     assert has_started(run) and len(run.history.stops) == 1
+
+
+@pytest.mark.parametrize("minute", [5, 25])
+@pytest.mark.parametrize("fields", [{"has_end": True}, {"max_lag": 0}, {"warm_up_ms": 2 * MINUTE_MS}], ids=str)
+def test_a_second_long_gang_does_not_take_a_loops_last_gpus(fields, minute):
+    loop = Loop("game", generation_ms=HOUR_MS, training_ms=10 * MINUTE_MS, **fields)
+    gangs = Jobs("alice", 9 * DAY_MS, members=2, count=2, from_ms=minute * MINUTE_MS)
+    assert count_starts(played([TWO, TWO], [gangs], [loop], hours=2.5, report_ms=4 * MINUTE_MS), gangs) == 2
