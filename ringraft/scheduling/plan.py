@@ -105,7 +105,7 @@ class _Planner:
         snapshot, (queue, reservation) = self._snapshot, hold
         if self._was_made_before_victim_waited(hold):
             return True
-        if queue.members > 1 and not reservation.is_stopping:
+        if queue.is_large_job and not reservation.is_stopping:
             if any(self._would_overdraw_loop(queue, snapshot.fleet[name]) for name in reservation.workers):
                 return True
         if self._fits_claim(queue, reservation) and not self._yields_claimer(hold):
@@ -132,11 +132,11 @@ class _Planner:
             for one in victims
         )
 
-    def _would_overdraw_loop(self, gang: Queue, worker: Worker) -> bool:
-        """A gang can get its turn while a loop wants nothing, or nothing there. That is no turn against the loop."""
+    def _would_overdraw_loop(self, job: Queue, worker: Worker) -> bool:
+        """A job can get its turn while a loop wants nothing, or nothing there. That is no turn against the loop."""
         loops = (one for one in self._snapshot.queues.values() if is_loop(one.key.source) and one.count > 0)
         rivals = filter(worker.suits, islice(loops, QUEUES_MAX))
-        return any(self._snapshot.shares.would_overdraw(gang, one) for one in rivals)
+        return any(self._snapshot.shares.would_overdraw(job, one) for one in rivals)
 
     def _has_got_share(self, job: Queue) -> bool:
         """Return whether a job's owner no longer needs its reservation. A large one's has already cost idle time."""

@@ -163,6 +163,8 @@ class Queue:
     """Whether its submitter's other work gets room that it cannot use. Known for engines, and after a short wait."""
     is_behind_own: bool = False
     """Whether an earlier item of its account waits for the same GPUs. Known after a short wait."""
+    served_from: float = math.inf
+    """For a job: the GPUs with which its account has its share of those that suit it, in jobs that came before it."""
     peers: Sequence[Account] = ()
     """For a confined engine: its submitter's other engines whose places all suit it, so that they can take turns."""
     trained_part: float = 0.0
@@ -195,6 +197,11 @@ class Queue:
     @property
     def is_single_job(self) -> bool:
         return self.members == 1 and self.kind.length is Length.JOB
+
+    @property
+    def is_large_job(self) -> bool:
+        """Whether it is a gang, or a job for several GPUs."""
+        return self.members > 1 or (self.kind.length is Length.JOB and self.kind.demand.has_gpu and self.size > 1)
 
     @property
     def is_loop_step(self) -> bool:

@@ -107,6 +107,12 @@ class Shares:
         """Return whether one of the queue's items runs, or has a reservation."""
         return not queue.key.copy_of and self._running[queue.kind] > 0
 
+    def is_further_job(self, job: Queue) -> bool:
+        """Return whether an item like it runs, or earlier jobs hold its account's share whatever their requirements."""
+        if self._running[job.kind] > job.awaiting * job.members:
+            return True
+        return self.held[job.kind.account] - self._awaited[job.kind.account] >= job.served_from - ROUNDING
+
     def count_playing(self, submitter: str) -> int:
         """Return the leases of its games and matches, which soon end or can be stopped."""
         own = ((kind, count) for kind, count in self._running.items() if kind.account[1] == submitter)
@@ -300,7 +306,7 @@ class Shares:
             return False
         if job.kind.account[:KIND] == rival.kind.account[:KIND] or rival.is_throttled:
             return False
-        if self._running[job.kind] <= job.awaiting * job.members:
+        if not self.is_further_job(job):
             return False
         own, other = rivals_of(job.kind.account, rival.kind.account)
         mine, theirs = (self.held[one] - self._awaited[one] for one in (own, other))
@@ -332,7 +338,7 @@ class Shares:
 
     def is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
-        if self._has_playing_peer(head):
+        if self._has_playing_peer(head) or self.is_further_job(head):
             return False
         holds_others = self.engines[account] or (head.is_confined and self.held[account] > ROUNDING)
         started_log_ms = self._log_ms if holds_others else self._usage[account].started_log_ms

@@ -9,19 +9,24 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 from functools import partial
+from heapq import nsmallest
 from itertools import islice
 from typing import Final
 
+from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import FIRST_PATIENCE_MS, is_late
-from ringraft.scheduling.usage import GPU, SUBMITTER
+from ringraft.scheduling.usage import GPU, KIND, SUBMITTER
 from ringraft.scheduling.workers import Fleet
 from ringraft.state.matching import Need, need_of
-from ringraft.state.records import ShapeKey
+from ringraft.state.queue.storage.indexes import sort_key
+from ringraft.state.records import ShapeKey, source_of
 
 SIBLINGS_MAX: Final = 24
 """The queues among which a pass looks for an earlier item of the same account."""
+PASSING_RUNS_MAX: Final = 2
+"""An item waits for its account's later jobs until it has waited this many times as long as they should take."""
 
 
 def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[ShapeKey]) -> None:
@@ -31,6 +36,7 @@ def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[Sh
         queue.is_restricted = queue.members > 1
         if queue.kind.length is Length.TRAINING and queue.kind.demand.has_gpu:
             queue.trained_part = _trained_part(fleet, queue)
+    _mark_served(fleet, queues)
     marked = [
         one for one in queues if log_ms - one.since_log_ms > FIRST_PATIENCE_MS or one.kind.length is Length.ENGINE
     ]
@@ -63,6 +69,29 @@ def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[Sh
         queue.is_behind_own = not queue.key.source and _is_behind_own(fleet, queue, queues)
         if queue.is_confined and queue.kind.length is Length.ENGINE:
             queue.peers = [one.kind.account for one in islice(marked, SIBLINGS_MAX) if _is_peer(fleet, queue, one)]
+
+
+def _mark_served(fleet: Fleet, queues: Iterable[Queue]) -> None:
+    shares = fleet.shares
+    jobs = (one for one in queues if one.kind.length is Length.JOB and one.kind.demand.has_gpu and one.first_id)
+    for job in nsmallest(SIBLINGS_MAX, (one for one in jobs if not shares.is_running(one)), key=lambda one: one.place):
+        account, places = job.kind.account, fleet.kinds.capacity.places(fleet.tables, job.key.shape)
+        share = places.gpus * shares.part_of(account[:SUBMITTER]) * shares.part_of(account[:KIND])
+        if share:
+            job.served_from = share + (_held_beside(fleet, job, places.workers) if shares.held[account] else 0)
+
+
+def _held_beside(fleet: Fleet, job: Queue, suitable: Collection[str]) -> float:
+    """Return the GPUs of its account's jobs that are of no use to it, and of later jobs that keep passing it."""
+    held, is_overdue = 0.0, fleet.log_ms - job.since_log_ms > PASSING_RUNS_MAX * fleet.shares.expected_item_ms(job)
+    for worker in map(fleet.__getitem__, islice(fleet.tables.indexes.leases, WORKERS_MAX)):
+        for item in (one for one in worker.items if one.spec.shape.submitter == job.key.shape.submitter):
+            kind = fleet.kinds.of(item.spec.shape, source_of(item.spec))
+            if kind.account == job.kind.account:
+                has_passed = is_overdue and sort_key(item) > job.place
+                if has_passed or worker.name not in suitable or worker.has_other_gpus(kind.demand, job.kind.demand):
+                    held += kind.size
+    return held
 
 
 def _is_peer(fleet: Fleet, engine: Queue, other: Queue) -> bool:

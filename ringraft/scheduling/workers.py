@@ -440,20 +440,20 @@ class Worker:
         """Return whether the queue's first item would take the room of a loop's next stage, or of its engines.
 
         An item that has reserved this worker has had its turn, but until its stops begin it can still go elsewhere.
-        A further gang may have reserved while a loop wanted nothing, so it has had no turn against that.
+        A further large job may have reserved while a loop wanted nothing, so it has had no turn against that.
         """
         if own is not None and self.name in own.workers:
             if own.is_stopping:
                 return False
-            if not self._is_further_gang(queue):
+            if not self._is_further_large_job(queue):
                 return self.stage_barred_by(queue) is not None
         if self.would_crowd_engines(queue) or self.stage_barred_by(queue) is not None:
             return True
         return self.name in self._fleet.kept and self.loop_barred_by(queue) is not None
 
-    def _is_further_gang(self, queue: Queue) -> bool:
-        running = self._tables.indexes.running
-        return queue.members > 1 and running.get((queue.key.shape, queue.key.source), 0) > 0
+    def _is_further_large_job(self, queue: Queue) -> bool:
+        running = (self._fleet.kinds.of(*key) for key in self._tables.indexes.running)
+        return queue.is_large_job and any(kind.account == queue.kind.account for kind in running)
 
     def loop_barred_by(self, queue: Queue) -> str | None:
         """Return a loop whose kept room the queue's first item would take. The loops' rooms add up, if they fit."""
