@@ -292,7 +292,7 @@ class StateMachine:
             self._put(kind, tables.by_kind[kind], name, record)
             if kind in MATCHED_KINDS:
                 tables.forget_matches()
-            elif kind == "worker_fault":
+            elif kind in ("worker_fault", "node_limit"):
                 tables.worker_counts.clear()
             elif kind == "distrust":
                 tables.forget_matches()

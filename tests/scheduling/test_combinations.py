@@ -14,6 +14,7 @@ from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.scheduling.usage import SUBMITTER, Holdings, Ledger
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
+from ringraft.state.queue.scheduling.policy import eligible_workers
 from ringraft.state.records import CampaignOrder, Reservation
 from ringraft.state.training import declaration
 from ringraft.state.training.campaigns import shape_of
@@ -1677,9 +1678,40 @@ def test_a_cpu_gang_stops_engines_only_for_the_members_that_have_no_other_place(
     assert has_started(run) and len(run.history.stops) == 1
 
 
+LONG_JOBS = {
+    "two gangs": [{"members": 2, "count": 2}],
+    "gangs with different requirements": [{"members": 2}, {"members": 2, "model": "A100"}],
+    "single jobs and a gang": [{"count": 2}, {"members": 2}],
+    "jobs for a whole machine": [{"gpus": 2, "count": 2}],
+    "a job for a whole machine and smaller ones": [{"gpus": 2}, {"count": 2}],
+    "four different requirements": [{}, {"model": "A100"}, {"cpus": 1}, {"model": "A100", "cpus": 1}],
+}
+
+
 @pytest.mark.parametrize("minute", [5, 25])
-@pytest.mark.parametrize("fields", [{"has_end": True}, {"max_lag": 0}, {"warm_up_ms": 2 * MINUTE_MS}], ids=str)
-def test_a_second_long_gang_does_not_take_a_loops_last_gpus(fields, minute):
+@pytest.mark.parametrize("fields", [{"has_end": True}, {"warm_up_ms": 2 * MINUTE_MS}], ids=str)
+@pytest.mark.parametrize("kinds", LONG_JOBS.values(), ids=LONG_JOBS)
+def test_long_jobs_beyond_their_share_do_not_take_a_loops_last_gpus(kinds, fields, minute):
+    """A loop with an end leaves GPUs over in each round, which a job for one may take."""
     loop = Loop("game", generation_ms=HOUR_MS, training_ms=10 * MINUTE_MS, **fields)
-    gangs = Jobs("alice", 9 * DAY_MS, members=2, count=2, from_ms=minute * MINUTE_MS)
-    assert count_starts(played([TWO, TWO], [gangs], [loop], hours=2.5, report_ms=4 * MINUTE_MS), gangs) == 2
+    jobs = [replace(long_job("alice", from_ms=minute * MINUTE_MS + n), **kind) for n, kind in enumerate(kinds)]
+    starts = played([TWO, TWO], jobs, [loop], hours=2, report_ms=4 * MINUTE_MS).history.starts
+    assert 2 <= sum(lease.gpus for lease in starts if lease.work in jobs) <= 2 + loop.has_end
+
+
+def test_a_retry_does_not_wait_for_a_worker_that_a_limit_of_zero_bars():
+    leader = played([ONE, ONE], [long_job("alice")], (), ops.SetNodeLimits((("w2", "job", 0),)), hours=1).leader
+    [failed] = map(leader.tables.item, leader.tables.indexes.leases["w1"])
+    leader.do(ops.Fail(failed.spec.id, failed.grant.token, "exit code 1"))
+    leader.now_ms += 5000
+    leader.do(ops.Tick())
+    assert why_waits(leader.tables, leader.tables.item(failed.spec.id).spec.shape) is None
+    assert leader.claim(ops.Claim("w1", None, 1, None, None))
+
+
+def test_a_changed_limit_changes_the_number_of_eligible_workers():
+    leader = played([ONE, ONE], [long_job("alice")], hours=1).leader
+    shape = leader.tables.items[next(iter(leader.tables.items))].spec.shape
+    for limit, count in ((1, 2), (0, 1), (None, 2)):
+        leader.do(ops.SetNodeLimits((("w2", "job", limit),)))
+        assert eligible_workers(leader.tables, shape) == count

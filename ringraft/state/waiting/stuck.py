@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from ringraft.state.pools.machines import BOOTING, REQUESTED
 from ringraft.state.queue.scheduling.policy import (
-    able_workers,
-    eligible_workers,
     is_quarantined,
     limit_of,
+    suitable_workers,
     unsatisfiable_because,
 )
 from ringraft.state.records import ShapeKey
@@ -24,9 +23,9 @@ def why_waits(tables: Tables, needs: ShapeKey) -> str | None:
         fault = tables.faults[needs.type_and_variant]
         return f"{needs.work_type}/{needs.variant} is in quarantine until its game is fixed: {fault.error}"
     why = unsatisfiable_because(tables, needs)
-    if why is None and not eligible_workers(tables, needs):
+    if why is None and not any(suitable_workers(tables, needs)):
         why = "every worker that can run them is down or drained"
-    if why is None and all(limit_of(tables, name, needs.work_type) == 0 for name in able_workers(tables, needs)):
+    if why is None and all(limit_of(tables, name, needs.work_type) == 0 for name in suitable_workers(tables, needs)):
         why = f"every worker that can run them has a limit of 0 for {needs.work_type}; see ringraft work limits"
     if why is None or not tables.pools:
         return why

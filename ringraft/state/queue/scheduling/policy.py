@@ -12,6 +12,7 @@ from typing import NamedTuple
 from ringraft.state.matching import GPU_FRACTIONS_SINCE, Load, mismatch, need_of
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
 from ringraft.state.queue.records import (
+    SCHEDULER_SINCE,
     SEQS_PER_ENTRY,
     USUAL_LENGTH,
     ClassKey,
@@ -132,7 +133,15 @@ def _ask_all_workers(tables: QueueTables, shape: ShapeKey) -> str | None:
 
 
 def able_workers(tables: QueueTables, shape: ShapeKey) -> Iterator[str]:
-    """The lower-case ids of the workers that are up, in service and able to run such items, in no fixed order."""
+    """The lower-case ids of the workers that are up, in service and may run such items, in no fixed order."""
+    workers = suitable_workers(tables, shape)
+    if tables.version < SCHEDULER_SINCE or not tables.node_limits:
+        return workers
+    return (name for name in workers if limit_of(tables, name, shape.work_type) != 0)
+
+
+def suitable_workers(tables: QueueTables, shape: ShapeKey) -> Iterator[str]:
+    """``able_workers``, and those that only a limit of 0 bars."""
     for name, node in tables.nodes.items():
         if node.is_worker and node.is_up and not is_drained(tables, name):
             if not suspension_of(tables, name, shape.work_type) and not worker_refused_because(tables, shape, node):
