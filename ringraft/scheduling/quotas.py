@@ -74,11 +74,7 @@ class Quotas:
         submitter = queue.key.shape.submitter
         if self._quota_of(queue) is None:
             return leases_left(self._tables, submitter)
-        if is_reserved:
-            earlier = [one for one in self._about_to_start(submitter) if one.priority > queue.priority]
-        else:
-            earlier = self.earlier_than(queue)
-        return self._free(queue) - sum(one.members for one in earlier)
+        return self._free(queue) - sum(one.members for one in self.earlier_than(queue, is_reserved=is_reserved))
 
     def lacking(self, queue: Queue, *, is_reserved: bool = False) -> int:
         """Return how many leases the queue's first item lacks once the decided stops and short uploads are over."""
@@ -91,12 +87,14 @@ class Quotas:
             return 0
         return max(0, lacking - self._count_stopping(submitter) - self._count_uploads(submitter))
 
-    def earlier_than(self, queue: Queue) -> list[Queue]:
+    def earlier_than(self, queue: Queue, *, is_reserved: bool = False) -> list[Queue]:
         """Return the queue of each item for which leases are kept from this one.
 
         A freed lease would otherwise always go to the work that fits the place where it was freed.
         """
         submitter = queue.key.shape.submitter
+        if is_reserved:
+            return [one for one in self._about_to_start(submitter) if one.priority > queue.priority]
         own = [hold for hold in self._holds if hold.queue.key.shape.submitter == submitter]
         is_play = bool(queue.key.source) and not queue.is_loop_step
         late = [hold for hold in own if is_play and is_late(hold.queue, self._fleet.log_ms)]

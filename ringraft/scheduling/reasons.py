@@ -112,9 +112,10 @@ def _lacks_slot_for_gpu(queue: Queue, worker: Worker) -> bool:
 
 def _lease_holder(snapshot: Snapshot, queue: Queue) -> Queue | None:
     """Return another queue for which the leases are kept that this one would need."""
-    if snapshot.quotas.left(queue) >= queue.members or _holds_of(queue, snapshot.holds):
+    is_reserved = bool(_holds_of(queue, snapshot.holds))
+    if snapshot.quotas.left(queue, is_reserved=is_reserved) >= queue.members:
         return None
-    return next(iter(snapshot.quotas.earlier_than(queue)), None)
+    return next(iter(snapshot.quotas.earlier_than(queue, is_reserved=is_reserved)), None)
 
 
 def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:

@@ -210,3 +210,7 @@ def test_engines_that_short_jobs_keep_stopping_get_the_odd_gpu_once_they_are_owe
 
 def test_large_jobs_do_not_starve_loops_by_the_room_that_their_engines_leave_over():
     assert Checker(with_engine_cpus(draw_combined(91005), 91005), 91005).check() == {}
+
+
+def test_a_reserved_job_whose_lease_is_kept_for_a_training_is_not_said_to_be_next():
+    assert Checker(with_engine_sizes(draw_combined(91022), 91022), 91022).check() == {}
