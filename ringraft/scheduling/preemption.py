@@ -420,6 +420,8 @@ class RoomSearch:
         if is_backfill and self.competes(occupant) and not (is_alike and occupant.size == self.queue.size):
             if self._is_larger_than(occupant) or (backfill_since_ms, worker.name) in snapshot.memory.backfilled:
                 return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
+        if not is_decided and self._has_counted_on(worker, occupant):
+            return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if engine_harm is None:
             return None
         if not is_decided and self.first_run_left_ms(occupant, is_backfill=is_backfill) > 0:
@@ -427,6 +429,12 @@ class RoomSearch:
         if backfill_since_ms is None and self._spares_own_engine(worker, occupant):
             return None
         return self._cost_of_engine(occupant, engine_harm)
+
+    def _has_counted_on(self, worker: Worker, engine: Occupant) -> bool:
+        """An item whose stops begin first passes earlier reservations, and may still need what their stops free."""
+        own = self.reservation
+        earlier = (held for _, held in worker.holds if own and own.is_stopping and held.first_log_ms < own.first_log_ms)
+        return any(engine.token in held.stops for held in earlier)
 
     def _shares_its_stops(self, worker: Worker) -> bool:
         """Return whether later items of the queue get what its stops leave over, and so count as held already."""
