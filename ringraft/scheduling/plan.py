@@ -105,9 +105,8 @@ class _Planner:
         snapshot, (queue, reservation) = self._snapshot, hold
         if self._was_made_before_victim_waited(hold):
             return True
-        if queue.is_large_job and not reservation.is_stopping:
-            if any(self._would_overdraw_loop(queue, snapshot.fleet[name]) for name in reservation.workers):
-                return True
+        if not reservation.is_stopping and self._reserver.would_overdraw_loop(queue, reservation.workers):
+            return True
         if self._fits_claim(queue, reservation) and not self._yields_claimer(hold):
             if not reservation.is_stopping and self._yields_to_gate(queue):
                 return False
@@ -131,12 +130,6 @@ class _Planner:
             snapshot.shares.first([queue, one]) is one and not RoomSearch(snapshot, queue).would_preempt(one)
             for one in victims
         )
-
-    def _would_overdraw_loop(self, job: Queue, worker: Worker) -> bool:
-        """A job can get its turn while a loop wants nothing, or nothing there. That is no turn against the loop."""
-        loops = (one for one in self._snapshot.queues.values() if is_loop(one.key.source) and one.count > 0)
-        rivals = filter(worker.suits, islice(loops, QUEUES_MAX))
-        return any(self._snapshot.shares.would_overdraw(job, one) for one in rivals)
 
     def _has_got_share(self, job: Queue) -> bool:
         """Return whether a job's owner no longer needs its reservation. A large one's has already cost idle time."""
@@ -436,7 +429,7 @@ class _Planner:
         names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
         others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)
         ready = [one for one in others if has_asked_since(one, queue) and one.can_start(queue, reservation)]
-        ready = [one for one in ready if held or not self._would_overdraw_loop(queue, one)]
+        ready = [one for one in ready if held or not self._reserver.would_overdraw_loop(queue, [one.name])]
         return ready[: queue.members - 1] if len(ready) + 1 >= queue.members else None
 
     def finish(self) -> Plan:

@@ -280,7 +280,7 @@ class RoomSearch:
             return Opening(worker, room.without(stops), stops, cost, lacks_lease=lacks_lease)
         # An engine that is only about to start can be stopped in a moment, unless it is safe during its first run.
         starting = (one for one in occupants if one.length is Length.ENGINE and one.item is None)
-        starting = (one for one in starting if is_held or queue.is_loop_step or one.size <= queue.kind.size)
+        starting = (one for one in starting if is_held or not self._spares_first_run(one))
         ending = [one for one in starting if is_held or self.harm_to(one.account) is not None]
         ending += (one for one in occupants if one.length > Length.ENGINE)
         ending = [one for one in ending if one not in costs and self.competes(one)]
@@ -463,18 +463,9 @@ class RoomSearch:
         return Cost(harm, lost_ms=engine.size * self._lost_ms(engine.token, engine.age_ms, engine.account))
 
     def first_run_left_ms(self, engine: Occupant, *, is_backfill: bool = False) -> int:
-        """Return how long an engine that has gone before the item is safe.
-
-        That holds for a larger one, in its loop's only place, and against a further job that would cut into its share.
-        """
+        """Return how long an engine that has gone before the item is safe."""
         queue, snapshot = self.queue, self._snapshot
-        size, playing = queue.kind.size, snapshot.shares.engines[engine.account] * engine.size
-        is_last_place = max(playing / queue.members, size) <= math.ceil(engine.size) + ROUNDING
-        is_further_job = queue.is_single_job and snapshot.shares.is_running(queue)
-        is_needed = is_last_place or (is_further_job and (self.harm_to(engine.account) or 0) >= Harm.BELOW_SHARE)
-        if engine.size <= size and (is_backfill or not is_needed):
-            return 0
-        if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
+        if not self._spares_first_run(engine, is_backfill=is_backfill):
             return 0
         started_ms = self._started_log_ms(engine)
         waited_ms = math.inf if snapshot.shares.is_running(queue) else snapshot.log_ms - queue.since_log_ms
@@ -486,6 +477,17 @@ class RoomSearch:
             return 0
         warm_ups = TURN_WARM_UPS if engine.size > queue.size and self._is_catching_up(engine) else FIRST_RUN_WARM_UPS
         return started_ms + warm_ups * snapshot.shares.warm_up_ms(engine.account) - snapshot.log_ms
+
+    def _spares_first_run(self, engine: Occupant, *, is_backfill: bool = False) -> bool:
+        """A larger engine is spared, one in its loop's only place, and one whose share a further job would cut into."""
+        queue, snapshot = self.queue, self._snapshot
+        if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
+            return False
+        size, playing = queue.kind.size, snapshot.shares.engines[engine.account] * engine.size
+        is_last_place = max(playing / queue.members, size) <= math.ceil(engine.size) + ROUNDING
+        is_further_job = queue.is_single_job and snapshot.shares.is_running(queue)
+        is_needed = is_last_place or (is_further_job and (self.harm_to(engine.account) or 0) >= Harm.BELOW_SHARE)
+        return engine.size > size or (is_needed and not is_backfill)
 
     def _is_catching_up(self, engine: Occupant) -> bool:
         """Return whether its owner's other engines have had more. After a stop, it would soon stop those again."""

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Final
 
 from ringraft.scheduling.preemption import Opening, RoomSearch
-from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
@@ -148,6 +148,14 @@ class Reserver:
         earlier = (one for one in islice(waiting, QUEUES_MAX) if worker.suits(one) and goes_first(one))
         return [one for one in earlier if snapshot.quotas.left(one) > 0 and worker.would_delay(queue, one)]
 
+    def would_overdraw_loop(self, job: Queue, workers: Sequence[str]) -> bool:
+        """A large job can get its turn while a loop wants nothing, or nothing there. That is no turn against it."""
+        snapshot = self._snapshot
+        queues = snapshot.queues.values() if job.is_large_job else ()
+        loops = (one for one in queues if is_loop(one.key.source) and one.count > 0 and not one.lacks_leases)
+        poorer = (one for one in islice(loops, QUEUES_MAX) if snapshot.shares.would_overdraw(job, one))
+        return any(snapshot.fleet[name].suits(one) for one in poorer for name in workers)
+
     def _ready_openings(self, search: RoomSearch) -> list[Opening]:
         """Return the cheapest openings that need no waiting: one for each member, if there are as many."""
         promising = list(filter(search.is_promising, self._snapshot.candidates_for(search.queue, self._asking)))
@@ -243,6 +251,8 @@ class Reserver:
         chosen = self._with_places_beside_gpus(search, self._with_engines_for_jobs(search, chosen))
         chosen = self._spread_over_loops(search, chosen)
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
+        if before is None and self.would_overdraw_loop(queue, workers):
+            return None
         victims = [one for opening in chosen for one in opening.stops]
         if (for_leases := search.lease_stops(victims)) is None:
             if before is None and queue.members > 1 and snapshot.quotas.earlier_than(queue):
