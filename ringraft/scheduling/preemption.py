@@ -204,7 +204,7 @@ class RoomSearch:
         if holds := worker.blocking_holds(self.queue, own):
             return self._behind(worker, holds)
         if own is None:
-            opening = self._opening(worker, None) or (self._opening(worker, 0) if self._has_turn_on(worker) else None)
+            opening = self._opening(worker, None) or self._at_own_turn(worker)
             return None if opening and opening.awaits and self._would_follow_engine(worker) else opening
         # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
         return self._opening(worker, own.first_log_ms) or self._opening(worker, 0)
@@ -216,19 +216,22 @@ class RoomSearch:
         engines = (queue for queue, held in worker.holds if held.awaits and queue.kind.length is Length.ENGINE)
         return any(worker.would_delay(self.queue, one) for one in engines)
 
-    def _has_turn_on(self, worker: Worker) -> bool:
-        """An item that may preempt its owner's job has the turn that it would get at that job's end.
+    def _at_own_turn(self, worker: Worker) -> Opening | None:
+        """An item that takes the place of its owner's preemptible job has the turn that it would get at that one's end.
 
         What an engine leaves over is no turn, if that engine has just gone first or the owner is far ahead.
         """
-        shares = self._snapshot.shares
+        shares, account = self._snapshot.shares, self.queue.kind.account
         if self._has_turn:
             engines = (one for one in worker.future(self.reservation)[1] if one.length is Length.ENGINE)
-            return all(one.item is not None and shares.can_afford(self.queue, one.account) for one in engines)
+            is_fair = all(one.item is not None and shares.can_afford(self.queue, one.account) for one in engines)
+            return self._opening(worker, 0) if is_fair else None
         if self._preempts_up_to < 0 or shares.is_running(self.queue):
-            return False
-        own = (one for one in worker.future(self.reservation)[1] if one.account == self.queue.kind.account)
-        return any(one.length is Length.JOB and self.may_stop(worker, one) for one in own)
+            return None
+        own = (one for one in worker.future(self.reservation)[1] if one.account == account)
+        jobs = {one for one in own if one.length is Length.JOB and self.may_stop(worker, one)}
+        opening = self._opening(worker, 0) if jobs else None
+        return opening if opening and (opening.awaits or not jobs.isdisjoint(opening.stops)) else None
 
     def _behind(self, worker: Worker, holds: Sequence[Hold]) -> Opening | None:
         """Return a place behind earlier holds: for an item that has it already, or that a later job would pass.
@@ -424,7 +427,8 @@ class RoomSearch:
             return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if engine_harm is None:
             return None
-        if not is_decided and self.first_run_left_ms(occupant, is_backfill=is_backfill) > 0:
+        has_passed = is_backfill and self.reservation is not None
+        if not is_decided and self.first_run_left_ms(occupant, is_backfill=has_passed) > 0:
             return None
         if backfill_since_ms is None and self._spares_own_engine(worker, occupant):
             return None
