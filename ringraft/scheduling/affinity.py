@@ -18,7 +18,7 @@ from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
 from ringraft.scheduling.workers import KeptRoom, LargeStage
 from ringraft.state.queue.scheduling.kept import is_well
-from ringraft.state.records import ACTIVE, LoopRecord, QueueKey, ShapeKey, source_of
+from ringraft.state.records import ACTIVE, CampaignOrder, LoopRecord, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import cycle_of_loop, shape_of
 from ringraft.state.training.datasets import key_of
@@ -192,12 +192,15 @@ def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, befor
         if source == loop_id:
             running[shape.work_type] += count
             training = shape if shape.work_type == TRAINING else training
-    training = training if loop.order is None else shape_of(tables, loop.order.train)
+    if loop.order is not None:
+        training = shape_of(tables, loop.order.train)
+    elif training is None:
+        training = shape_of(tables, CampaignOrder(TRAINING, b"", class_key=loop.class_key))
     place = place._replace(playing=running[SELFPLAY], ending_log_ms=None, training=training)
     if before is None or running.total() > place.playing or any(key.source == loop_id for key in snapshot.queues):
         return place
     ending_log_ms = snapshot.log_ms if place.playing < before.playing else before.ending_log_ms
-    if training is None or ending_log_ms is None or snapshot.log_ms - ending_log_ms >= ENDING_MS_MAX:
+    if ending_log_ms is None or snapshot.log_ms - ending_log_ms >= ENDING_MS_MAX:
         return place
     demand, able = demand_of(tables, training), snapshot.memory.capacity.places(tables, training).workers
     if gpus_of(demand.requirements) <= gpus_of(place.demand.requirements) and place.worker in able:

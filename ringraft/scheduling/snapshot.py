@@ -45,7 +45,7 @@ class LoopPlace(NamedTuple):
     ending_log_ms: int | None = None
     """How many items of self-play run, and when one last ended while the loop wanted no more."""
     training: ShapeKey | None = None
-    """That of its next training. A loop with an end has not said, so it is that of its last one."""
+    """That of its next training. A loop with an end has not said, so it is that of its last one, or its game's."""
     with_gpu: tuple[str, Demand, int] | None = None
     """Its last place with a GPU, and when it last ran there."""
     plays_on_cpus: bool = False

@@ -1715,3 +1715,11 @@ def test_a_changed_limit_changes_the_number_of_eligible_workers():
     for limit, count in ((1, 2), (0, 1), (None, 2)):
         leader.do(ops.SetNodeLimits((("w2", "job", limit),)))
         assert eligible_workers(leader.tables, shape) == count
+
+
+@pytest.mark.parametrize("fields", [{"has_end": True}, {"max_lag": 0}], ids=str)
+def test_a_long_job_beyond_its_share_does_not_take_the_room_of_a_loops_first_training(fields):
+    loop = Loop("game", generation_ms=HOUR_MS, training_ms=10 * MINUTE_MS, training_gpus=2, **fields)
+    jobs = [long_job("alice", 2, from_ms=5 * MINUTE_MS), long_job("alice", from_ms=15 * MINUTE_MS)]
+    starts = played([TWO, TWO], jobs, [loop], hours=1).history.starts
+    assert any(lease.work_type == "training" for lease in starts)

@@ -253,7 +253,8 @@ class Run:
     def _start_loop(self, loop: Loop) -> None:
         is_continuous, variant, loop_id = loop.warm_up_ms > 0, f"{loop.name}_2p", f"loop-{loop.name}"
         declared = declaration.encode(declaration.Declaration(is_continuous=is_continuous))
-        self.leader.do(ops.AddGame(loop.name, bytes(32), ("random",), (), declared, is_continuous=is_continuous))
+        stages = (("training", requirements(loop.training_gpus), 10 * DAY_MS, 3),) if loop.has_end else ()
+        self.leader.do(ops.AddGame(loop.name, bytes(32), ("random",), stages, declared, is_continuous=is_continuous))
         self.loops[variant] = loop
         if loop.has_end:
             self.leader.do(ops.Add(_step_of(loop, loop_id)))
