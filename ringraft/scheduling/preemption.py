@@ -7,7 +7,8 @@ is higher by ``preempt_margin``, and loses the time since its checkpoint.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from itertools import islice
 from typing import Final, NamedTuple
@@ -559,7 +560,18 @@ class RoomSearch:
             search._harms[account] = Harm.UNEVEN if shares.would_get_engine_back(account) else Harm.NONE
         for kind in even:
             shares.add(kind, 1)
+        for worker in snapshot.workers_for(self.queue) if left and self.queue.members == 1 else ():
+            if worker is not openings[0].worker:
+                search._preferred.update(self._alike_on(worker, Counter(kind.account for kind in even)))
         return sum(one.size for one in left), search
+
+    def _alike_on(self, worker: Worker, counts: Mapping[Account, int]) -> Iterator[Occupant]:
+        """Yield up to so many engines of each account that may be stopped there."""
+        for account, count in counts.items():
+            engines = (one for one in worker.future(self.reservation)[1] if one.account == account)
+            yield from islice(
+                (one for one in engines if one.length is Length.ENGINE and self.may_stop(worker, one)), count
+            )
 
     def _would_spare_job_by(self, victim: Account) -> bool:
         """Return whether the item will stop one of the account's engines instead of a job, once it may preempt."""
