@@ -130,7 +130,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return about_reservation(snapshot, hold, "it" if is_own else f"{hold.reservation.item}, which goes first")
     workers = snapshot.workers_for(queue)
     able = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).workers
-    if queue.only_worker is not None and len(able) > 1:
+    if queue.only_worker is not None and len(able) > 1 and not _more_urgent(snapshot, queue):
         trainer = _names(snapshot, [queue.only_worker])
         message = f"it is kept for {trainer}, which has the files of its last training"
         if awaited := _awaited_in(snapshot, queue, filter(None, map(RoomSearch(snapshot, queue).on, workers))):
@@ -195,7 +195,9 @@ def _why_kept(
         if worker.holds and worker.fits_now(queue.kind.demand) and not worker.can_start(queue):
             hold = (worker.blocking_holds(queue) or worker.holds)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
-        if worker.blocking_holds(queue) and (_fits_after_stops(search, worker) or len(openings) < queue.members):
+        if worker.blocking_holds(queue) and (
+            _fits_after_stops(search, worker, Length.TRAINING) or len(openings) < queue.members
+        ):
             hold = worker.blocking_holds(queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
     return None
@@ -219,7 +221,7 @@ def _is_rival_for(opening: Opening, earlier: Queue, later: Queue) -> bool:
 def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Iterable[Opening]) -> str:
     """Explain the wait of an item from which no quota or reservation keeps a worker."""
     workers = snapshot.workers_for(queue)
-    if urgent := [other for other in _rival_queues(snapshot, queue) if _outranks_source(other, queue)]:
+    if urgent := _more_urgent(snapshot, queue):
         return _outranked_by(max(urgent, key=lambda other: other.priority).kind.account)
     demand = queue.kind.demand
     roomy = (worker for worker in workers if worker.room.slots > 0 and worker.room.has_resources(demand))
@@ -282,6 +284,10 @@ def _accounts_in_way(worker: Worker, queue: Queue) -> set[Account]:
     return {one.account for one in ending if not (lacks_gpu and worker.has_other_gpus(one.demand, demand))}
 
 
+def _more_urgent(snapshot: Snapshot, queue: Queue) -> list[Queue]:
+    return [other for other in _rival_queues(snapshot, queue) if _outranks_source(other, queue)]
+
+
 def _outranks_source(other: Queue, queue: Queue) -> bool:
     if other.key.source == queue.key.source or (is_loop(queue.key.source) and is_loop(other.key.source)):
         return False
@@ -299,9 +305,9 @@ def _hides_gpus(worker: Worker, queue: Queue) -> bool:
     return any(may_take_rarer_gpu(held, wanted, worker.capabilities, COMMAND_VERSION) for held in gangs)
 
 
-def _fits_after_stops(search: RoomSearch, worker: Worker) -> bool:
-    """Return whether the item would fit without all engines, and without the jobs that it may preempt."""
-    gone = (one for one in worker.running if one.length is Length.ENGINE or search.may_stop(worker, one))
+def _fits_after_stops(search: RoomSearch, worker: Worker, longest: Length = Length.ENGINE) -> bool:
+    """Return whether the item would fit without the jobs that it may preempt, and all work up to this length."""
+    gone = (one for one in worker.running if one.length <= longest or search.may_stop(worker, one))
     return worker.room.without(gone).fits(search.queue.kind.demand)
 
 
