@@ -16,7 +16,7 @@ from ringraft.scheduling.queues import Queue, plays_in_rounds
 from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
-from ringraft.scheduling.workers import KeptRoom, LargeStage
+from ringraft.scheduling.workers import JOB_FACTOR, KeptRoom, LargeStage
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, CampaignOrder, LoopRecord, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
@@ -33,7 +33,6 @@ WAIT_MS_MAX: Final = 1_800_000
 UPLOAD_MS_MAX: Final = 600_000
 """A loop keeps its last place for this long while it uploads a stage's files, and otherwise for ``GAP_MS``."""
 MATCHES_MS_MAX: Final = 600_000
-JOB_FACTOR: Final = 4
 """During matches without GPUs, a GPU is kept at most this long, and from a job for a quarter of that job's length."""
 ENDING_MS_MAX: Final = 600_000
 """The room for a training is kept this long after a self-play item's end. That is a default item's length."""

@@ -37,6 +37,8 @@ SILENT_ENGINE_MS: Final = 600_000
 """An engine that has not reported for this long, and for two of its warm-ups, would not hear of a stop."""
 UPLOAD_WAIT_MS: Final = 30_000
 """At a quota or a limit, a freed place waits this long for the item that has left it to upload its files."""
+JOB_FACTOR: Final = 4
+"""One time is short beside another if it is at most a quarter of it."""
 
 
 class OpenClaim(NamedTuple):
@@ -528,11 +530,21 @@ class Worker:
         return room.without(one for one in occupants if one.account[-1] in loop_ids or one.length < barred)
 
     def would_crowd_engines(self, queue: Queue) -> bool:
-        """Return whether a job without GPUs fits only because larger items have the engines' GPUs for now."""
+        """Return whether a job without GPUs would keep an engine's room beyond the end of the larger items there."""
         if queue.kind.account[0] != CPU or not self._fleet.engine_queues or not self.room.fits(queue.kind.demand):
             return False
         beside = [one for one in (*self.running, *self._started) if one.account[0] == CPU]
-        return self.is_only_for_engines(queue, beside)
+        return self.is_only_for_engines(queue, beside) and not self._may_backfill_slot(queue)
+
+    def _may_backfill_slot(self, job: Queue) -> bool:
+        """It may if it should end long before the items that have the GPUs. Beside jobs, one of its kind always may."""
+        shares = self._fleet.shares
+        holders = [one for one in self.running if one.demand.has_gpu and one.length is not Length.ENGINE]
+        if not holders or any(self.room.fits(one.kind.demand) for one in filter(self.suits, self._fleet.engine_queues)):
+            return False
+        if not shares.is_running(job) and all(one.length is Length.JOB for one in holders):
+            return True
+        return JOB_FACTOR * shares.expected_item_ms(job) <= min(one.age_ms for one in holders)
 
     def is_only_for_engines(self, queue: Queue, beside: Collection[Occupant] = ()) -> bool:
         """Return whether a job without GPUs would not fit here once the waiting engines had all GPUs."""
@@ -564,7 +576,21 @@ class Worker:
         is_by_hand = queue.kind.length is Length.ENGINE and not queue.key.source  # It would be played to its end.
         if (queue.kind.length < reservation.awaits and not is_by_hand) or not self.would_delay(queue, large):
             return True
-        return large.kind.footprint == 1 and self._only_replaces_engines(queue.kind.demand, large.kind.demand)
+        if large.kind.footprint > 1:
+            return False
+        return self._fills_idle_gpu(queue, hold) or self._only_replaces_engines(queue.kind.demand, large.kind.demand)
+
+    def _fills_idle_gpu(self, job: Queue, hold: Hold) -> bool:
+        """A further engine may lack only CPUs or memory. Jobs use its GPU until the older jobs in its way end."""
+        engine, reservation = hold
+        if engine.kind.length is not Length.ENGINE or self._fleet.shares.engines[engine.kind.account] <= 0:
+            return False
+        if not (job.is_single_job and job.kind.demand.has_gpu and self.room.fits(job.kind.demand)):
+            return False
+        waited_ms = self._fleet.log_ms - reservation.first_log_ms
+        passing = (one for one in (*self.running, *self._started) if one.length < Length.JOB or one.age_ms < waited_ms)
+        room = self.room.without(passing)
+        return room.has_resources(engine.kind.demand.only_gpus()) and not room.fits(engine.kind.demand)
 
     def _is_about_to_return(self, hold: Hold) -> bool:
         """Return whether an item waits only for the end of a short backoff, which leaves no time to fill."""

@@ -1723,3 +1723,44 @@ def test_a_long_job_beyond_its_share_does_not_take_the_room_of_a_loops_first_tra
     jobs = [long_job("alice", 2, from_ms=5 * MINUTE_MS), long_job("alice", from_ms=15 * MINUTE_MS)]
     starts = played([TWO, TWO], jobs, [loop], hours=1).history.starts
     assert any(lease.work_type == "training" for lease in starts)
+
+
+@pytest.mark.parametrize("seed", [1, 3, 5])
+def test_a_job_for_two_gpus_takes_the_worker_that_has_an_engine_of_each_loop(seed):
+    loops = [Loop("g", warm_up_ms=2 * MINUTE_MS), Loop("h", warm_up_ms=14 * MINUTE_MS, from_ms=MINUTE_MS)]
+    history = Run(World([TWO] * 3, [job("alice", 2)], loops, 80 * MINUTE_MS, MINUTE_MS), seed).play()
+    assert sorted(stop.engine.work.name for stop in history.stops if stop.at_ms >= HOUR_MS) == ["g", "h"]
+
+
+@pytest.mark.parametrize(("run_ms", "starts"), [(MINUTE_MS, 30), (9 * DAY_MS, 1)])
+def test_cpu_jobs_use_the_slots_that_a_large_job_leaves_unless_they_would_outlast_it(run_ms, starts):
+    on_cpus = Jobs("carol", run_ms, 0, count=30, from_ms=70 * MINUTE_MS)
+    jobs = [long_job("alice", 0, from_ms=1), job("bob", 4), on_cpus]
+    run = played([Machine(4, slots=4, cpus=16), Machine(0, slots=1)], jobs, ENGINES, hours=1.5, report_ms=MINUTE_MS)
+    assert count_starts(run, on_cpus) == starts
+
+
+def test_a_job_is_told_of_the_reservation_whose_worker_a_loops_items_backfill():
+    jobs = [long_job("alice", model="A100"), long_job("alice", model="H100"), job("bob", 4, from_ms=1), job("carol")]
+    run = played([FOUR, H100], jobs, [Loop("game", from_ms=MINUTE_MS)], hours=1.5)
+    assert "w1 is reserved for" in why(run)
+
+
+def test_a_training_that_a_campaign_outranks_is_not_said_to_wait_for_its_trainer():
+    loop = Loop("game", warm_up_ms=MINUTE_MS, generation_ms=HOUR_MS)
+    limit, later = ops.SetNodeLimits((("*", "training", 0),)), [(2 * HOUR_MS, campaign(70))]
+    run = played([TWO, TWO], [], [loop], limit, hours=2.5, later_commands=later)
+    run.leader.do(ops.SetNodeLimits((("*", "training", None),)))
+    view = run.leader.scheduler.view(run.leader.tables, run.now_ms)
+    [training] = (queue for queue in view.queues.values() if queue.is_loop_step)
+    training.only_worker = "w1"
+    assert "higher priority" in why_loop_waits(view, "loop-game")
+
+
+def test_no_gpu_idles_for_a_further_engine_that_waits_for_the_cpus_of_long_jobs():
+    loop = replace(ENGINES[0], play_cpus=4)
+    short = Jobs("alice", 5 * MINUTE_MS, cpus=1, count=20, from_ms=HOUR_MS)
+    long_jobs = [long_job("alice", cpus=1, model=model, from_ms=1) for model in ("A100", "H100")]
+    jobs = [*long_jobs, long_job("bob", 0, cpus=4, from_ms=30 * MINUTE_MS), short]
+    run = played([Machine(2, cpus=8), Machine(2, "H100", cpus=8)], jobs, [loop], hours=3, report_ms=2 * MINUTE_MS)
+    assert count_starts(run, short) == 20
