@@ -17,7 +17,7 @@ from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import FIRST_PATIENCE_MS, is_late
-from ringraft.scheduling.usage import GPU, KIND, SUBMITTER
+from ringraft.scheduling.usage import GPU, KIND, SUBMITTER, Account
 from ringraft.scheduling.workers import Fleet
 from ringraft.state.matching import Need, need_of
 from ringraft.state.queue.storage.indexes import sort_key
@@ -25,6 +25,8 @@ from ringraft.state.records import ShapeKey, source_of
 
 SIBLINGS_MAX: Final = 24
 """The queues among which a pass looks for an earlier item of the same account."""
+SCANS_MAX: Final = 3
+"""A pass reads the leases for this many of those queues."""
 PASSING_RUNS_MAX: Final = 2
 """An item waits for its account's later jobs until it has waited this many times as long as they should take."""
 
@@ -72,18 +74,27 @@ def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[Sh
 
 
 def _mark_served(fleet: Fleet, queues: Iterable[Queue]) -> None:
-    shares = fleet.shares
+    """Set ``served_from``. Only an item that is overdue, or cannot use all GPUs of its account, needs the leases."""
+    tables, shares, scans = fleet.tables, fleet.shares, 0
+    places_of = partial(fleet.kinds.capacity.places, tables)
     jobs = (one for one in queues if one.kind.length is Length.JOB and one.kind.demand.has_gpu and one.first_id)
-    for job in nsmallest(SIBLINGS_MAX, (one for one in jobs if not shares.is_running(one)), key=lambda one: one.place):
-        account, places = job.kind.account, fleet.kinds.capacity.places(fleet.tables, job.key.shape)
+    first = nsmallest(SIBLINGS_MAX, (one for one in jobs if not shares.is_running(one)), key=lambda one: one.place)
+    running: defaultdict[Account, set[tuple[Collection[str], float]]] = defaultdict(set)
+    for shape, source in tables.indexes.running if first else ():
+        running[fleet.kinds.of(shape, source).account].add((places_of(shape).workers, places_of(shape).gpus))
+    for job in first:
+        account, places = job.kind.account, places_of(job.key.shape)
         share = places.gpus * shares.part_of(account[:SUBMITTER]) * shares.part_of(account[:KIND])
-        if share:
-            job.served_from = share + (_held_beside(fleet, job, places.workers) if shares.held[account] else 0)
+        is_overdue = fleet.log_ms - job.since_log_ms > PASSING_RUNS_MAX * shares.expected_item_ms(job)
+        if share and not is_overdue and running[account] <= {(places.workers, places.gpus)}:
+            job.served_from = share
+        elif share and (scans := scans + 1) <= SCANS_MAX:
+            job.served_from = share + _held_beside(fleet, job, set(places.workers), is_overdue=is_overdue)
 
 
-def _held_beside(fleet: Fleet, job: Queue, suitable: Collection[str]) -> float:
+def _held_beside(fleet: Fleet, job: Queue, suitable: Collection[str], *, is_overdue: bool) -> float:
     """Return the GPUs of its account's jobs that are of no use to it, and of later jobs that keep passing it."""
-    held, is_overdue = 0.0, fleet.log_ms - job.since_log_ms > PASSING_RUNS_MAX * fleet.shares.expected_item_ms(job)
+    held = 0.0
     for worker in map(fleet.__getitem__, islice(fleet.tables.indexes.leases, WORKERS_MAX)):
         for item in (one for one in worker.items if one.spec.shape.submitter == job.key.shape.submitter):
             kind = fleet.kinds.of(item.spec.shape, source_of(item.spec))
