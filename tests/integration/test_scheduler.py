@@ -219,7 +219,7 @@ def test_an_urgent_jobs_time_limit_does_not_begin_while_the_preempted_job_saves(
     if options:
         machine(go, "w2", 1)
     job(go, "urgent", "--gpus", "1", "--priority", "100", *options)
-    eventually(lambda: "to save and to" in why(go, "urgent"))
+    eventually(lambda: "it waits for slow to exit" in why(go, "urgent"))
     assert go.item("urgent")["state"] == "PENDING"
     end(go, "slow")
     runs(go, "urgent")
