@@ -10,7 +10,7 @@ from itertools import chain, islice
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Kind, Queue, is_loop
-from ringraft.scheduling.reserving import QUEUES_MAX, is_silent
+from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
 from ringraft.scheduling.room import Length, Occupant, Room
 from ringraft.scheduling.shares import Shares, account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
@@ -158,6 +158,11 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         best = sorted(ready, key=lambda one: one.lacks_lease)[: queue.members]
         gets_leases = search.lease_stops([stop for one in best for stop in one.stops]) is not None
     if has_room and (gets_leases or not lacks_quota):
+        cheapest = sorted(ready, key=lambda one: one.cost)[: queue.members]
+        if busy := [one for one in with_places_beside_gpus(snapshot, search, cheapest) if one.awaits]:
+            names, awaited = _names(snapshot, (one.worker.name for one in busy)), _awaited_in(snapshot, queue, busy)
+            message = f"it stops engines only for the members that have no other place, so it waits for room on {names}"
+            return f"{message}{f' beside {listed(awaited)}' if awaited else ''}: wait, or start another worker"
         names = _names(snapshot, (one.worker.name for one in ready))
         taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
         if taker is queue and work_id in ("", queue.first_id):

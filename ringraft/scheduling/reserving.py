@@ -180,19 +180,6 @@ class Reserver:
         openings = [one for one in self._ready_openings(sparing) if one.cost.priority < 0]
         return openings if len(openings) == len(chosen) else chosen
 
-    def _with_places_beside_gpus(self, search: RoomSearch, chosen: Sequence[Opening]) -> Sequence[Opening]:
-        """A gang without GPUs stops engines only for the members that have no other place to wait for."""
-        snapshot, gang = self._snapshot, search.queue
-        has_begun = search.reservation is not None and search.reservation.is_stopping
-        if gang.members == 1 or gang.kind.as_cpu_work is None or has_begun:
-            return chosen
-        stopping = [one for one in chosen if any(stop.demand.has_gpu for stop in one.stops)]
-        unused = (worker for worker in snapshot.candidates_for(gang) if all(one.worker is not worker for one in chosen))
-        beside = (worker for worker in unused if snapshot.kinds.has_place_beside_gpus(gang, worker.name))
-        others = list(islice(filter(None, map(search.on, beside)), len(stopping)))
-        spared = stopping[len(stopping) - len(others) :]
-        return [*(one for one in chosen if one not in spared), *others]
-
     def _spread_over_loops(self, search: RoomSearch, chosen: Sequence[Opening]) -> Sequence[Opening]:
         """Each stop has been priced alone. If too many are of one loop, that would stop another's engines in turn."""
         if sum(len(one.stops) for one in chosen) < 2 or any(
@@ -248,7 +235,7 @@ class Reserver:
         log_ms, chosen = snapshot.log_ms, _first_openings(openings, queue.members)
         if len(chosen) < queue.members or len(snapshot.holds) >= RESERVATIONS_MAX:
             return None
-        chosen = self._with_places_beside_gpus(search, self._with_engines_for_jobs(search, chosen))
+        chosen = with_places_beside_gpus(snapshot, search, self._with_engines_for_jobs(search, chosen))
         chosen = self._spread_over_loops(search, chosen)
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
         if before is None and self.would_overdraw_loop(queue, workers):
@@ -284,6 +271,20 @@ class Reserver:
             return after
         is_timed = before.free_log_ms is not None and workers == before.workers
         return after._replace(free_log_ms=before.free_log_ms if is_timed else log_ms)
+
+
+def with_places_beside_gpus(snapshot: Snapshot, search: RoomSearch, chosen: Sequence[Opening]) -> Sequence[Opening]:
+    """A gang without GPUs stops engines only for the members that have no other place to wait for."""
+    gang = search.queue
+    has_begun = search.reservation is not None and search.reservation.is_stopping
+    if gang.members == 1 or gang.kind.as_cpu_work is None or has_begun:
+        return chosen
+    stopping = [one for one in chosen if any(stop.demand.has_gpu for stop in one.stops)]
+    unused = (worker for worker in snapshot.candidates_for(gang) if all(one.worker is not worker for one in chosen))
+    beside = (worker for worker in unused if snapshot.kinds.has_place_beside_gpus(gang, worker.name))
+    others = list(islice(filter(None, map(search.on, beside)), len(stopping)))
+    spared = stopping[len(stopping) - len(others) :]
+    return [*(one for one in chosen if one not in spared), *others]
 
 
 def _by_cost(opening: Opening) -> tuple[object, ...]:
