@@ -24,7 +24,7 @@ from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.claim import could_claim, is_valid
 from ringraft.state.queue.decide.claimant import has_gang_to_collect
 from ringraft.state.queue.decide.reservations import PREEMPTED
-from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, source_of
+from ringraft.state.records import SCHEDULER_SINCE, Item, QueueKey, Reservation, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.engine_stops import warm_up_in
@@ -202,13 +202,23 @@ class Scheduler:
         self._adopt(snapshot, plan(snapshot, reporting=name))
         if not may_stop or _waits_for_slower_stops(snapshot, item):
             return None
-        if (reservation := self._begin_stop(token)) is None:
+        if (reservation := self._begin_stop(token) or self._delayed_by_next_item(snapshot, item)) is None:
             return None
         taker, taker_name = snapshot.queues[reservation.queue], reservation.item
         account = account_beside(taker.kind.account, victim.account)
         memory.contacts.engines[token] = report._replace(stops_for=taker_name, charged=(account, victim))
         memory.ledger.note_stop(account, victim.account, victim.size * warm_up_ms)
         return taker_name
+
+    def _delayed_by_next_item(self, snapshot: Snapshot, engine: Item) -> Reservation | None:
+        """To go on with another item that is played to its end is a start, which a waiting reservation can bar."""
+        assert engine.grant is not None
+        queue = snapshot.queues.get(QueueKey(engine.spec.shape, source_of(engine.spec)))
+        if queue is None or queue.key.source or not snapshot.fleet.is_item_ending:
+            return None
+        holds = snapshot.fleet[engine.grant.node_id.lower()].blocking_holds(queue)
+        barring = {hold.reservation.first_log_ms for hold in holds if hold.queue is not queue}
+        return next((one for one in self.memory.reservations if one.first_log_ms in barring), None)
 
     def _follow_successor(self, old: int, new: int) -> None:
         """An engine goes on under a new token. If the other stops for an item have begun, its own stays decided."""

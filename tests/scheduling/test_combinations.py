@@ -1,6 +1,7 @@
 """Quotas, limits, CPUs and preemption together with reservations and engines, on virtual time."""
 
 from dataclasses import replace
+from functools import partial
 
 import msgpack
 import pytest
@@ -1757,6 +1758,12 @@ def test_a_training_that_a_campaign_outranks_is_not_said_to_wait_for_its_trainer
     assert "higher priority" in why_loop_waits(view, "loop-game")
 
 
+def test_a_cpu_gang_is_told_of_the_job_on_the_worker_without_gpus_that_it_waits_for():
+    jobs = [long_job("bob", 0, from_ms=1), job("alice", 0, members=2)]
+    run = played([Machine(2, slots=2), Machine(2, slots=2), Machine(0, slots=1)], jobs, ENGINES, hours=1.5)
+    assert f"on w3 beside {run.history.starts[-1].work_id}:" in why(run)
+
+
 def test_no_gpu_idles_for_a_further_engine_that_waits_for_the_cpus_of_long_jobs():
     loop = replace(ENGINES[0], play_cpus=4)
     short = Jobs("alice", 5 * MINUTE_MS, cpus=1, count=20, from_ms=HOUR_MS)
@@ -1764,3 +1771,20 @@ def test_no_gpu_idles_for_a_further_engine_that_waits_for_the_cpus_of_long_jobs(
     jobs = [*long_jobs, long_job("bob", 0, cpus=4, from_ms=30 * MINUTE_MS), short]
     run = played([Machine(2, cpus=8), Machine(2, "H100", cpus=8)], jobs, [loop], hours=3, report_ms=2 * MINUTE_MS)
     assert count_starts(run, short) == 20
+
+
+@pytest.mark.parametrize(("gpus", "action"), [(3, "stop"), (2, "stop"), (1, "next")])
+def test_an_engine_begins_no_further_item_by_hand_that_would_delay_a_reserved_job(gpus, action):
+    leader = played([Machine(3)], [], hours=0.1).leader
+    declared = declaration.encode(declaration.Declaration(is_continuous=True))
+    leader.do(ops.AddGame("game", bytes(32), ("random",), (), declared, is_continuous=True))
+    leader.do(ops.AddGame("other", bytes(32), ("random",), (), declaration.encode(declaration.Declaration())))
+    play = partial(NewItem, "selfplay", b"\x80", requirements=requirements(1))
+    for work_id, variant in (("play", "game_2p"), ("short", "other_2p")):
+        leader.do(ops.Add(play(work_id, class_key=variant), by="bob"))
+        leader.do(ops.Start(*leader.claim(ops.Claim("w1", None, 1, None, None))[0]))
+    leader.now_ms += MINUTE_MS
+    leader.do(ops.Add(play("next", class_key="game_2p"), by="bob"))
+    leader.do(ops.Add(NewItem("job", b"\x80", "large", requirements=requirements(gpus)), by="alice"))
+    leader.claim(ops.Claim("w1", None, 1, None, None))
+    assert leader.report("play", Engine(20, True, True, True, MINUTE_MS, 4))[0] == action
