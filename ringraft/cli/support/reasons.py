@@ -13,7 +13,7 @@ from ringraft.cli.support.output import echo_err
 MISMATCHES = {
     "work_type": "without an executor for this work type",
     "game": "without this game",
-    "allow_code": "without worker.allow_code",
+    "allow_code": "without worker.allow_code or with other worker.work_types",
     "release": "of a release that is too old for this game",
     "outlier": "whose match results are set aside",
     "secret": "without a required secret",

@@ -238,6 +238,8 @@ def test_exit_code_of_why_says_whether_the_item_is_blocked(
     ("reason", "code", "lines"),
     [
         ("Unsatisfiable", "gpu", ["w1 cannot run it: a worker without a suitable GPU (gpu)"]),
+        ("Unsatisfiable", "allow_code",
+         ["w1 cannot run it: a worker without worker.allow_code or with other worker.work_types (allow_code)"]),
         ("WorkersBusy", "busy",
          ["w1 cannot run it: the worker's resources are in use (busy)", "1 similar item ahead of it in the queue"]),
         ("Unsatisfiable", "new_code", ["w1 cannot run it: new_code"]),
