@@ -338,7 +338,7 @@ class Shares:
 
     def is_passed_over(self, head: Queue, account: Account) -> bool:
         """Return whether the account has long spent its share on other work than this item."""
-        if self._has_playing_peer(head) or self.is_further_job(head):
+        if self._has_playing_peer(head) or (self.is_further_job(head) and not head.key.copy_of):
             return False
         holds_others = self.engines[account] or (head.is_confined and self.held[account] > ROUNDING)
         started_log_ms = self._log_ms if holds_others else self._usage[account].started_log_ms
