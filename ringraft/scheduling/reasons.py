@@ -122,6 +122,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     """Explain why an item of the queue has no worker yet. Without ``work_id`` it is the first."""
     if _is_about_to_preempt(snapshot, queue, work_id):
         return ABOUT_TO_PREEMPT
+    if _could_soon_preempt(snapshot, queue, work_id) and (earlier := _as_urgent_before(snapshot, queue)):
+        name = earlier.first_name(snapshot.tables)
+        return f"nothing is preempted for it while {name} goes first: wait, or start another worker"
     if work_id and _is_about_to_preempt(snapshot, queue, ""):
         return f"{queue.first_name(snapshot.tables)} goes first, and {ABOUT_TO_PREEMPT}"
     if holds := _holds_of(queue, snapshot.holds):
@@ -187,7 +190,7 @@ def _why_kept(
     for worker in snapshot.workers_for(queue):
         if worker.would_crowd_engines(queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
-        if (stage := worker.stage_barred_by(queue)) is not None:
+        if (stage := worker.stage_barred_by(queue)) is not None and not _needs_safe_engines(search, worker):
             message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type}"
             return f"{message} of {stage.loop_id}, so it waits for its turn on other GPUs: wait, or add a worker"
         if (loop_id := worker.loop_barred_by(queue)) is not None:
@@ -316,8 +319,23 @@ def _fits_after_stops(search: RoomSearch, worker: Worker, longest: Length = Leng
     return worker.room.without(gone).fits(search.queue.kind.demand)
 
 
+def _needs_safe_engines(search: RoomSearch, worker: Worker) -> bool:
+    """Return whether the item has no room there without engines that it may not stop."""
+    gone = (one for one in worker.running if one.length is not Length.ENGINE or search.may_stop(worker, one))
+    return not worker.room.without(gone).fits(search.queue.kind.demand)
+
+
 def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:
     """Return whether a new item lacks only the wait before a preemption."""
+    return _could_soon_preempt(snapshot, queue, work_id) and _as_urgent_before(snapshot, queue) is None
+
+
+def _as_urgent_before(snapshot: Snapshot, queue: Queue) -> Queue | None:
+    earlier = _earlier_queues(snapshot, queue)
+    return next((other for other in earlier if other.priority >= queue.priority and not other.key.source), None)
+
+
+def _could_soon_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:
     if not snapshot.tables.limits.preempt_margin or queue.served:
         return False
     item = snapshot.tables.items.get(queue.first_id)
@@ -325,8 +343,6 @@ def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool
         return False
     waited_ms = snapshot.log_ms - queue.since_log_ms if item is None else snapshot.wall_ms - item.spec.created_wall_ms
     if waited_ms >= PREEMPT_AFTER_MS:
-        return False
-    if any(other.priority >= queue.priority and not other.key.source for other in _earlier_queues(snapshot, queue)):
         return False
     reservation = next((hold.reservation for hold in _holds_of(queue, snapshot.holds)), None)
     search = RoomSearch(snapshot, queue, reservation, has_waited=True)

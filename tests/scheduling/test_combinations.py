@@ -1788,3 +1788,18 @@ def test_an_engine_begins_no_further_item_by_hand_that_would_delay_a_reserved_jo
     leader.do(ops.Add(NewItem("job", b"\x80", "large", requirements=requirements(gpus)), by="alice"))
     leader.claim(ops.Claim("w1", None, 1, None, None))
     assert leader.report("play", Engine(20, True, True, True, MINUTE_MS, 4))[0] == action
+
+
+def test_a_job_at_its_share_is_not_told_of_a_loops_last_room():
+    loops = [ENGINES[0], replace(ENGINES[0], name="large", play_gpus=2)]
+    jobs = [replace(long_job("alice", model="A100", from_ms=1), count=3), job("alice", priority=50)]
+    run = played([FOUR, Machine(2, "H100")], jobs, loops, hours=1.2, report_ms=2 * MINUTE_MS)
+    assert "work shares" in why(run)
+
+
+def test_a_new_urgent_job_is_told_of_the_more_urgent_one_that_goes_first():
+    low = [long_job("alice", priority=20), long_job("alice", 0, cpus=12, priority=20, has_checkpoints=True)]
+    run = played(
+        [Machine(2, cpus=16)], [*low, job("bob", 2), job("bob", cpus=8, priority=90)], hours=1.001, preempt_margin=20
+    )
+    assert f"while {next(iter(run.waiting))} goes first" in why(run)
