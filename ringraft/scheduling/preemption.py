@@ -118,11 +118,14 @@ class RoomSearch:
 
     def _preemptor_in(self, worker: Worker, room: Room) -> Queue | None:
         """Return a queue that would at once take this room from the job. So the job neither starts nor reserves."""
-        demand = self.queue.kind.demand
+        demand, earlier = self.queue.kind.demand, worker.holds_before(self.reservation)
+        reserved_behind = [hold.queue for hold in worker.holds if not hold.reservation.awaits and hold not in earlier]
         for urgent in self._preemptors:
             cleared = room if room.fits(urgent.kind.demand) else self._room_by_stops(urgent, worker)
             if cleared and worker.suits(urgent) and cleared.would_delay(demand, urgent.kind.demand):
-                if not worker.is_kept_from(urgent) and self._has_other_members(urgent, worker):
+                if urgent in reserved_behind:
+                    return urgent
+                if urgent.count > 0 and not worker.is_kept_from(urgent) and self._has_other_members(urgent, worker):
                     return urgent
         return None
 
@@ -142,7 +145,7 @@ class RoomSearch:
         snapshot, own = self._snapshot, self.queue
         if not snapshot.tables.limits.preempt_margin or (self.reservation and self.reservation.is_stopping):
             return []
-        higher = (one for one in snapshot.queues.values() if one.count > 0 and one.priority > own.priority)
+        higher = (one for one in snapshot.queues.values() if one.count + one.served > 0 and one.priority > own.priority)
         searches = (RoomSearch(snapshot, one, has_waited=True) for one in higher)
         return [one.queue for one in searches if one.would_preempt(own) and one.lease_stops(()) is not None]
 
@@ -277,7 +280,7 @@ class RoomSearch:
             submitter = queue.key.shape.submitter if self.lacking_leases else None
             own = {one: cost for one, cost in costs.items() if one.account[1] == submitter}
             stops = _cheapest(room, demand, own if own and room.without(own).fits(demand) else costs)
-            if not has_begun and worker.would_miss_room(demand, stops):
+            if not has_begun and (worker.would_miss_room(demand, stops) or worker.would_crowd_engines(queue, stops)):
                 return None
             lacks_lease = self.lacking_leases > 0 and own.keys().isdisjoint(stops)
             cost = self._with_barred(worker, _total(stops, costs))

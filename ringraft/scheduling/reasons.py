@@ -381,10 +381,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
             return f"{message}: wait, or start another worker; items with fewer games shorten such waits"
         if reservation.is_stopping:
             return f"{message}: the stops have begun, and it waits for {names} to stop at the next report or renewal"
-        if urgent := next((one for one in _rival_queues(snapshot, queue) if one.outranks_own(queue)), None):
-            message += f", unless the more urgent {urgent.first_name(snapshot.tables)} gets room there first"
-        elif (passed := _earlier_rival(snapshot, hold)) is not None:
-            message += f", unless {passed.reservation.item}, which reserved earlier, gets room there first"
+        if rival_name := _who_can_pass(snapshot, hold):
+            message += f", unless {rival_name} gets room there first"
         return f"{message}: it takes the place of {names} at the next report or renewal"
     for name in reservation.workers if reservation.awaits else ():
         for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):
@@ -410,6 +408,9 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         if (rival := _rival_that_passes(snapshot, hold)) is not None:
             comparison = _compare(snapshot, *rivals_of(queue.kind.account, rival.kind.account))
             return f"{message} for the end of {names}, but work that is below its share can go first: {comparison}"
+        if rival_name := _who_can_pass(snapshot, hold):
+            names += f", but {rival_name} can get that room first"
+            return f"{message} for the end of {names}: wait, cancel those, or start another worker"
         return f"{message} for the end of {names}: cancel that, or start another worker"
     if snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
@@ -419,13 +420,19 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
 
 
-def _earlier_rival(snapshot: Snapshot, hold: Hold) -> Hold | None:
-    """Return a reservation that this one has passed, and that can still take its room until its stops begin."""
-    for worker in map(snapshot.fleet.__getitem__, hold.reservation.workers):
-        for earlier in worker.holds_before(hold.reservation):
-            if earlier.reservation.awaits and worker.would_delay(earlier.queue, hold.queue):
-                return earlier
-    return None
+def _who_can_pass(snapshot: Snapshot, hold: Hold) -> str:
+    """Name the work that can take a reservation's room until its stops begin; empty if there is none."""
+    queue, reservation = hold
+    workers = [snapshot.fleet[name] for name in reservation.workers]
+    for rival in _rival_queues(snapshot, queue):
+        is_urgent = rival.outranks_own(queue) or RoomSearch(snapshot, rival, has_waited=True).would_preempt(queue)
+        if is_urgent and any(worker.suits(rival) and worker.would_delay(rival, queue) for worker in workers):
+            return f"the more urgent {rival.first_name(snapshot.tables)}"
+    for worker in workers:
+        for earlier, held in worker.holds_before(reservation):
+            if held.awaits and worker.would_delay(earlier, queue):
+                return f"{held.item}, which reserved earlier,"
+    return ""
 
 
 def _rival_that_passes(snapshot: Snapshot, hold: Hold) -> Queue | None:

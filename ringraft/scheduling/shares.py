@@ -302,7 +302,7 @@ class Shares:
         by default enough for either item, or for one member of a gang, with what the rival's loops are about to give
         up. A loop's step is a single item, so its size does not raise the job's share.
         """
-        if job.kind.length < Length.JOB or not (job.kind.demand.has_gpu and rival.kind.demand.has_gpu):
+        if job.kind.length < Length.JOB or job.kind.account[0] != GPU or not rival.kind.demand.has_gpu:
             return False
         if job.kind.account[:KIND] == rival.kind.account[:KIND] or rival.is_throttled:
             return False

@@ -529,9 +529,12 @@ class Worker:
         occupants = (*self.running, *self._started)
         return room.without(one for one in occupants if one.account[-1] in loop_ids or one.length < barred)
 
-    def would_crowd_engines(self, queue: Queue) -> bool:
+    def would_crowd_engines(self, queue: Queue, stops: Collection[Occupant] = ()) -> bool:
         """Return whether a job without GPUs would keep an engine's room beyond the end of the larger items there."""
-        if queue.kind.account[0] != CPU or not self._fleet.engine_queues or not self.room.fits(queue.kind.demand):
+        if queue.kind.account[0] != CPU or not self._fleet.engine_queues:
+            return False
+        preempted = (one for one in stops if one.demand.has_gpu and one.length is Length.JOB)
+        if not self.room.without(preempted).fits(queue.kind.demand):
             return False
         beside = [one for one in (*self.running, *self._started) if one.account[0] == CPU]
         return self.is_only_for_engines(queue, beside) and not self._may_backfill_slot(queue)
