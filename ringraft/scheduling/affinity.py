@@ -11,6 +11,9 @@ from typing import Final
 
 from ringraft.scheduling import setups
 from ringraft.scheduling.capacity import demand_of
+from ringraft.scheduling.kept import (
+    room_for_loops,
+)
 from ringraft.scheduling.preemption import RoomSearch
 from ringraft.scheduling.queues import Queue, plays_in_rounds
 from ringraft.scheduling.room import Length, gpus_of
@@ -206,7 +209,7 @@ def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, befor
         return place._replace(ending_log_ms=ending_log_ms)  # The loop's last place is enough.
     barred = Length.TRAINING if place.playing else Length.ENGINE
     for name in (trainer_for(tables, loop.key, training), place.worker):
-        if demand.has_gpu and name in able and snapshot.fleet[name].room_for_loops(barred, loop_id).fits(demand):
+        if demand.has_gpu and name in able and room_for_loops(snapshot.fleet[name], barred, loop_id).fits(demand):
             if snapshot.fleet.kept[place.worker].get(loop_id) == KeptRoom(place.demand):
                 del snapshot.fleet.kept[place.worker][loop_id]
             snapshot.fleet.kept[name][loop_id] = KeptRoom(demand, barred)

@@ -21,8 +21,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
+from ringraft.scheduling.backfill import has_passed
 from ringraft.scheduling.capacity import WORKERS_MAX
-from ringraft.scheduling.preemption import RoomSearch
+from ringraft.scheduling.preemption import RoomSearch, has_free_room
 from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, Reserver, has_asked_since
 from ringraft.scheduling.room import Length
@@ -175,7 +176,7 @@ class _Planner:
         if not reservation.awaits or self._claimer is None or self._claimer.name not in reservation.workers:
             return False
         urgent = (one for one in self._snapshot.queues.values() if one.outranks_own(own) and one.count > 0)
-        least = 1 if self._claimer.has_passed(own) else 2
+        least = 1 if has_passed(self._claimer, own) else 2
         passing = (one for one in urgent if one in self._plan.starts or (one.count >= least and self._fits_claim(one)))
         return any(self._claimer.would_delay(one, own) for one in passing)
 
@@ -315,7 +316,7 @@ class _Planner:
                 if self._snapshot.shares.gets_only_free_room(queue, later):
                     continue
                 is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
-                if not (is_own or queue.key.source) and worker.has_passed(queue):
+                if not (is_own or queue.key.source) and has_passed(worker, queue):
                     continue  # Its owner has given the turn to that job.
                 is_own = is_own and not (later.key.source or queue.key.source)
                 has_turn = is_own and not self._snapshot.shares.is_running(queue)
@@ -428,7 +429,7 @@ class _Planner:
             return None
         names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
         others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)
-        ready = [one for one in others if has_asked_since(one, queue) and one.can_start(queue, reservation)]
+        ready = [one for one in others if has_asked_since(one, queue) and has_free_room(one, queue, reservation)]
         ready = [one for one in ready if held or not self._reserver.would_overdraw_loop(queue, [one.name])]
         return ready[: queue.members - 1] if len(ready) + 1 >= queue.members else None
 

@@ -13,6 +13,13 @@ from functools import cached_property, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
+from ringraft.scheduling.backfill import blocking_holds, fits_beside_holds, would_miss_room
+from ringraft.scheduling.kept import (
+    count_barred_stages,
+    has_model_of_stage,
+    is_kept_from,
+    would_crowd_engines,
+)
 from ringraft.scheduling.queues import Queue, leases_over_quota
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
 from ringraft.scheduling.shares import ROUNDING, TURN_WARM_UPS, Harm, rivals_of
@@ -60,6 +67,11 @@ class Opening(NamedTuple):
     """Whether it waits for earlier holds."""
     ending: Sequence[Occupant] = ()
     """The work whose end it counts on."""
+
+
+def has_free_room(worker: Worker, queue: Queue, own: Reservation | None = None) -> bool:
+    """Return whether the queue's first item fits now, in room that is neither reserved nor kept for other work."""
+    return fits_beside_holds(worker, queue, own) and not is_kept_from(worker, queue, own)
 
 
 class RoomSearch:
@@ -125,7 +137,7 @@ class RoomSearch:
             if cleared and worker.suits(urgent) and cleared.would_delay(demand, urgent.kind.demand):
                 if urgent in reserved_behind:
                     return urgent
-                if urgent.count > 0 and not worker.is_kept_from(urgent) and self._has_other_members(urgent, worker):
+                if urgent.count > 0 and not is_kept_from(worker, urgent) and self._has_other_members(urgent, worker):
                     return urgent
         return None
 
@@ -151,7 +163,7 @@ class RoomSearch:
 
     def can_start(self, worker: Worker) -> bool:
         """Return whether the item could start there now, if it had its leases."""
-        if not worker.can_start(self.queue, self.reservation):
+        if not has_free_room(worker, self.queue, self.reservation):
             return False
         return not self._preemptors or self._preemptor_in(worker, worker.room_after_uploads()) is None
 
@@ -167,7 +179,8 @@ class RoomSearch:
             return False
         if not worker.holds:
             return True
-        return (young_ms > 0 or worker.unpromised_gpus() + ROUNDING >= needed) and not worker.blocking_holds(self.queue)
+        may_have_gpus = young_ms > 0 or worker.unpromised_gpus() + ROUNDING >= needed
+        return may_have_gpus and not blocking_holds(worker, self.queue)
 
     def least_cost(self, worker: Worker) -> Cost:
         """Return what the stops for a new reservation there would cost if it lacked only GPUs. That is quick."""
@@ -194,7 +207,7 @@ class RoomSearch:
     def _with_barred(self, worker: Worker, cost: Cost) -> Cost:
         if cost.harm == Harm.DECIDED or self.queue.kind.length < Length.JOB or not self._snapshot.fleet.large_stages:
             return cost
-        return cost._replace(barred=cost.barred + worker.count_barred_stages(self.queue.kind.demand))
+        return cost._replace(barred=cost.barred + count_barred_stages(worker, self.queue.kind.demand))
 
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
@@ -203,9 +216,9 @@ class RoomSearch:
 
     def _find_opening(self, worker: Worker) -> Opening | None:
         own = self.reservation if self.reservation and worker.name in self.reservation.workers else None
-        if worker.is_kept_from(self.queue, own):
+        if is_kept_from(worker, self.queue, own):
             return None
-        if holds := worker.blocking_holds(self.queue, own):
+        if holds := blocking_holds(worker, self.queue, own):
             return self._behind(worker, holds)
         if own is None:
             opening = self._opening(worker, None) or self._at_own_turn(worker)
@@ -280,7 +293,7 @@ class RoomSearch:
             submitter = queue.key.shape.submitter if self.lacking_leases else None
             own = {one: cost for one, cost in costs.items() if one.account[1] == submitter}
             stops = _cheapest(room, demand, own if own and room.without(own).fits(demand) else costs)
-            if not has_begun and (worker.would_miss_room(demand, stops) or worker.would_crowd_engines(queue, stops)):
+            if not has_begun and (would_miss_room(worker, demand, stops) or would_crowd_engines(worker, queue, stops)):
                 return None
             lacks_lease = self.lacking_leases > 0 and own.keys().isdisjoint(stops)
             cost = self._with_barred(worker, _total(stops, costs))
@@ -330,7 +343,7 @@ class RoomSearch:
         is_fraction = need_of(demand.requirements).fraction > 0
         with_jobs = {one.shared_gpu for one in occupants if one.length is Length.JOB} - {None}
         for one in costs if is_fraction or self._snapshot.fleet.large_stages else ():
-            barred = (is_fraction and one.shared_gpu not in with_jobs) + worker.has_model_of_stage(one, demand)
+            barred = (is_fraction and one.shared_gpu not in with_jobs) + has_model_of_stage(worker, one, demand)
             costs[one] = costs[one]._replace(barred=barred)
 
     # -- leases of a quota -------------------------------------------------------------------------------------

@@ -6,7 +6,11 @@ from collections import Counter
 from collections.abc import Collection, Container, Iterator, Sequence
 from itertools import islice
 
+from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.copies import count_copies
+from ringraft.scheduling.kept import (
+    room_for_loops,
+)
 from ringraft.scheduling.queues import Kind, Queue, count_running, leases_over_quota
 from ringraft.scheduling.room import Length, Occupant
 from ringraft.scheduling.shares import Shares, is_late
@@ -128,12 +132,12 @@ class Quotas:
             return False
         if queue not in self._beside_jobs:
             names = self._fleet.kinds.capacity.places(self._tables, queue.key.shape).workers
-            rooms = ((one, one.room_for_loops(Length.TRAINING)) for one in map(self._fleet.__getitem__, names))
+            rooms = ((one, room_for_loops(one, Length.TRAINING)) for one in map(self._fleet.__getitem__, names))
             self._beside_jobs[queue] = [worker for worker, room in rooms if room.fits(queue.kind.demand)]
         own = next((hold.reservation for hold in self._holds if hold.queue is queue), None)
 
         def is_open(worker: Worker) -> bool:
-            others = (held for other, held in worker.blocking_holds(queue, own) if other is not queue)
+            others = (held for other, held in blocking_holds(worker, queue, own) if other is not queue)
             return all(held.awaits < Length.TRAINING for held in others)
 
         return len(list(islice(filter(is_open, self._beside_jobs[queue]), queue.members))) < queue.members
@@ -142,7 +146,7 @@ class Quotas:
         if job not in self._fitting:
             names = self._fleet.kinds.capacity.places(self._tables, job.key.shape).workers if job.members == 1 else ()
             workers = (one for one in map(self._fleet.__getitem__, names) if one.suits(job) and not one.holds)
-            self._fitting[job] = any(one.room_for_loops(Length.SHORT).fits(job.kind.demand) for one in workers)
+            self._fitting[job] = any(room_for_loops(one, Length.SHORT).fits(job.kind.demand) for one in workers)
         return self._fitting[job]
 
     def count_engines(self, submitter: str) -> int:

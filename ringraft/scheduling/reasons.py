@@ -8,7 +8,14 @@ from functools import partial
 from itertools import chain, islice
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
-from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
+from ringraft.scheduling.backfill import blocking_holds
+from ringraft.scheduling.kept import (
+    is_only_for_engines,
+    loop_barred_by,
+    stage_barred_by,
+    would_crowd_engines,
+)
+from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room
 from ringraft.scheduling.queues import Kind, Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
 from ringraft.scheduling.room import Length, Occupant, Room
@@ -155,7 +162,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     slow = {one: hold for one in workers for hold in one.holds if _slow_victims(snapshot, hold)}
     # Who gets what another item's stops leave over is decided only after them.
     slow |= {one.worker: hold for one in ready for hold in one.worker.holds if hold.reservation.stops and not one.stops}
-    ready = [one for one in ready if one.worker not in slow or one.worker.can_start(queue)]
+    ready = [one for one in ready if one.worker not in slow or has_free_room(one.worker, queue)]
     has_room, gets_leases = len(ready) >= queue.members, queue.may_take_leases
     if has_room and (gets_leases or queue.members == 1):
         best = sorted(ready, key=lambda one: one.lacks_lease)[: queue.members]
@@ -188,25 +195,25 @@ def _why_kept(
     """Explain for what a worker's room is kept; None if none is."""
     queue = search.queue
     for worker in snapshot.workers_for(queue):
-        if worker.would_crowd_engines(queue):
+        if would_crowd_engines(worker, queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
-        if (stage := worker.stage_barred_by(queue)) is not None and not _needs_safe_engines(search, worker):
+        if (stage := stage_barred_by(worker, queue)) is not None and not _needs_safe_engines(search, worker):
             message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type}"
             return f"{message} of {stage.loop_id}, so it waits for its turn on other GPUs: wait, or add a worker"
-        if (loop_id := worker.loop_barred_by(queue)) is not None:
+        if (loop_id := loop_barred_by(worker, queue)) is not None:
             name = _names(snapshot, [worker.name])
             return f"{name} keeps its room for the next stage of {loop_id}: wait, or pause that loop"
         if (urgent := search.preemptor_for(worker)) is not None:
             return _preempted_by(urgent.first_name(snapshot.tables))
         if worker in slow:
             return about_reservation(snapshot, slow[worker], f"{slow[worker].reservation.item}, whose turn it is")
-        if worker.holds and worker.fits_now(queue.kind.demand) and not worker.can_start(queue):
-            hold = (worker.blocking_holds(queue) or worker.holds)[0]
+        if worker.holds and worker.fits_now(queue.kind.demand) and not has_free_room(worker, queue):
+            hold = (blocking_holds(worker, queue) or worker.holds)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
-        if worker.blocking_holds(queue) and (
+        if blocking_holds(worker, queue) and (
             _fits_after_stops(search, worker, Length.TRAINING) or len(openings) < queue.members
         ):
-            hold = worker.blocking_holds(queue)[0]
+            hold = blocking_holds(worker, queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
     return None
 
@@ -385,7 +392,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
             message += f", unless {rival_name} gets room there first"
         return f"{message}: it takes the place of {names} at the next report or renewal"
     for name in reservation.workers if reservation.awaits else ():
-        for earlier in snapshot.fleet[name].blocking_holds(queue, reservation):
+        for earlier in blocking_holds(snapshot.fleet[name], queue, reservation):
             return f"{message}, but first {about_reservation(snapshot, earlier, earlier.reservation.item)}"
     if queue.is_returning and reservation.awaits <= Length.SHORT:
         return f"{message}: it starts again when it has saved, or after its backoff"
@@ -581,7 +588,7 @@ def _accounts_of(queue: Queue, other: Queue) -> tuple[Account, Account] | None:
 
 
 def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
-    if not worker.suits(other) or worker.is_only_for_engines(queue) or worker.is_only_for_engines(other):
+    if not worker.suits(other) or is_only_for_engines(worker, queue) or is_only_for_engines(worker, other):
         return False
     return worker.room.slots <= 0 or not worker.has_other_gpus(queue.kind.demand, other.kind.demand)
 

@@ -9,6 +9,7 @@ from itertools import groupby, islice
 from typing import Final
 
 from ringraft.scheduling import affinity, claims, copies, upgrade
+from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.plan import Plan, plan
 from ringraft.scheduling.queues import Queue
@@ -216,7 +217,7 @@ class Scheduler:
         queue = snapshot.queues.get(QueueKey(engine.spec.shape, source_of(engine.spec)))
         if queue is None or queue.key.source or not snapshot.fleet.is_item_ending:
             return None
-        holds = snapshot.fleet[engine.grant.node_id.lower()].blocking_holds(queue)
+        holds = blocking_holds(snapshot.fleet[engine.grant.node_id.lower()], queue)
         barring = {hold.reservation.first_log_ms for hold in holds if hold.queue is not queue}
         return next((one for one in self.memory.reservations if one.first_log_ms in barring), None)
 

@@ -14,14 +14,12 @@ from ringraft.scheduling.queues import Kind, Kinds, Queue, is_paused
 from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
 from ringraft.scheduling.shares import ROUNDING, Shares
-from ringraft.scheduling.usage import CPU, GPU, HOUR_MS, Account
+from ringraft.scheduling.usage import CPU, GPU, Account
 from ringraft.state.commands import Claim
 from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION, Purpose
-from ringraft.state.queue.decide.reservations import PREEMPTED, is_preemptible
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
-from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import shuns_worker
@@ -180,8 +178,8 @@ class Fleet:
 
 class Worker:
     def __init__(self, fleet: Fleet, name: str) -> None:
-        self._fleet, self._tables, self.name = fleet, fleet.tables, name
-        self._node = node = fleet.tables.nodes.get(name)
+        self.fleet, self._tables, self.name = fleet, fleet.tables, name
+        self.node = node = fleet.tables.nodes.get(name)
         self.holds = fleet.holds[name]
         self._started: list[Occupant] = []
         self._future: tuple[object, tuple[Room, list[Occupant]]] | None = None
@@ -214,11 +212,11 @@ class Worker:
 
     @property
     def is_between_claims(self) -> bool:
-        granted_log_ms = self._fleet.contacts.granted_log_ms.get(self.name)
-        return granted_log_ms is not None and self._fleet.log_ms - granted_log_ms < NEXT_CLAIM_MS
+        granted_log_ms = self.fleet.contacts.granted_log_ms.get(self.name)
+        return granted_log_ms is not None and self.fleet.log_ms - granted_log_ms < NEXT_CLAIM_MS
 
     def _is_in_service(self) -> bool:
-        contacts, node = self._fleet.contacts, self._node
+        contacts, node = self.fleet.contacts, self.node
         is_there = self.name in contacts.unlisted or (node is not None and node.is_worker and node.is_up)
         claims = self.name not in contacts.absent and self.name not in contacts.closed
         return is_there and claims and not is_drained(self._tables, self.name)
@@ -227,7 +225,7 @@ class Worker:
         tables, key, work_type = self._tables, queue.key, queue.key.shape.work_type
         if self._work_types is not None and work_type not in self._work_types:
             return False
-        if work_type in self._fleet.limited_types and limit_of(tables, self.name, work_type) == 0:
+        if work_type in self.fleet.limited_types and limit_of(tables, self.name, work_type) == 0:
             return False
         if key.campaign and shuns_worker(tables, tables.campaigns[key.campaign], self.name):
             return False
@@ -249,17 +247,17 @@ class Worker:
     @cached_property
     def room(self) -> Room:
         """What no lease holds."""
-        tables, name, starting = self._tables, self.name, self._fleet.starting.get(self.name, ())
+        tables, name, starting = self._tables, self.name, self.fleet.starting.get(self.name, ())
         limits = {
             work_type: limit - tables.indexes.held_types.get((name, work_type), 0)
-            for work_type in self._fleet.limited_types
+            for work_type in self.fleet.limited_types
             if (limit := limit_of(tables, name, work_type)) is not None
         }
-        slots = (self._node and self._node.slots) or self._fleet.contacts.slots.get(name) or max(1, self.used_slots)
+        slots = (self.node and self.node.slots) or self.fleet.contacts.slots.get(name) or max(1, self.used_slots)
         free_slots = slots - self.used_slots
         if self.open_claim is not None:
             claimed_slots = self.open_claim.claim.max_items + len(starting)
-            if claimed_slots > free_slots and self._node is not None and self._node.slots:
+            if claimed_slots > free_slots and self.node is not None and self.node.slots:
                 # A claim can overtake the report of an exit. Such a slot must not be given out without its GPU.
                 claimed_slots -= sum(one.demand.has_gpu or self.is_exiting(one) for one in self.running)
             free_slots = max(free_slots, claimed_slots)
@@ -273,7 +271,7 @@ class Worker:
 
     def revoked_in_way_of(self, demand: Demand, stops: Collection[int] = ()) -> list[str]:
         """Return the items whose programs have lost their leases here, if they still have the room for this one."""
-        if not (programs := self._fleet.revoked.get(self.name)):
+        if not (programs := self.fleet.revoked.get(self.name)):
             return []
         room = self.room.without(one for one in self.running if one.token in stops)
         for program in programs.values():
@@ -291,7 +289,7 @@ class Worker:
     def young_gpus(self, young_ms: int) -> float:
         """Return the GPUs of the other work that is younger than this."""
         others = (item for item in self.items if item.spec.new.work_type != SELFPLAY)
-        young = (item for item in others if item.grant and speeds.ran_ms(item.grant, self._fleet.log_ms) < young_ms)
+        young = (item for item in others if item.grant and speeds.ran_ms(item.grant, self.fleet.log_ms) < young_ms)
         return sum(gpus_of(item.spec.new.requirements) for item in young)
 
     def unpromised_gpus(self) -> float:
@@ -307,9 +305,14 @@ class Worker:
     def running(self) -> list[Occupant]:
         return [*map(self._occupant, self.items), *self._copies()]
 
+    @property
+    def occupants(self) -> list[Occupant]:
+        """What runs, and what this pass and the proposed claims start."""
+        return [*self.running, *self._started]
+
     def _occupant(self, item: Item) -> Occupant:
         assert item.grant is not None
-        spec, token, fleet = item.spec, item.grant.token, self._fleet
+        spec, token, fleet = item.spec, item.grant.token, self.fleet
         kind, age_ms = fleet.kinds.of(spec.shape, source_of(spec)), speeds.ran_ms(item.grant, fleet.log_ms)
         length = max(kind.length, Length.SHORT)
         if is_continuous(self._tables, item) and kind not in fleet.outdated and not setups.is_in_long_setup(item):
@@ -325,19 +328,19 @@ class Worker:
 
     def _is_within_item(self, engine: Item, token: int) -> bool:
         """An engine that plays its items to the end is a job, until one of them ends and the stops can begin."""
-        if self._fleet.is_item_ending or not plays_to_end(self._tables, engine) or self._fleet.is_exiting(engine):
+        if self.fleet.is_item_ending or not plays_to_end(self._tables, engine) or self.fleet.is_exiting(engine):
             return False
-        return token not in self._fleet.begun_stops
+        return token not in self.fleet.begun_stops
 
     def _copies(self) -> Iterator[Occupant]:
         for work_id in self._tables.indexes.copies.get(self.name, ()):
             copy = self._tables.copies[work_id]
-            demand, age_ms = Demand(copy.work_type, copy.requirements), speeds.ran_ms(copy.grant, self._fleet.log_ms)
+            demand, age_ms = Demand(copy.work_type, copy.requirements), speeds.ran_ms(copy.grant, self.fleet.log_ms)
             account = (GPU if demand.has_gpu else CPU,)
             yield Occupant(demand, next(iter(copy.shared_gpus), None), account, Length.SHORT, age_ms)
 
     def is_exiting(self, occupant: Occupant) -> bool:
-        return occupant.length is Length.ENGINE and occupant.item is not None and self._fleet.is_exiting(occupant.item)
+        return occupant.length is Length.ENGINE and occupant.item is not None and self.fleet.is_exiting(occupant.item)
 
     def future(self, own: Reservation | None = None, apart_from: Hold | None = None) -> tuple[Room, list[Occupant]]:
         """Return its room and its occupants once the earlier holds have made their stops, and have started."""
@@ -369,13 +372,13 @@ class Worker:
 
     def about_to_report(self) -> list[Item]:
         """Return the items whose programs have just exited. Any may have, if it claims for a slot that seems in use."""
-        slots, heard = 0 if self._node is None else self._node.slots, self.open_claim
+        slots, heard = 0 if self.node is None else self.node.slots, self.open_claim
         is_claim_first = bool(slots) and heard is not None and heard.claim.max_items > slots - self.used_slots
         return [*self._just_exited(), *(self.items if is_claim_first else ())]
 
     def _just_exited(self) -> list[Item]:
         leased = map(self._tables.items.__getitem__, self._tables.indexes.leases.get(self.name, ()))
-        return [item for item in leased if self._fleet.contacts.has_just_exited(item.exited_token, self._fleet.log_ms)]
+        return [item for item in leased if self.fleet.contacts.has_just_exited(item.exited_token, self.fleet.log_ms)]
 
     # -- its reservations --------------------------------------------------------------------------------------
 
@@ -394,258 +397,14 @@ class Worker:
         wanted = self._tables.requirements_of(own.queue.shape)
         return may_take_rarer_gpu(hold.queue.kind.demand.requirements, wanted, self.capabilities, COMMAND_VERSION)
 
-    def can_start(self, queue: Queue, own: Reservation | None = None) -> bool:
-        """Return whether the queue's first item fits now, and takes nothing that is reserved for an earlier one."""
-        demand = queue.kind.demand
-        if not self.fits_now(demand):
-            return False
-        if self._is_being_cleared(self.room.shared_gpu_for(demand)):
-            if own is None or own.awaits or any(one.token in own.stops for one in self.running):
-                return False
-        for hold in (hold for hold in self.holds_before(own) if not hold.reservation.awaits):
-            room, _ = self.future(own, apart_from=hold)
-            if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand, self.room.gpu_for(demand)):
-                return False
-            if own is not None and self._would_overtake(Hold(queue, own), hold):
-                return False
-        if self.blocking_holds(queue, own):
-            return False
-        return not self.is_kept_from(queue, own)
-
-    def _is_being_cleared(self, shared_gpu: int | None) -> bool:
-        """What the stops on a shared GPU leave over is known only when all of them are done."""
-        if shared_gpu is None:
-            return False
-        stops = {token for hold in self.holds for token in hold.reservation.stops}
-        return bool(stops) and any(one.shared_gpu == shared_gpu and one.token in stops for one in self.running)
-
-    def would_miss_room(self, demand: Demand, stops: Collection[Occupant]) -> bool:
-        """Return whether a fraction would join a GPU that is being cleared, rather than take the place of its stops."""
-        joined = self.room.without(stops).shared_gpu_for(demand) if self.holds else None
-        return all(one.shared_gpu != joined for one in stops) and self._is_being_cleared(joined)
-
     def has_room_beside_holds(self, queue: Queue) -> bool:
         """Return whether the decided stops make room for all reserved items, and for the queue's first one."""
         room, occupants = self.future()
         arriving = [one for one in occupants if one not in self.running and one not in self._started]
         return len(arriving) == len(self.holds) and room.fits(queue.kind.demand)
 
-    def _would_overtake(self, own: Hold, other: Hold) -> bool:
-        """Return whether an item would take the room that earlier stops have made, while its own are under way."""
-        if own.queue is other.queue or other.reservation.first_log_ms > own.reservation.first_log_ms:
-            return False
-        if not other.reservation.is_stopping or not any(one.token in own.reservation.stops for one in self.running):
-            return False
-        return self.room.would_delay(own.queue.kind.demand, other.queue.kind.demand)
-
-    def is_kept_from(self, queue: Queue, own: Reservation | None = None) -> bool:
-        """Return whether the queue's first item would take the room of a loop's next stage, or of its engines.
-
-        An item that has reserved this worker has had its turn, but until its stops begin it can still go elsewhere.
-        A further large job may have reserved while a loop wanted nothing, so it has had no turn against that.
-        """
-        if own is not None and self.name in own.workers:
-            if own.is_stopping:
-                return False
-            if not self._is_further_large_job(queue):
-                return self.stage_barred_by(queue) is not None
-        if self.would_crowd_engines(queue) or self.stage_barred_by(queue) is not None:
-            return True
-        return self.name in self._fleet.kept and self.loop_barred_by(queue) is not None
-
-    def _is_further_large_job(self, queue: Queue) -> bool:
-        running = (self._fleet.kinds.of(*key) for key in self._tables.indexes.running)
-        return queue.is_large_job and any(kind.account == queue.kind.account for kind in running)
-
-    def loop_barred_by(self, queue: Queue) -> str | None:
-        """Return a loop whose kept room the queue's first item would take. The loops' rooms add up, if they fit."""
-        demand, earlier = queue.kind.demand, dict[str, Demand]()
-        for loop_id, (kept, barred, job_ms_min) in self._fleet.kept[self.name].items():
-            if queue.key.source == loop_id or queue.kind.length < barred:
-                continue
-            if job_ms_min and self._fleet.shares.expected_item_ms(queue) < job_ms_min:
-                continue
-            alone, together = self.room_for_loops(barred, loop_id), self.room_for_loops(barred, loop_id, *earlier)
-            for other in filter(together.fits, earlier.values()):
-                together.add(other)
-            rooms = (room for room in (alone, together) if room.fits(kept))
-            if any(room.would_delay(demand, kept) for room in rooms) and self.room_for_loops(barred).fits(demand):
-                return loop_id
-            earlier[loop_id] = kept
-        return None
-
-    def stage_barred_by(self, job: Queue) -> LargeStage | None:
-        """Return a stage whose last room a long job would take here, while no job is in its way in another place.
-
-        The loop could then stand still for days. Nothing idles for this, because its work uses the worker instead.
-        """
-        fleet, demand = self._fleet, job.kind.demand
-        if not (fleet.large_stages and job.is_single_job and demand.has_gpu):
-            return None
-        if fleet.shares.expected_item_ms(job) < HOUR_MS:
-            return None
-        stages = self._barred_stages(demand, self.room.gpu_for(demand))
-        for stage in (one for one in stages if any(map(self.suits, one.waiting))):
-            rooms = (fleet[name]._room_beside_jobs() for name in stage.workers if name != self.name)
-            if not any(room.fits(stage.demand) for room in rooms):
-                others = map(fleet.__getitem__, fleet.kinds.capacity.places(self._tables, job.key.shape).workers)
-                roomy = (one for one in others if one._room_beside_jobs().fits(demand))
-                if any(not one._barred_stages(demand) and not one._is_held_against(job) for one in roomy):
-                    return stage
-        return None
-
-    def _is_held_against(self, queue: Queue) -> bool:
-        return any(hold.queue is not queue for hold in self.blocking_holds(queue))
-
-    def count_barred_stages(self, job: Demand) -> int:
-        """A training counts twice on its own trainer."""
-        return sum(1 + (self.name == one.trainer) for one in self._barred_stages(job))
-
-    def _barred_stages(self, job: Demand, joined_gpu: int | None = None) -> list[LargeStage]:
-        """Return the stages that fit beside its jobs, but only without this one. By default a fraction joins a job."""
-        room = self._room_beside_jobs()
-        fitting = (one for one in self._fleet.large_stages if self.name in one.workers and room.fits(one.demand))
-        return [one for one in fitting if room.would_delay(job, one.demand, joined_gpu)]
-
-    def _room_beside_jobs(self) -> Room:
-        """The jobs that are about to start count too."""
-        room, occupants = self.future()
-        return room.without(one for one in occupants if one.length < Length.JOB)
-
-    def has_model_of_stage(self, occupant: Occupant, job: Demand) -> bool:
-        """Return whether a job in its place would get the GPU model that a stage needs, although it has a choice."""
-        return any(
-            may_take_rarer_gpu(job.requirements, one.demand.requirements, self.capabilities, COMMAND_VERSION)
-            and not self.has_other_gpus(occupant.demand, one.demand)
-            for one in self._fleet.large_stages
-        )
-
     def has_other_gpus(self, one: Demand, other: Demand) -> bool:
         return need_other_gpus(one.requirements, other.requirements, self.capabilities, COMMAND_VERSION)
-
-    def room_for_loops(self, barred: Length, *loop_ids: str) -> Room:
-        """Return what is free once the loops' items have ended, and the work that may fill the time until then."""
-        room = self.room
-        occupants = (*self.running, *self._started)
-        return room.without(one for one in occupants if one.account[-1] in loop_ids or one.length < barred)
-
-    def would_crowd_engines(self, queue: Queue, stops: Collection[Occupant] = ()) -> bool:
-        """Return whether a job without GPUs would keep an engine's room beyond the end of the larger items there."""
-        if queue.kind.account[0] != CPU or not self._fleet.engine_queues:
-            return False
-        preempted = (one for one in stops if one.demand.has_gpu and one.length is Length.JOB)
-        if not self.room.without(preempted).fits(queue.kind.demand):
-            return False
-        beside = [one for one in (*self.running, *self._started) if one.account[0] == CPU]
-        return self.is_only_for_engines(queue, beside) and not self._may_backfill_slot(queue)
-
-    def _may_backfill_slot(self, job: Queue) -> bool:
-        """It may if it should end long before the items that have the GPUs. Beside jobs, one of its kind always may."""
-        shares = self._fleet.shares
-        holders = [one for one in self.running if one.demand.has_gpu and one.length is not Length.ENGINE]
-        if not holders or any(self.room.fits(one.kind.demand) for one in filter(self.suits, self._fleet.engine_queues)):
-            return False
-        if not shares.is_running(job) and all(one.length is Length.JOB for one in holders):
-            return True
-        return JOB_FACTOR * shares.expected_item_ms(job) <= min(one.age_ms for one in holders)
-
-    def is_only_for_engines(self, queue: Queue, beside: Collection[Occupant] = ()) -> bool:
-        """Return whether a job without GPUs would not fit here once the waiting engines had all GPUs."""
-        if queue.kind.account[0] != CPU or queue.key.source or self._node is None:
-            return False
-        for engines in filter(self.suits, self._fleet.engine_queues):
-            room = self._fleet.kinds.capacity.fill_worker(self._tables, self.name, engines.key.shape)[1].without()
-            for occupant in beside:
-                room.add(occupant.demand)
-            if not room.fits(queue.kind.demand):
-                return True
-        return False
-
-    def blocking_holds(self, queue: Queue, own: Reservation | None = None) -> list[Hold]:
-        """Return the earlier holds that still wait here, and do not let the queue's first item pass."""
-        return [hold for hold in self.holds_before(own) if hold.reservation.awaits and not self._may_pass(queue, hold)]
-
-    def _may_pass(self, queue: Queue, hold: Hold) -> bool:
-        """It may if it should end before the awaited work (*backfill*), is more urgent, or has less of its share."""
-        large, reservation = hold
-        if large is queue:
-            return False
-        if queue.outranks_own(large) or queue.is_step_before(large) or self._outranks_awaited_job(queue, hold):
-            return True
-        if large.kind.footprint == 1 and self._fleet.shares.would_overdraw(large, queue, large.size, is_reserved=True):
-            return True
-        if self._is_about_to_return(hold) and self.room.would_delay(queue.kind.demand, large.kind.demand):
-            return False
-        is_by_hand = queue.kind.length is Length.ENGINE and not queue.key.source  # It would be played to its end.
-        if (queue.kind.length < reservation.awaits and not is_by_hand) or not self.would_delay(queue, large):
-            return True
-        if large.kind.footprint > 1:
-            return False
-        return self._fills_idle_gpu(queue, hold) or self._only_replaces_engines(queue.kind.demand, large.kind.demand)
-
-    def _fills_idle_gpu(self, job: Queue, hold: Hold) -> bool:
-        """A further engine may lack only CPUs or memory. Jobs use its GPU until the older jobs in its way end."""
-        engine, reservation = hold
-        if engine.kind.length is not Length.ENGINE or self._fleet.shares.engines[engine.kind.account] <= 0:
-            return False
-        if not (job.is_single_job and job.kind.demand.has_gpu and self.room.fits(job.kind.demand)):
-            return False
-        waited_ms = self._fleet.log_ms - reservation.first_log_ms
-        passing = (one for one in (*self.running, *self._started) if one.length < Length.JOB or one.age_ms < waited_ms)
-        room = self.room.without(passing)
-        return room.has_resources(engine.kind.demand.only_gpus()) and not room.fits(engine.kind.demand)
-
-    def _is_about_to_return(self, hold: Hold) -> bool:
-        """Return whether an item waits only for the end of a short backoff, which leaves no time to fill."""
-        if not hold.queue.is_returning or hold.reservation.awaits > Length.SHORT:
-            return False
-        grant = self._tables.items[hold.queue.first_id].grant
-        return grant is not None and grant.verdict != PREEMPTED
-
-    def _only_replaces_engines(self, demand: Demand, reserved: Demand) -> bool:
-        """Return whether an item needs engines to stop, and each end that would make room for another still does."""
-        before, occupants = self.future()
-        if before.fits(demand):
-            return False
-        after = before.without()
-        for one in occupants:
-            if one.length is Length.ENGINE and not after.fits(demand):
-                after.remove(one)
-        if not after.fits(demand):
-            return False
-        after.add(demand.without_gpus() if self._gets_other_gpus(demand, reserved) else demand)
-        ends = [one for one in occupants if one.length is not Length.ENGINE and before.without([one]).fits(reserved)]
-        return bool(ends) and all(after.without([one]).fits(reserved) for one in ends)
-
-    def has_passed(self, queue: Queue) -> bool:
-        """Return whether it runs a job of the queue's owner that came after the first item, and is more urgent."""
-        own = filter(None, (one.item for one in self.running if one.account == queue.kind.account))
-        return any(item.priority > queue.priority and item.spec.seq > seq_at(queue.place) for item in own)
-
-    def _outranks_awaited_job(self, urgent: Queue, hold: Hold) -> bool:
-        """With preemption, urgent work passes while it preempts jobs below it by the margin, or those are in the way.
-
-        The large item still starts, because no such job can come back before it.
-        """
-        margin, large = self._tables.limits.preempt_margin, hold.queue
-        if not margin or not urgent.first_id or (urgent.priority <= large.priority and not large.key.campaign):
-            return False
-        low = self._jobs_up_to(urgent.priority - margin)
-        low = [one for one in low if one.demand.has_gpu or not urgent.kind.demand.has_gpu]
-        preemptible = (one for one in low if one.item is not None and is_preemptible(one.item))
-        if not self.room.fits(urgent.kind.demand) and self.room.without(preemptible).fits(urgent.kind.demand):
-            return True
-        reserved = map(self._fleet.__getitem__, hold.reservation.workers)
-        return any(one._has_job_in_way_of(large, urgent.priority - margin) for one in reserved)
-
-    def _jobs_up_to(self, priority: int) -> list[Occupant]:
-        jobs = (one for one in self.running if one.length is Length.JOB)
-        return [one for one in jobs if one.item is not None and one.item.priority <= priority]
-
-    def _has_job_in_way_of(self, large: Queue, priority_max: int) -> bool:
-        low = self._jobs_up_to(priority_max)
-        beside_low = self.room.without(one for one in (*self.running, *self._started) if one not in low)
-        return bool(low) and not beside_low.fits(large.kind.demand)
 
     def would_delay(self, small: Queue, large: Queue) -> bool:
         """Return whether one queue's first item would make that of another start later here."""
@@ -657,7 +416,7 @@ class Worker:
             return True
         room, occupants = self.future()
         demand = small.kind.demand.on_model(self.unreserved_model_for(small))
-        if self._gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
+        if self.gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
             demand = demand.without_gpus()
         stops_engines = large.size > 1 and large.kind.account[0] == GPU and large.kind.demand.work_type != SELFPLAY
         if stops_engines and any(hold.queue is large for hold in self.holds):
@@ -686,7 +445,7 @@ class Worker:
         ]
         if not reserved or queue.key.shape.gang_size or queue.key.copy_of or self._tables.version < SCHEDULER_SINCE:
             return ""
-        release = 0 if self._node is None else release_of(self._node.version) or 0
+        release = 0 if self.node is None else release_of(self.node.version) or 0
         if release < FIRST_THAT_TAKES_NAMED_GPUS or self.room.shared_gpu_for(demand) is not None:
             return ""
         for name in self.room.load.free_models(demand.requirements, capabilities, COMMAND_VERSION):
@@ -702,7 +461,7 @@ class Worker:
         sharers = (gpus_of(one.demand.requirements) for one in self.future()[1] if one.shared_gpu == joined)
         return gpus_of(small.requirements) + sum(size for size in sharers if size <= left) <= left
 
-    def _gets_other_gpus(self, small: Demand, large: Demand) -> bool:
+    def gets_other_gpus(self, small: Demand, large: Demand) -> bool:
         """Return whether one item gets free GPUs or engines' GPUs, while all that another could use stay leased."""
         if not may_take_rarer_gpu(small.requirements, large.requirements, self.capabilities, COMMAND_VERSION):
             return False

@@ -20,10 +20,9 @@ from chaos.sim.scheduling.worlds import (
     with_engine_sizes,
     with_rounds,
 )
-from ringraft.scheduling import plan, reasons
+from ringraft.scheduling import backfill, plan, reasons
 from ringraft.scheduling.shares import Harm, Shares
 from ringraft.scheduling.usage import Ledger
-from ringraft.scheduling.workers import Worker
 from ringraft.state.commands import SetShares
 
 ENGINE = Loop("game", warm_up_ms=40 * MINUTE_MS)
@@ -70,7 +69,7 @@ CASES = {
         world([Machine(4, slots=4), Machine(0, slots=1)], [Jobs("sweep", HOUR_MS, 0, from_ms=HOUR_MS)], [ENGINE]),
         (Shares, "harm_of_stop", lambda _, queue, victim, **__: None if queue.key.source else Harm.NONE),
     ),
-    Promise.NO_IDLE_GPU: (BLOCKED, (Worker, "_may_pass", lambda *_: False)),
+    Promise.NO_IDLE_GPU: (BLOCKED, (backfill, "_may_pass", lambda *_: False)),
     Promise.PAYS: (
         world([ONE], [Jobs("trickle", 1000, every_ms=30 * MINUTE_MS)], [ENGINE], hours=16),
         (Ledger, "note_stop", lambda *_: None),

@@ -1,0 +1,150 @@
+"""The room that a worker keeps for loops, without a reservation.
+
+A loop has no item in the queue for its later stages, and a job that took their room might run for days.
+``affinity.py`` notes what each loop will need, and this module says which items that keeps from a worker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from ringraft.scheduling.backfill import blocking_holds
+from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.room import Demand, Length, Occupant, Room
+from ringraft.scheduling.usage import CPU, HOUR_MS
+from ringraft.scheduling.workers import JOB_FACTOR, LargeStage, Worker
+from ringraft.state.matching import may_take_rarer_gpu
+from ringraft.state.model import COMMAND_VERSION
+from ringraft.state.records import Reservation
+
+
+def is_kept_from(worker: Worker, queue: Queue, own: Reservation | None = None) -> bool:
+    """Return whether the queue's first item would take the room of a loop's next stage, or of its engines.
+
+    An item that has reserved this worker has had its turn, but until its stops begin it can still go elsewhere.
+    A further large job may have reserved while a loop wanted nothing, so it has had no turn against that.
+    """
+    if own is not None and worker.name in own.workers:
+        if own.is_stopping:
+            return False
+        if not _is_further_large_job(worker, queue):
+            return stage_barred_by(worker, queue) is not None
+    if would_crowd_engines(worker, queue) or stage_barred_by(worker, queue) is not None:
+        return True
+    return worker.name in worker.fleet.kept and loop_barred_by(worker, queue) is not None
+
+
+def _is_further_large_job(worker: Worker, queue: Queue) -> bool:
+    running = (worker.fleet.kinds.of(*key) for key in worker.fleet.tables.indexes.running)
+    return queue.is_large_job and any(kind.account == queue.kind.account for kind in running)
+
+
+def loop_barred_by(worker: Worker, queue: Queue) -> str | None:
+    """Return a loop whose kept room the queue's first item would take. The loops' rooms add up, if they fit."""
+    demand, earlier = queue.kind.demand, dict[str, Demand]()
+    for loop_id, (kept, barred, job_ms_min) in worker.fleet.kept[worker.name].items():
+        if queue.key.source == loop_id or queue.kind.length < barred:
+            continue
+        if job_ms_min and worker.fleet.shares.expected_item_ms(queue) < job_ms_min:
+            continue
+        alone, together = room_for_loops(worker, barred, loop_id), room_for_loops(worker, barred, loop_id, *earlier)
+        for other in filter(together.fits, earlier.values()):
+            together.add(other)
+        rooms = (room for room in (alone, together) if room.fits(kept))
+        if any(room.would_delay(demand, kept) for room in rooms) and room_for_loops(worker, barred).fits(demand):
+            return loop_id
+        earlier[loop_id] = kept
+    return None
+
+
+def room_for_loops(worker: Worker, barred: Length, *loop_ids: str) -> Room:
+    """Return what is free once the loops' items have ended, and the work that may fill the time until then."""
+    return worker.room.without(one for one in worker.occupants if one.account[-1] in loop_ids or one.length < barred)
+
+
+def stage_barred_by(worker: Worker, job: Queue) -> LargeStage | None:
+    """Return a stage whose last room a long job would take here, while no job is in its way in another place.
+
+    The loop could then stand still for days. Nothing idles for this, because its work uses the worker instead.
+    """
+    fleet, demand = worker.fleet, job.kind.demand
+    if not (fleet.large_stages and job.is_single_job and demand.has_gpu):
+        return None
+    if fleet.shares.expected_item_ms(job) < HOUR_MS:
+        return None
+    stages = _barred_stages(worker, demand, worker.room.gpu_for(demand))
+    for stage in (one for one in stages if any(map(worker.suits, one.waiting))):
+        rooms = (_room_beside_jobs(fleet[name]) for name in stage.workers if name != worker.name)
+        if not any(room.fits(stage.demand) for room in rooms):
+            others = map(fleet.__getitem__, fleet.kinds.capacity.places(fleet.tables, job.key.shape).workers)
+            roomy = (one for one in others if _room_beside_jobs(one).fits(demand))
+            if any(not _barred_stages(one, demand) and not _is_held_against(one, job) for one in roomy):
+                return stage
+    return None
+
+
+def _is_held_against(worker: Worker, queue: Queue) -> bool:
+    return any(hold.queue is not queue for hold in blocking_holds(worker, queue))
+
+
+def count_barred_stages(worker: Worker, job: Demand) -> int:
+    """A training counts twice on its own trainer."""
+    return sum(1 + (worker.name == one.trainer) for one in _barred_stages(worker, job))
+
+
+def _barred_stages(worker: Worker, job: Demand, joined_gpu: int | None = None) -> list[LargeStage]:
+    """Return the stages that fit beside its jobs, but only without this one. By default a fraction joins a job."""
+    room = _room_beside_jobs(worker)
+    fitting = (one for one in worker.fleet.large_stages if worker.name in one.workers and room.fits(one.demand))
+    return [one for one in fitting if room.would_delay(job, one.demand, joined_gpu)]
+
+
+def _room_beside_jobs(worker: Worker) -> Room:
+    """The jobs that are about to start count too."""
+    room, occupants = worker.future()
+    return room.without(one for one in occupants if one.length < Length.JOB)
+
+
+def has_model_of_stage(worker: Worker, occupant: Occupant, job: Demand) -> bool:
+    """Return whether a job in its place would get the GPU model that a stage needs, although it has a choice."""
+    return any(
+        may_take_rarer_gpu(job.requirements, one.demand.requirements, worker.capabilities, COMMAND_VERSION)
+        and not worker.has_other_gpus(occupant.demand, one.demand)
+        for one in worker.fleet.large_stages
+    )
+
+
+def would_crowd_engines(worker: Worker, queue: Queue, stops: Collection[Occupant] = ()) -> bool:
+    """Return whether a job without GPUs would keep an engine's room beyond the end of the larger items there."""
+    if queue.kind.account[0] != CPU or not worker.fleet.engine_queues:
+        return False
+    preempted = (one for one in stops if one.demand.has_gpu and one.length is Length.JOB)
+    if not worker.room.without(preempted).fits(queue.kind.demand):
+        return False
+    beside = [one for one in worker.occupants if one.account[0] == CPU]
+    return is_only_for_engines(worker, queue, beside) and not _may_backfill_slot(worker, queue)
+
+
+def _may_backfill_slot(worker: Worker, job: Queue) -> bool:
+    """It may if it should end long before the items that have the GPUs. Beside jobs, one of its kind always may."""
+    shares = worker.fleet.shares
+    holders = [one for one in worker.running if one.demand.has_gpu and one.length is not Length.ENGINE]
+    engines = filter(worker.suits, worker.fleet.engine_queues)
+    if not holders or any(worker.room.fits(one.kind.demand) for one in engines):
+        return False
+    if not shares.is_running(job) and all(one.length is Length.JOB for one in holders):
+        return True
+    return JOB_FACTOR * shares.expected_item_ms(job) <= min(one.age_ms for one in holders)
+
+
+def is_only_for_engines(worker: Worker, queue: Queue, beside: Collection[Occupant] = ()) -> bool:
+    """Return whether a job without GPUs would not fit here once the waiting engines had all GPUs."""
+    if queue.kind.account[0] != CPU or queue.key.source or worker.node is None:
+        return False
+    for engines in filter(worker.suits, worker.fleet.engine_queues):
+        room = worker.fleet.kinds.capacity.fill_worker(worker.fleet.tables, worker.name, engines.key.shape)[1].without()
+        for occupant in beside:
+            room.add(occupant.demand)
+        if not room.fits(queue.kind.demand):
+            return True
+    return False
