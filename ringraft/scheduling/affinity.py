@@ -7,6 +7,8 @@ last place between two stages, because it has nothing in the queue then, and a j
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
+from itertools import islice
 from typing import Final
 
 from ringraft.scheduling import setups
@@ -19,7 +21,7 @@ from ringraft.scheduling.queues import Queue, plays_in_rounds
 from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
-from ringraft.scheduling.workers import JOB_FACTOR, KeptRoom, LargeStage
+from ringraft.scheduling.workers import JOB_FACTOR, KeptRoom, LargeStage, Round
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, CampaignOrder, LoopRecord, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
@@ -39,6 +41,7 @@ MATCHES_MS_MAX: Final = 600_000
 """During matches without GPUs, a GPU is kept at most this long, and from a job for a quarter of that job's length."""
 ENDING_MS_MAX: Final = 600_000
 """The room for a training is kept this long after a self-play item's end. That is a default item's length."""
+LEASES_READ_MAX: Final = 1024
 
 
 def bind_trainings(snapshot: Snapshot) -> dict[QueueKey, int]:
@@ -90,6 +93,7 @@ def note_large_stages(snapshot: Snapshot) -> None:
         waiting = [queue for key, queue in snapshot.queues.items() if key.source == loop_id and not queue.lacks_leases]
         shapes = [shape for shape, source in tables.indexes.running if source == loop_id]
         shapes += (queue.key.shape for queue in waiting)
+        shapes += [] if place.round is None else [place.round.shape]
         shapes += filter(None, [place.training if loop.order is None else shape_of(tables, loop.order.train)])
         stages = {
             demand_of(tables, shape): capacity.places(tables, shape) for shape in shapes if not shape.excluded_nodes
@@ -125,12 +129,38 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
     for loop_id, place in places.items():
         _keep_for_large_play(snapshot, loop_id, place)
         with_gpu = _keep_during_matches(snapshot, loop_id, place, known.get(loop_id, place))
-        places[loop_id] = _keep_for_training(snapshot, loop_id, with_gpu, known.get(loop_id))
+        with_round = with_gpu._replace(round=_follow_round(snapshot, loop_id, known.get(loop_id, place).round))
+        places[loop_id] = _keep_for_training(snapshot, loop_id, with_round, known.get(loop_id))
         if tables.paused and _may_be_paused_after(tables, place.demand.work_type):
             for kept in snapshot.fleet.kept.values():
                 kept.pop(loop_id, None)
             snapshot.fleet.kept_leases.pop(loop_id, None)
+            snapshot.fleet.last_rounds.pop(loop_id, None)
     return places
+
+
+def _follow_round(snapshot: Snapshot, loop_id: str, last: Round | None) -> Round | None:
+    """Return a loop's latest round, and add it to ``Fleet.last_rounds`` once it wants no further place."""
+    tables, log_ms, loop = snapshot.tables, snapshot.log_ms, snapshot.tables.loops.get(loop_id)
+    waiting = [key.shape for key in snapshot.queues if key.source == loop_id and key.shape.work_type == SELFPLAY]
+    running = [shape for shape, source in tables.indexes.running if source == loop_id and shape.work_type == SELFPLAY]
+    if (shape := next(iter(waiting or running), None)) is not None and (last is None or last.is_over):
+        last = Round(shape, log_ms, log_ms, Counter())
+    if last is None or loop is None or loop.state != ACTIVE or not demand_of(tables, shape or last.shape).has_gpu:
+        return None
+    places = _count_places(tables, loop_id, running)
+    if waiting:
+        return Round(waiting[0], last.began_log_ms, log_ms, places)
+    snapshot.fleet.last_rounds[loop_id] = last._replace(places=last.places | places, is_over=not running)
+    return snapshot.fleet.last_rounds[loop_id]
+
+
+def _count_places(tables: Tables, loop_id: str, shapes: Collection[ShapeKey]) -> Counter[str]:
+    """Return how many of a loop's items of these shapes each worker runs."""
+    leased = (work_id for key, ids in tables.indexes.loop_leases.items() if key[0] in shapes for work_id in ids)
+    items = map(tables.items.__getitem__, islice(leased, LEASES_READ_MAX))
+    grants = (item.grant for item in items if source_of(item.spec) == loop_id and not item.has_exited)
+    return Counter(grant.node_id.lower() for grant in grants if grant is not None)
 
 
 def _may_be_paused_after(tables: Tables, stage: str) -> bool:

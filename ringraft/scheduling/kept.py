@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from ringraft.scheduling.backfill import blocking_holds
+from ringraft.scheduling.capacity import demand_of
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Demand, Length, Occupant, Room
 from ringraft.scheduling.usage import CPU, HOUR_MS
-from ringraft.scheduling.workers import JOB_FACTOR, LargeStage, Worker
+from ringraft.scheduling.workers import JOB_FACTOR, Fleet, LargeStage, Worker
 from ringraft.state.matching import may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.records import Reservation
@@ -31,7 +32,7 @@ def is_kept_from(worker: Worker, queue: Queue, own: Reservation | None = None) -
             return stage_barred_by(worker, queue) is not None
     if would_crowd_engines(worker, queue) or stage_barred_by(worker, queue) is not None:
         return True
-    return worker.name in worker.fleet.kept and loop_barred_by(worker, queue) is not None
+    return loop_barred_by(worker, queue) is not None
 
 
 def _is_further_large_job(worker: Worker, queue: Queue) -> bool:
@@ -42,7 +43,7 @@ def _is_further_large_job(worker: Worker, queue: Queue) -> bool:
 def loop_barred_by(worker: Worker, queue: Queue) -> str | None:
     """Return a loop whose kept room the queue's first item would take. The loops' rooms add up, if they fit."""
     demand, earlier = queue.kind.demand, dict[str, Demand]()
-    for loop_id, (kept, barred, job_ms_min) in worker.fleet.kept[worker.name].items():
+    for loop_id, (kept, barred, job_ms_min) in worker.fleet.kept.get(worker.name, {}).items():
         if queue.key.source == loop_id or queue.kind.length < barred:
             continue
         if job_ms_min and worker.fleet.shares.expected_item_ms(queue) < job_ms_min:
@@ -54,6 +55,28 @@ def loop_barred_by(worker: Worker, queue: Queue) -> str | None:
         if any(room.would_delay(demand, kept) for room in rooms) and room_for_loops(worker, barred).fits(demand):
             return loop_id
         earlier[loop_id] = kept
+    return _next_round_barred_by(worker, queue) if worker.fleet.last_rounds else None
+
+
+def _next_round_barred_by(worker: Worker, job: Queue) -> str | None:
+    """Return a loop whose self-play would find its GPUs here without slots, CPUs or memory when it goes on.
+
+    A job that should soon end can have those, and so can the first of a kind that has no other place.
+    """
+    fleet, demand = worker.fleet, job.kind.demand
+    if demand.has_gpu or job.kind.length < Length.JOB or not worker.room.fits(demand):
+        return None
+    room = room_for_loops(worker, Length.ENGINE, *fleet.last_rounds)
+    for loop_id, last in fleet.last_rounds.items():
+        if JOB_FACTOR * fleet.shares.expected_item_ms(job) <= fleet.log_ms - last.wanted_log_ms:
+            continue
+        idled_gpus = fleet.kinds.capacity.displaced_gpus(fleet.tables, job.key.shape, frozenset([last.shape]))
+        if idled_gpus and not fleet.shares.is_running(job):
+            continue
+        for play in filter(room.fits, [demand_of(fleet.tables, last.shape)] * last.places[worker.name]):
+            room.add(play)
+        if not room.fits(demand):
+            return loop_id
     return None
 
 
@@ -63,24 +86,39 @@ def room_for_loops(worker: Worker, barred: Length, *loop_ids: str) -> Room:
 
 
 def stage_barred_by(worker: Worker, job: Queue) -> LargeStage | None:
-    """Return a stage whose last room a long job would take here, while no job is in its way in another place.
+    """Return a stage whose last room a long job would take here. The loop could then stand still for days.
 
-    The loop could then stand still for days. Nothing idles for this, because its work uses the worker instead.
+    While the loop has work for this worker, the job looks for a place where no other job is in its way.
+    While its self-play pauses, a further job waits until the shares can decide between the two.
     """
     fleet, demand = worker.fleet, job.kind.demand
     if not (fleet.large_stages and job.is_single_job and demand.has_gpu):
         return None
     if fleet.shares.expected_item_ms(job) < HOUR_MS:
         return None
-    stages = _barred_stages(worker, demand, worker.room.gpu_for(demand))
-    for stage in (one for one in stages if any(map(worker.suits, one.waiting))):
+    for stage in _barred_stages(worker, demand, worker.room.gpu_for(demand)):
+        would_outlast = _would_outlast_round(worker, job, stage.loop_id)
+        if not (would_outlast or any(map(worker.suits, stage.waiting))):
+            continue
         rooms = (_room_beside_jobs(fleet[name]) for name in stage.workers if name != worker.name)
-        if not any(room.fits(stage.demand) for room in rooms):
-            others = map(fleet.__getitem__, fleet.kinds.capacity.places(fleet.tables, job.key.shape).workers)
-            roomy = (one for one in others if _room_beside_jobs(one).fits(demand))
-            if any(not _barred_stages(one, demand) and not _is_held_against(one, job) for one in roomy):
-                return stage
+        if not any(room.fits(stage.demand) for room in rooms) and (would_outlast or _has_other_place(fleet, job)):
+            return stage
     return None
+
+
+def _would_outlast_round(worker: Worker, job: Queue, loop_id: str) -> bool:
+    """Return whether a further job would take a place of a loop's last round, and keep it beyond the next one."""
+    fleet, last = worker.fleet, worker.fleet.last_rounds.get(loop_id)
+    if last is None or not last.places[worker.name] or not fleet.shares.is_further_job(job):
+        return False
+    return fleet.shares.expected_item_ms(job) > fleet.log_ms - last.began_log_ms
+
+
+def _has_other_place(fleet: Fleet, job: Queue) -> bool:
+    demand = job.kind.demand
+    workers = map(fleet.__getitem__, fleet.kinds.capacity.places(fleet.tables, job.key.shape).workers)
+    roomy = (one for one in workers if _room_beside_jobs(one).fits(demand))
+    return any(not _barred_stages(one, demand) and not _is_held_against(one, job) for one in roomy)
 
 
 def _is_held_against(worker: Worker, queue: Queue) -> bool:
@@ -116,7 +154,7 @@ def has_model_of_stage(worker: Worker, occupant: Occupant, job: Demand) -> bool:
 
 def would_crowd_engines(worker: Worker, queue: Queue, stops: Collection[Occupant] = ()) -> bool:
     """Return whether a job without GPUs would keep an engine's room beyond the end of the larger items there."""
-    if queue.kind.account[0] != CPU or not worker.fleet.engine_queues:
+    if queue.kind.account[0] != CPU or not worker.fleet.play_queues:
         return False
     preempted = (one for one in stops if one.demand.has_gpu and one.length is Length.JOB)
     if not worker.room.without(preempted).fits(queue.kind.demand):
@@ -129,7 +167,7 @@ def _may_backfill_slot(worker: Worker, job: Queue) -> bool:
     """It may if it should end long before the items that have the GPUs. Beside jobs, one of its kind always may."""
     shares = worker.fleet.shares
     holders = [one for one in worker.running if one.demand.has_gpu and one.length is not Length.ENGINE]
-    engines = filter(worker.suits, worker.fleet.engine_queues)
+    engines = filter(worker.suits, worker.fleet.play_queues)
     if not holders or any(worker.room.fits(one.kind.demand) for one in engines):
         return False
     if not shares.is_running(job) and all(one.length is Length.JOB for one in holders):
@@ -141,7 +179,7 @@ def is_only_for_engines(worker: Worker, queue: Queue, beside: Collection[Occupan
     """Return whether a job without GPUs would not fit here once the waiting engines had all GPUs."""
     if queue.kind.account[0] != CPU or queue.key.source or worker.node is None:
         return False
-    for engines in filter(worker.suits, worker.fleet.engine_queues):
+    for engines in filter(worker.suits, worker.fleet.play_queues):
         room = worker.fleet.kinds.capacity.fill_worker(worker.fleet.tables, worker.name, engines.key.shape)[1].without()
         for occupant in beside:
             room.add(occupant.demand)

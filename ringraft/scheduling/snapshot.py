@@ -10,14 +10,14 @@ from itertools import islice
 from typing import NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
-from ringraft.scheduling.queues import Kind, Kinds, Queue, waiting_queues
+from ringraft.scheduling.queues import Kind, Kinds, Queue, is_loop, waiting_queues
 from ringraft.scheduling.quotas import Quotas
 from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length, gpu_count, gpus_of
 from ringraft.scheduling.shares import ROUNDING, Shares, is_late, rivals_of
 from ringraft.scheduling.starvation import SIBLINGS_MAX, mark_restricted
 from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
-from ringraft.scheduling.workers import Contacts, Fleet, Hold, Worker
+from ringraft.scheduling.workers import Contacts, Fleet, Hold, Round, Worker
 from ringraft.state.matching import need_of
 from ringraft.state.queue.scheduling.policy import is_drained
 from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
@@ -49,6 +49,7 @@ class LoopPlace(NamedTuple):
     with_gpu: tuple[str, Demand, int] | None = None
     """Its last place with a GPU, and when it last ran there."""
     plays_on_cpus: bool = False
+    round: Round | None = None
 
 
 @dataclass(slots=True)
@@ -119,8 +120,9 @@ class Snapshot:
         for queue in self.queues.values():
             self.shares.note_waiting(queue)
             queue.cpu_rival = self._find_cpu_rival(queue)
-            if queue.kind.length is Length.ENGINE and queue.kind.demand.has_gpu and not queue.lacks_leases:
-                self.fleet.engine_queues.append(queue)
+            is_play = queue.kind.length is Length.ENGINE or (is_loop(queue.key.source) and not queue.is_loop_step)
+            if is_play and queue.kind.demand.has_gpu and not queue.lacks_leases:
+                self.fleet.play_queues.append(queue)
         self.quotas.mark_below_share(self.queues.values())
         self._ready = {queue: queue.count for queue in self.queues.values()}
         # A reservation ends with its item. If a queue has more reservations than items, the furthest along stay.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -20,7 +20,7 @@ from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION, Purpose
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
-from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, source_of
+from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import shuns_worker
 from ringraft.state.training.continuous import SELFPLAY, is_continuous
@@ -125,6 +125,18 @@ class LargeStage(NamedTuple):
     """The loop's queues."""
 
 
+class Round(NamedTuple):
+    """A loop's latest self-play on GPUs."""
+
+    shape: ShapeKey
+    began_log_ms: int
+    wanted_log_ms: int
+    """When it last waited for a further place."""
+    places: Counter[str]
+    """How many of its items each worker has run at once, then or since."""
+    is_over: bool = False
+
+
 class Fleet:
     """Builds a worker's view when a pass first asks for it, so a pass costs nothing for the others."""
 
@@ -141,7 +153,10 @@ class Fleet:
         """By worker, and by loop."""
         self.kept_leases: dict[str, str] = {}
         """The submitter of each loop that keeps a place, and has no lease."""
-        self.engine_queues: list[Queue] = []
+        self.last_rounds: dict[str, Round] = {}
+        """Of the active loops whose self-play wants no further place for now."""
+        self.play_queues: list[Queue] = []
+        """The engines, and the loops' other self-play, that wait only for GPUs."""
         self.begun_stops: Collection[int] = ()
         self.is_item_ending = False
         """Whether this pass is for an engine that plays its items to the end, and has got there."""
@@ -156,6 +171,10 @@ class Fleet:
         if name not in self._workers:
             self._workers[name] = Worker(self, name)
         return self._workers[name]
+
+    @property
+    def engine_queues(self) -> list[Queue]:
+        return [queue for queue in self.play_queues if queue.kind.length is Length.ENGINE]
 
     def is_exiting(self, engine: Item) -> bool:
         """Return whether an item's engine has been told to stop, or will be because its loop or campaign is paused."""

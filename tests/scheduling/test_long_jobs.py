@@ -2,7 +2,9 @@
 
 from dataclasses import replace
 
-from chaos.sim.scheduling.worlds import DAY_MS, MINUTE_MS, Jobs, Machine
+import pytest
+
+from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine
 from tests.scheduling.test_combinations import ENGINES, FOUR, job, long_job, played
 
 SWEEP = Jobs("alice", 9 * DAY_MS, from_ms=15 * MINUTE_MS)
@@ -24,3 +26,33 @@ def test_a_reserved_job_is_told_of_the_urgent_one_that_can_get_its_room():
     run = played([FOUR], [*jobs, long_job("bob", from_ms=MINUTE_MS)], hours=2)
     large, _, urgent = run.waiting
     assert f"the more urgent {urgent}" in run.leader.why(large)
+
+
+LOOPS = {
+    "engines in rounds": Loop("game", warm_up_ms=5 * MINUTE_MS, generation_ms=2 * HOUR_MS, max_lag=0),
+    "with an end": Loop("game", generation_ms=2 * HOUR_MS, has_end=True),
+    "items and a large training": Loop("game", generation_ms=2 * HOUR_MS, training_gpus=4),
+}
+
+
+def count_trainings(run):
+    return sum(lease.work_type == "training" for lease in run.history.starts)
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.parametrize("spare", [0, 1])
+def test_long_cpu_jobs_take_no_slots_of_a_loop_that_trains(loop, spare):
+    run = played([Machine(4, slots=4 + spare, cpus=16), Machine(0)], [CPU_SWEEP], [LOOPS[loop]], hours=3)
+    assert starts_of(run, CPU_SWEEP) == spare and count_trainings(run) >= 2
+
+
+def test_short_cpu_jobs_use_the_slots_of_a_loop_that_trains():
+    short = replace(CPU_SWEEP, run_ms=2 * MINUTE_MS)
+    run = played([Machine(4, slots=4, cpus=16), Machine(0, slots=1)], [short], [LOOPS["with an end"]], hours=1)
+    assert starts_of(run, short) > 10
+
+
+@pytest.mark.parametrize("machines", [[FOUR], [Machine(2)] * 2], ids=["one machine", "two"])
+def test_further_jobs_do_not_take_the_room_of_a_large_training_during_a_gate(machines):
+    run = played(machines, [SWEEP], [replace(LOOPS["with an end"], training_gpus=2)])
+    assert sum(lease.work == SWEEP for lease in run.history.starts) == 2 and count_trainings(run) >= 3
