@@ -8,7 +8,8 @@ Start at ``plan.py``, whose one function decides all starts, reservations and st
 - ``quotas.py``: how many leases a submitter's queue may get.
 - ``workers.py``: what runs where. ``room.py`` counts one worker's resources, and ``capacity.py`` the fleet's.
   ``revoked.py`` follows the programs that have lost their leases, and still run.
-- ``backfill.py``: what may start on a reserved worker. ``kept.py``: the room that is kept for loops' later stages.
+- ``backfill.py``: what may start on a reserved worker. ``kept.py``: the room that is kept for loops' later stages,
+  and for the next steps of other work (``followers.py``).
 - ``preemption.py``: the cheapest way to make room on one worker. ``reserving.py`` chooses among the workers.
 
 ``scheduler.py`` calls it at each claim, at each report of an engine, and once a second, and ``reasons.py`` says why an

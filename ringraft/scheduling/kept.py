@@ -17,6 +17,7 @@ from ringraft.scheduling.workers import JOB_FACTOR, Fleet, LargeStage, Worker
 from ringraft.state.matching import may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.records import Reservation
+from ringraft.state.training.decide.promotion import PLAN_TYPE
 
 
 def is_kept_from(worker: Worker, queue: Queue, own: Reservation | None = None) -> bool:
@@ -44,7 +45,7 @@ def loop_barred_by(worker: Worker, queue: Queue) -> str | None:
     """Return a loop whose kept room the queue's first item would take. The loops' rooms add up, if they fit."""
     demand, earlier = queue.kind.demand, dict[str, Demand]()
     for loop_id, (kept, barred, job_ms_min) in worker.fleet.kept.get(worker.name, {}).items():
-        if queue.key.source == loop_id or queue.kind.length < barred:
+        if queue.key.source == loop_id or queue.kind.length < barred or demand.work_type == PLAN_TYPE:
             continue
         if job_ms_min and worker.fleet.shares.expected_item_ms(queue) < job_ms_min:
             continue

@@ -27,6 +27,7 @@ from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
+from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
 
@@ -199,9 +200,12 @@ def _why_kept(
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
         if (stage := stage_barred_by(worker, queue)) is not None and not _needs_safe_engines(search, worker):
             message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type}"
-            return f"{message} of {stage.loop_id}, so it waits for its turn on other GPUs: wait, or add a worker"
+            when = "when that loop plays again" if stage.loop_id in snapshot.fleet.last_rounds else "on other GPUs"
+            return f"{message} of {stage.loop_id}, so it waits for its turn {when}: wait, or add a worker"
         if (loop_id := loop_barred_by(worker, queue)) is not None:
             name = _names(snapshot, [worker.name])
+            if loop_id not in snapshot.tables.loops:
+                return f"{name} keeps its room for a moment, until the work that follows {loop_id} is ready: wait"
             return f"{name} keeps its room for the next stage of {loop_id}: wait, or pause that loop"
         if (urgent := search.preemptor_for(worker)) is not None:
             return _preempted_by(urgent.first_name(snapshot.tables))
@@ -254,6 +258,8 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         message = f"fewer than {queue.members} of the suitable workers that are up ({names}) have room for it"
     at_own_turn = filter(None, map(RoomSearch(snapshot, queue, has_turn=True).on, workers))
     if awaited := _awaited_in(snapshot, queue, openings) or _awaited_in(snapshot, queue, at_own_turn):
+        if unstarted := _unstarted_engines(snapshot, map(snapshot.tables.item, awaited)):
+            return f"{message}, and {_about_unstarted(unstarted)}"
         message += f" beside {listed(awaited)}"
     if any(_hides_gpus(worker, queue) for worker in workers):
         message += " (a gang that names no GPU model counts against each model of a mixed worker)"
@@ -386,6 +392,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         if slow := _slow_victims(snapshot, hold):
             message += f": it takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
             return f"{message}: wait, or start another worker; items with fewer games shorten such waits"
+        if unstarted := _unstarted_engines(snapshot, victims):
+            return f"{message}: it takes the place of {names}, but {_about_unstarted(unstarted)}"
         if reservation.is_stopping:
             return f"{message}: the stops have begun, and it waits for {names} to stop at the next report or renewal"
         if rival_name := _who_can_pass(snapshot, hold):
@@ -409,8 +417,11 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         return f"{message}, and it starts at the next claim"
     if _is_about_to_preempt(snapshot, queue, reservation.item):
         return f"{message}: {ABOUT_TO_PREEMPT}"
+    awaited = awaited_ids(snapshot, hold)
+    if unstarted := _unstarted_engines(snapshot, map(snapshot.tables.item, awaited)):
+        return f"{message}, but {_about_unstarted(unstarted)}"
     message += ", and wait" if queue.members > 1 else ", and waits"
-    if awaited := awaited_ids(snapshot, hold):
+    if awaited:
         names = _how_many(snapshot, hold, awaited) + listed(awaited)
         if (rival := _rival_that_passes(snapshot, hold)) is not None:
             comparison = _compare(snapshot, *rivals_of(queue.kind.account, rival.kind.account))
@@ -452,6 +463,16 @@ def _rival_that_passes(snapshot: Snapshot, hold: Hold) -> Queue | None:
 
     choices = _at_next_room(snapshot, job, poorer) if rivals else []
     return next((one for one in rivals if any(one in passing for passing in choices)), None)
+
+
+def _unstarted_engines(snapshot: Snapshot, items: Iterable[Item | None]) -> list[str]:
+    unstarted = (item for item in items if item and item.grant and item.grant.started_log_ms is None)
+    return sorted(item.spec.work_id for item in unstarted if item.waiting and is_continuous(snapshot.tables, item))
+
+
+def _about_unstarted(work_ids: list[str]) -> str:
+    message = f"{listed(work_ids)} can be stopped only at the first report after the game's setup and downloads"
+    return f"{message}: wait, or start another worker"
 
 
 def _about_revoked(work_ids: Iterable[str]) -> str:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from itertools import groupby, islice
 from typing import Final
 
-from ringraft.scheduling import affinity, claims, copies, upgrade
+from ringraft.scheduling import affinity, claims, copies, followers, upgrade
 from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.plan import Plan, plan
@@ -62,7 +62,8 @@ class Scheduler:
             return bool(ready)
         # A claim for more than are ready would also get what is added before it is applied, out of turn.
         [(key, shape)] = ready
-        return shape.ready.size < tables.limits.claim_items_max and gpus_of(tables.requirements_of(key)) > 0
+        may_get_rival = shape.ready.size < tables.limits.claim_items_max or bool(indexes.dependents)
+        return may_get_rival and gpus_of(tables.requirements_of(key)) > 0
 
     def choose(self, tables: Tables, claim: Claim, log_ms: int) -> Claim:
         """Return the claim with what its worker should get. Call ``applied`` with the entry that has it."""
@@ -325,6 +326,7 @@ class Scheduler:
         memory.trainer_unready_since_ms = affinity.bind_trainings(snapshot)
         memory.loop_places = affinity.keep_loop_places(snapshot)
         affinity.note_large_stages(snapshot)
+        followers.keep_for_followers(snapshot)
         return snapshot
 
     def _adopt(self, snapshot: Snapshot, chosen: Plan) -> None:

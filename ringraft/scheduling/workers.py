@@ -150,7 +150,7 @@ class Fleet:
         self.starting: defaultdict[str, list[Kind]] = defaultdict(list)
         """What the claims that are on their way through the log will start."""
         self.kept: defaultdict[str, dict[str, KeptRoom]] = defaultdict(dict)
-        """By worker, and by loop."""
+        """By worker, and by the loop or by the item that has left that room (``followers``)."""
         self.kept_leases: dict[str, str] = {}
         """The submitter of each loop that keeps a place, and has no lease."""
         self.last_rounds: dict[str, Round] = {}
