@@ -9,7 +9,7 @@ from functools import lru_cache
 from itertools import islice, tee
 from typing import Final, NamedTuple
 
-from ringraft.scheduling.capacity import Capacity, demand_of
+from ringraft.scheduling.capacity import WORKERS_MAX, Capacity, demand_of
 from ringraft.scheduling.room import Demand, Length, gpus_of
 from ringraft.scheduling.usage import CPU, GPU, Account
 from ringraft.state.matching import WHOLE_GPU, need_of
@@ -20,7 +20,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import campaigns
 from ringraft.state.training.continuous import SELFPLAY, plays_continuously
 from ringraft.state.training.datasets import key_of
-from ringraft.state.training.games import TRAINING, game_of
+from ringraft.state.training.games import TRAINING
 
 STAGE_RANKS: Final = {TRAINING: 0, SELFPLAY: 2}
 """The order of one loop's work. Its matches come between these."""
@@ -154,6 +154,8 @@ class Queue:
     """Whether it is a campaign that gets only what no other work wants."""
     is_returning: bool = False
     """Whether it is an item that saves or backs off (``revoked``). It keeps its turn, but cannot start yet."""
+    doubtful: int = 0
+    """The part of ``count`` that a campaign may never create, as its workers size its items. It reserves nothing."""
     kind: Kind = field(init=False)
     since_log_ms: int = 0
     """Since when it has waited with nothing running."""
@@ -290,15 +292,19 @@ def _of_campaigns(tables: Tables) -> Iterator[Queue]:
         order = campaign.order
         key = QueueKey(campaigns.shape_of(tables, order), order.loop or CAMPAIGN_SOURCE + campaign.name, campaign.name)
         place = (1 << SEQ_BITS) - 1 - (order.priority << SEQ_BITS)  # Younger than all queued items.
-        yield Queue(key, _items_wanted(tables, campaign), place, is_throttled=bool(tables.held) and not order.loop)
+        count, doubtful = _items_wanted(tables, campaign)
+        yield Queue(key, count, place, is_throttled=bool(tables.held) and not order.loop, doubtful=doubtful)
 
 
-def _items_wanted(tables: Tables, campaign: CampaignRecord) -> float:
-    """Return an upper bound, because an item's size may depend on its worker. A loop's engines count no items."""
+def _items_wanted(tables: Tables, campaign: CampaignRecord) -> tuple[float, int]:
+    """Return the queue's ``count`` and ``doubtful``. A loop's engines count no items."""
     order = campaign.order
     units = campaigns.units_wanted(tables, campaign, tables.tallies[campaign.name])
     if units is None or (order.loop and plays_continuously(tables, order.work_type, order.class_key)):
-        return math.inf
-    game = game_of(tables, order.work_type, order.class_key)
-    engine_games = game.declaration.item_games.get(order.work_type) if game and game.is_continuous else None
-    return math.ceil(units / (order.item_units or engine_games or 1))
+        return math.inf, 0
+    if order.item_units or not order.unit:
+        return math.ceil(units / (order.item_units or 1)), 0
+    live_ids = islice(tables.indexes.campaign_items.get(campaign.name, ()), WORKERS_MAX)
+    live = (tables.items[work_id].spec for work_id in live_ids)
+    largest = max((spec.campaign.units for spec in live if spec.campaign is not None), default=units)
+    return units, units - math.ceil(units / largest)

@@ -233,7 +233,7 @@ class Reserver:
         """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""
         snapshot, queue, before = self._snapshot, search.queue, search.reservation
         log_ms, chosen = snapshot.log_ms, _first_openings(openings, queue.members)
-        if len(chosen) < queue.members or len(snapshot.holds) >= RESERVATIONS_MAX:
+        if len(chosen) < queue.members or queue.count <= queue.doubtful or len(snapshot.holds) >= RESERVATIONS_MAX:
             return None
         chosen = with_places_beside_gpus(snapshot, search, self._with_engines_for_jobs(search, chosen))
         chosen = self._spread_over_loops(search, chosen)

@@ -542,6 +542,16 @@ def test_a_job_stops_the_engine_of_a_loop_and_not_that_of_the_campaign_which_out
     assert [stop.engine.work_id[:4] for stop in history.stops] == ["loop", "loop"]
 
 
+@pytest.mark.parametrize(("target", "engines"), [(10, 1), (30, 3)])
+def test_a_campaign_whose_items_have_no_fixed_size_stops_only_the_engines_that_it_replaces(target, engines):
+    urgent = campaign(80)
+    later = [(HOUR_MS, replace(urgent, order=replace(urgent.order, target=target, item_units=None)))]
+    history = played(
+        [FOUR], (), ENGINES, hours=1.1, report_ms=MINUTE_MS, exit_ms=MINUTE_MS, later_commands=later
+    ).history
+    assert len(history.stops) == engines
+
+
 def test_urgent_jobs_take_no_turn_in_the_name_of_a_job_that_they_would_preempt():
     low = long_job("alice", priority=40, has_checkpoints=True)
     urgent = Jobs("carol", 6 * MINUTE_MS, 2, priority=90, from_ms=8 * MINUTE_MS)
