@@ -148,7 +148,8 @@ def _follow_round(snapshot: Snapshot, loop_id: str, last: Round | None) -> Round
         last = Round(shape, log_ms, log_ms, Counter())
     if last is None or loop is None or loop.state != ACTIVE or not demand_of(tables, shape or last.shape).has_gpu:
         return None
-    places = _count_places(tables, loop_id, running)
+    playing = min(LEASES_READ_MAX, sum(tables.indexes.running[shape, loop_id] for shape in running))
+    places = last.places if playing == last.places.total() else _count_places(tables, loop_id, running)
     if waiting:
         return Round(waiting[0], last.began_log_ms, log_ms, places)
     snapshot.fleet.last_rounds[loop_id] = last._replace(places=last.places | places, is_over=not running)
