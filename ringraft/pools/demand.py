@@ -319,7 +319,7 @@ def _is_behind_jobs(tables: Tables, shape: ShapeKey) -> bool:
         load = Load()
         for item in map(tables.items.__getitem__, tables.indexes.leases.get(name, ())):
             if not (item.has_exited or source_of(item.spec)):
-                load.add(item.held_requirements, 1, item.shared_gpu_on(name))
+                load.add(item.held_on(name), 1, item.shared_gpu_on(name))
         if load.leaves_room(tables.requirements_of(shape), tables.nodes[name].capabilities, tables.version):
             return False
     return True

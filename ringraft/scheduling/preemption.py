@@ -193,7 +193,8 @@ class RoomSearch:
         for item in worker.items:
             assert item.grant is not None
             if not snapshot.fleet.is_exiting(item):
-                kind, gpus = snapshot.kinds.of(item.spec.shape, source_of(item.spec)), gpus_of(item.held_requirements)
+                kind = snapshot.kinds.of(item.spec.shape, source_of(item.spec))
+                gpus = gpus_of(item.spec.new.requirements)
                 lacking += gpus
                 if kind.length is Length.ENGINE and (harm := self.harm_to(kind.account)) is not None:
                     lost_ms = self._lost_ms(item.grant.token, ran_ms(item.grant, snapshot.log_ms), kind.account)

@@ -67,15 +67,15 @@ class RevokedPrograms:
 
     def _add(self, tables: Tables, item: Item) -> None:
         assert item.grant is not None
-        if item.has_exited or not any(need_of(item.held_requirements)):
+        if item.has_exited or not any(need_of(item.spec.new.requirements)):
             return
-        demand = Demand(item.spec.new.work_type, item.held_requirements)
         queue = QueueKey(item.spec.shape, source_of(item.spec))
         leases: list[Grant | Member] = [one for one in item.members if one.is_told and not one.is_done]
         for lease in leases if item.members else [item.grant]:
             name, silence_ms = lease.node_id.lower(), min(lease.lease_ms, SILENCE_MS_MAX)
             if _is_recent(tables, name):
                 shared_gpu, due_log_ms = item.shared_gpu_on(name), tables.log_ms + (item.spec.new.grace_ms or 0)
+                demand = Demand(item.spec.new.work_type, item.held_on(name))
                 program = Program(item.spec.work_id, queue, demand, shared_gpu, silence_ms, tables.log_ms, due_log_ms)
                 self.by_worker.setdefault(name, {})[lease.token] = program
                 self._workers[lease.token] = name
@@ -120,4 +120,4 @@ def _keeps_turn(tables: Tables, item: Item | None) -> bool:
     notice_ms = item.grant.lease_ms // RENEWALS_PER_LEASE if item.members else 0  # Until all members have heard of it.
     limit_ms = min(BACKOFF_MS_MAX + notice_ms, ran_ms(item.grant, tables.log_ms))
     is_soon = item.wake_log_ms - tables.log_ms <= limit_ms
-    return is_soon and need_of(item.held_requirements).gpus > 0 and _is_recent(tables, item.grant.node_id.lower())
+    return is_soon and need_of(item.spec.new.requirements).gpus > 0 and _is_recent(tables, item.grant.node_id.lower())

@@ -339,7 +339,7 @@ class Worker:
             report = fleet.contacts.engines.get(token, unheard)
             is_silent = fleet.log_ms - report.log_ms > max(SILENT_ENGINE_MS, 2 * report.warm_up_ms)
             length = Length.JOB if is_silent or self._is_within_item(item, token) else Length.ENGINE
-        demand = Demand(spec.new.work_type, item.held_requirements)
+        demand = Demand(spec.new.work_type, item.held_on(self.name))
         if item.grant.started_log_ms is None and (setup := setup_wait_in(item.waiting)) is not None:
             age_ms = int(1000 * setup.ran_s)
         size = kind.size * (spec.shape.gang_size or 1)

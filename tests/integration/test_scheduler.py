@@ -91,6 +91,16 @@ def test_jobs_on_one_model_are_not_in_the_way_of_those_for_another(go):  # noqa:
 
 
 @pytest.mark.long
+def test_a_gang_on_one_model_is_not_in_the_way_of_a_job_for_another(go):  # noqa: F811
+    for name in ("w1", "w2"):
+        machine(go, name, 1, slots=2, others=[{"name": "T4", "vram_gb": 16}])
+    job(go, "gang", "--gpus", "1", "--nodes", "2")
+    runs(go, "gang")
+    job(go, "job", "--gpu", "A100")
+    runs(go, "job")
+
+
+@pytest.mark.long
 def test_a_gang_reserves_nothing_beside_a_worker_that_is_shutting_down(go):  # noqa: F811
     machine(go, "w1", 2, settings=("worker.drain_s=300",))
     job(go, "last", "--gpus", "1")

@@ -65,7 +65,7 @@ class Lease:
     is_resumed: bool = False
     is_copy: bool = False
     has_known_model: bool = True
-    """A gang's GPUs, and those of two models, count against all models of their machine."""
+    """A copy's GPUs, and those of two models, count against all models of their machine."""
 
     @property
     def owner(self) -> str:
@@ -400,7 +400,7 @@ class Run:
     def _report_model(self, lease: Lease) -> None:
         models = self.machines[lease.worker].models
         own = {models[card] for card in lease.cards}
-        lease.has_known_model = not own or (len(own) == 1 and not lease.is_gang and not lease.is_copy)
+        lease.has_known_model = not own or (len(own) == 1 and not lease.is_copy)
         if own and lease.has_known_model and len(set(models)) > 1:
             self.leader.do(ops.Renew(lease.worker, (ops.LeaseRef(lease.work_id, lease.token, gpu_name=own.pop()),)))
 

@@ -318,6 +318,8 @@ class Member(NamedTuple):
     """Whether the worker has completed its part, which ends its lease."""
     has_saved: Annotated[bool, Since(13)] = False
     """Whether its program was stopped, and the worker has stored all that it had."""
+    gpu_name: Annotated[str, Since(13)] = ""
+    """The model of its GPUs, if its worker had several to choose from."""
 
 
 class End(Compact, frozen=True):
@@ -428,9 +430,10 @@ class Item(Compact, frozen=True):
     gpu_name: Annotated[tuple[int, str] | None, Since(13)] = None
     """The token of a lease, and the model of its GPUs, if its worker had several to choose from."""
 
-    @property
-    def held_requirements(self) -> bytes:
-        """What the newest lease takes of its node."""
+    def held_on(self, node_id: str) -> bytes:
+        """The requirements that the newest lease takes of one of its holders (lower-case id)."""
+        if self.members and (member := member_on(self, node_id)) is not None and member.gpu_name:
+            return with_gpu_name(self.spec.new.requirements, member.gpu_name)
         if self.gpu_name is None or self.grant is None or self.grant.token != self.gpu_name[0]:
             return self.spec.new.requirements
         return with_gpu_name(self.spec.new.requirements, self.gpu_name[1])

@@ -148,7 +148,7 @@ class Gpus:
     def chosen_model(self, item: Mapping[str, Any]) -> str:
         """The name of an item's GPUs if they have only one, and it could have got others. Otherwise empty."""
         token, wanted, _ = _request(item)
-        if wanted is None or item.get("gang"):
+        if wanted is None:
             return ""
         fitting = {gpu_id: str(gpu["name"]) for gpu_id, gpu in self._offered.items() if fits_gpu(wanted, gpu)}
         chosen = {fitting.get(gpu_id, "") for gpu_id in self.gpu_ids_of(token)}

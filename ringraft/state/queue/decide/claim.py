@@ -244,7 +244,7 @@ def _renew_one(
         own = member_with(item, ref.token)
         if own is not None and own.is_done and tables.version >= MEMBER_DONE_SINCE:
             return {"work_id": ref.work_id, "ok": False, "code": "wrong_state"}
-        extended, member = gang.renewed(item, ref.token, at)
+        extended, member = gang.renewed(item, ref.token, at, gpu_name=ref.gpu_name)
         if ref.progress is not None and ref.token == item.grant.token:
             # Only rank 0 reports the gang's progress.
             extended = extended._replace(progress=ref.progress)

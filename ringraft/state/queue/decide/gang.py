@@ -123,7 +123,9 @@ def with_members(item: Item, members: tuple[Member, ...], grant: Grant) -> Item:
     )
 
 
-def renewed(item: Item, token: int, at: EntryContext, *, is_done: bool = False) -> tuple[Item, Member]:
+def renewed(
+    item: Item, token: int, at: EntryContext, *, is_done: bool = False, gpu_name: str = ""
+) -> tuple[Item, Member]:
     """Extend one member's lease from now, or end it with ``is_done``."""
     assert item.grant is not None
     members = tuple(
@@ -134,6 +136,7 @@ def renewed(item: Item, token: int, at: EntryContext, *, is_done: bool = False) 
             expires_wall_ms=at.wall_ms + member.lease_ms,
             is_told=True,
             is_done=is_done,
+            gpu_name=gpu_name or member.gpu_name,
         )
         for member in item.members
     )

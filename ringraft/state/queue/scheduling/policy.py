@@ -375,7 +375,7 @@ class FreeCapacity:
         """Count the resources of this leased item as free."""
         if item.spec.new.requirements and self._load is not None:
             self._load = self._load.copy()
-            self._load.add(item.held_requirements, -1, item.shared_gpu_on(self.node_id))
+            self._load.add(item.held_on(self.node_id), -1, item.shared_gpu_on(self.node_id))
 
     def take(self, shape: ShapeKey, token: int | None = None) -> tuple[int, ...]:
         """Count a grant. Returns the id of the shared GPU if the item needs a GPU fraction, else an empty tuple.

@@ -303,6 +303,10 @@ class Indexes:
                 self._count_lease(old, node_id, -1)
             for node_id in set(new.holders()).difference(old.holders()):
                 self._count_lease(new, node_id, 1)
+            for before, after in zip(old.members, new.members, strict=False):
+                if before.gpu_name != after.gpu_name:
+                    self._count_load(old, after.node_id.lower(), -1)
+                    self._count_load(new, after.node_id.lower(), 1)
         elif (old.exited_token != new.exited_token or old.gpu_name != new.gpu_name) and new.is_leased:
             for node_id in new.holders():
                 self._count_load(old, node_id, -1)
@@ -469,7 +473,7 @@ class Indexes:
         is_suspect = spec.retries is not None and spec.retries.suspect_ms > 0
         if is_suspect or (requirements and any(need_of(requirements))):
             load = self.loads.get(node_id) or self.loads.setdefault(node_id, Load())
-            load.add(item.held_requirements, change, item.shared_gpu_on(node_id))
+            load.add(item.held_on(node_id), change, item.shared_gpu_on(node_id))
             if is_suspect:
                 load.add(SUSPECT, change)
             if not load:
