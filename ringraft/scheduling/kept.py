@@ -89,7 +89,7 @@ def room_for_loops(worker: Worker, barred: Length, *loop_ids: str) -> Room:
 def stage_barred_by(worker: Worker, job: Queue) -> LargeStage | None:
     """Return a stage whose last room a long job would take here. The loop could then stand still for days.
 
-    While the loop has work for this worker, the job looks for a place where no other job is in its way.
+    While the loop has work for this worker, the job looks for another place, or follows its owner's earlier jobs.
     While its self-play pauses, a further job waits until the shares can decide between the two.
     """
     fleet, demand = worker.fleet, job.kind.demand
@@ -116,9 +116,11 @@ def _would_outlast_round(worker: Worker, job: Queue, loop_id: str) -> bool:
 
 
 def _has_other_place(fleet: Fleet, job: Queue) -> bool:
-    demand = job.kind.demand
-    workers = map(fleet.__getitem__, fleet.kinds.capacity.places(fleet.tables, job.key.shape).workers)
-    roomy = (one for one in workers if _room_beside_jobs(one).fits(demand))
+    """Return whether a job can wait for a place where no job is in its way, or for those that are its owner's share."""
+    demand, places = job.kind.demand, fleet.kinds.capacity.places(fleet.tables, job.key.shape)
+    if fleet.shares.would_exceed_for_days(job, places.gpus):
+        return True
+    roomy = (one for one in map(fleet.__getitem__, places.workers) if _room_beside_jobs(one).fits(demand))
     return any(not _barred_stages(one, demand) and not _is_held_against(one, job) for one in roomy)
 
 

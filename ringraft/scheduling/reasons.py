@@ -177,9 +177,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         names = _names(snapshot, (one.worker.name for one in ready))
         taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
         if taker is queue and work_id in ("", queue.first_id):
-            revoked = [one.worker.revoked_in_way_of(queue.kind.demand) for one in ready]
-            if revoked.count([]) < queue.members:
-                return _about_revoked(chain.from_iterable(revoked))
+            exiting = [_exiting_in_way(one, queue) for one in ready]
+            if exiting.count([]) < queue.members:
+                return _about_revoked(chain.from_iterable(exiting))
             return f"it gets room when one of these workers next claims or reports: {names}"
         return f"the next room on {names} goes to {taker.first_name(snapshot.tables)}, which goes first"
     if lacks_quota and not gets_leases:
@@ -187,7 +187,19 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         if (holder := _lease_holder(snapshot, queue)) is not None:
             message += f", whose next lease is kept for {holder.first_name(snapshot.tables)}"
         return f"{message}; ringraft work shares sets the leases"
-    return _why_kept(snapshot, search, slow, openings) or _why_no_room(snapshot, queue, work_id, openings)
+    if (why := _why_kept(snapshot, search, slow, openings)) is None:
+        return _why_no_room(snapshot, queue, work_id, openings)
+    others = [one.worker.name for one in openings if one.awaits and not one.worker.holds]
+    if len(others) >= queue.members:
+        why += f"; it can also get its turn when work ends on {_names(snapshot, others)}"
+    return why
+
+
+def _exiting_in_way(opening: Opening, queue: Queue) -> list[str]:
+    """Return the programs that are ending anyway, and have the room that an item counts on."""
+    worker, demand = opening.worker, queue.kind.demand
+    items = () if worker.room.without(opening.stops).fits(demand) else filter(worker.fleet.is_exiting, worker.items)
+    return [*worker.revoked_in_way_of(demand), *(item.spec.work_id for item in items)]
 
 
 def _why_kept(
@@ -199,9 +211,12 @@ def _why_kept(
         if would_crowd_engines(worker, queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
         if (stage := stage_barred_by(worker, queue)) is not None and not _needs_safe_engines(search, worker):
+            gpus = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).gpus
             message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type}"
-            when = "when that loop plays again" if stage.loop_id in snapshot.fleet.last_rounds else "on other GPUs"
-            return f"{message} of {stage.loop_id}, so it waits for its turn {when}: wait, or add a worker"
+            if stage.loop_id in snapshot.fleet.last_rounds or snapshot.shares.would_exceed_for_days(queue, gpus):
+                message += f" of {stage.loop_id}, which no further job gets that may run for long"
+                return f"{message}: wait for its submitter's jobs to end, pause that loop, or add a worker"
+            return f"{message} of {stage.loop_id}, so it waits for its turn on other GPUs: wait, or add a worker"
         if (loop_id := loop_barred_by(worker, queue)) is not None:
             name = _names(snapshot, [worker.name])
             if loop_id not in snapshot.tables.loops:
@@ -262,7 +277,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
             return f"{message}, and {_about_unstarted(unstarted)}"
         message += f" beside {listed(awaited)}"
     if any(_hides_gpus(worker, queue) for worker in workers):
-        message += " (a gang that names no GPU model counts against each model of a mixed worker)"
+        message += " (an item whose GPUs are not of one known model counts against each model of a mixed worker)"
     message += _about_preemption(snapshot, work_id, workers)
     # The nearest rival is named: what other submitters hold does not matter while its owner's work goes first.
     submitter = queue.key.shape.submitter
@@ -320,10 +335,9 @@ def _awaited_in(snapshot: Snapshot, queue: Queue, openings: Iterable[Opening]) -
 
 
 def _hides_gpus(worker: Worker, queue: Queue) -> bool:
-    """Return whether a gang's member there may or may not have the GPU that the queue needs."""
-    gangs = (one.demand.requirements for one in worker.running if one.item and one.item.spec.shape.gang_size)
-    wanted = queue.kind.demand.requirements
-    return any(may_take_rarer_gpu(held, wanted, worker.capabilities, COMMAND_VERSION) for held in gangs)
+    """Return whether an item there may or may not have the GPU that the queue needs."""
+    held, wanted = (one.demand.requirements for one in worker.running), queue.kind.demand.requirements
+    return any(may_take_rarer_gpu(one, wanted, worker.capabilities, COMMAND_VERSION) for one in held)
 
 
 def _fits_after_stops(search: RoomSearch, worker: Worker, longest: Length = Length.ENGINE) -> bool:
@@ -538,7 +552,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                 lacks_slot = worker.room.has_resources(queue.kind.demand)
                 advice = "raise worker.slots" if lacks_slot else "ask for fewer CPUs or less memory,"
                 yield f"it needs no GPU, so it waits for room that no engine needs: {advice} or add a worker"
-            elif queue.cpu_rival is not None:
+            elif queue.cpu_rival is not None and _excess_ms(snapshot, queue, engine.account) <= 0:
                 own, rival = rivals_of(queue.kind.charged[-1].account, queue.cpu_rival)
                 yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
             elif taker == engine.account:
@@ -564,7 +578,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                     yield f"an engine has just had its turn to start, and plays for {_span(left_ms)} first: wait"
             else:
                 own, rival = rivals_of(taker, engine.account)
-                excess_ms = snapshot.memory.ledger.lead_over(own, rival) - shares.lead_allowed_ms(queue, engine.account)
+                excess_ms = _excess_ms(snapshot, queue, engine.account)
                 rate = shares.standing(rival)[0] - shares.held[own] / shares.weights.get(own, 1)
                 if excess_ms <= 0 or math.isinf(excess_ms) or rate <= 0:
                     yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
@@ -576,6 +590,12 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                         f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped: "
                         f"{_name(own)} has had its share, counting any games that were lost for it{_advice(own)}"
                     )
+
+
+def _excess_ms(snapshot: Snapshot, queue: Queue, victim: Account) -> float:
+    """Return by how much the queue's lead is too large for it to stop an engine of another account."""
+    own, rival = rivals_of(account_beside(queue.kind.account, victim), victim)
+    return snapshot.memory.ledger.lead_over(own, rival) - snapshot.shares.lead_allowed_ms(queue, victim)
 
 
 def _span(time_ms: float) -> str:

@@ -113,6 +113,13 @@ class Shares:
             return True
         return self.held[job.kind.account] - self._awaited[job.kind.account] >= job.served_from - ROUNDING
 
+    def would_exceed_for_days(self, job: Queue, gpus: int) -> bool:
+        """Return whether a further job may keep its account above its share of so many GPUs for days."""
+        account = job.kind.account
+        share = gpus * self.part_of(account[:SUBMITTER]) * self.part_of(account[:KIND])
+        held = self.held[account] - self._awaited[account]
+        return self.is_further_job(job) and held + job.size > share + ROUNDING and self._ledger.may_take_days(account)
+
     def count_playing(self, submitter: str) -> int:
         """Return the leases of its games and matches, which soon end or can be stopped."""
         own = ((kind, count) for kind, count in self._running.items() if kind.account[1] == submitter)
@@ -532,7 +539,7 @@ def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, fl
     """Return the weight in force of these accounts and of those above them. The default is 1.
 
     The leader's computed factors only divide what the variants without a set weight get together. A variant that
-    is too new to have any counts as their mean.
+    is too new to have any counts as their mean. The same holds for the work types of the populator's mix.
     """
     known = [record.weight for (of, _), record in tables.factors.items() if of == "config"]
     mean_factor = fmean(known) if known else WEIGHT_DEFAULT
@@ -548,7 +555,9 @@ def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, fl
         if tables.factors and (variant or source[-1]) and ("config", variant) not in tables.weights:
             factor = tables.factors.get(("config", variant))
             of_variant = mean_factor if factor is None else factor.weight
-            with_factors[submitter][kind] = weight_of(tables, "type", work_type) * of_variant
+            is_mixed = ("type", work_type) in tables.factors and ("type", work_type) not in tables.weights
+            group = submitter if is_mixed else (*submitter, work_type)
+            with_factors[group][kind] = weight_of(tables, "type", work_type) * of_variant
     for computed in with_factors.values():
         scale = sum(weights[kind] for kind in computed) / sum(computed.values())
         weights |= {kind: scale * weight for kind, weight in computed.items()}

@@ -135,10 +135,6 @@ class Snapshot:
         tables, leases = self.tables, Counter[Kind]()
         for (shape, source), count in tables.indexes.running.items():
             leases[self.kinds.of(shape, source)] += count
-        if any(kind.as_cpu_work for kind in leases):
-            for kind in self._cpu_jobs_that_idle_no_gpu():
-                leases.update({kind: -1, kind.charged[-1]: 1})
-            leases = +leases
         for work_id in tables.copies:
             if (item := tables.items.get(work_id)) is not None:
                 leases[self.kinds.of(item.spec.shape, source_of(item.spec))] += 1
@@ -151,6 +147,10 @@ class Snapshot:
                     self.fleet.starting[name] += [kind] * count
                 if key in self.queues:
                     self.queues[key].skip(count)
+        if any(kind.as_cpu_work for kind in leases):
+            for kind in self._cpu_jobs_that_idle_no_gpu():
+                leases.update({kind: -1, kind.charged[-1]: 1})
+            leases = +leases
         return leases
 
     def _lost_places(self) -> Iterator[Kind]:
@@ -194,13 +194,21 @@ class Snapshot:
     def _cpu_jobs_that_idle_no_gpu(self) -> Iterator[Kind]:
         """A worker's CPU jobs count for the GPUs that idle there, and for no more. A pass reads ``WORKERS_MAX``."""
         for worker in map(self.fleet.__getitem__, islice(self.tables.indexes.leases, WORKERS_MAX)):
-            idle = gpu_count(worker.capabilities) - sum(gpus_of(item.spec.new.requirements) for item in worker.items)
-            idle = 0 if is_drained(self.tables, worker.name) else idle
+            idle = 0 if is_drained(self.tables, worker.name) else self._unusable_gpus(worker)
             for kind in (self.kinds.of(item.spec.shape, source_of(item.spec)) for item in worker.items):
                 if kind.as_cpu_work is not None:
                     if idle <= ROUNDING:
                         yield kind
                     idle -= kind.size
+
+    def _unusable_gpus(self, worker: Worker) -> float:
+        """Return a worker's free GPUs, apart from those on which waiting work could start now."""
+        free = gpu_count(worker.capabilities) - sum(gpus_of(item.spec.new.requirements) for item in worker.items)
+        if free <= ROUNDING or worker.room.slots <= 0:
+            return free
+        waiting = (one.kind.demand for one in islice(self.queues.values(), SIBLINGS_MAX) if worker.suits(one))
+        usable = (worker.room.without().fill(one) * gpus_of(one.requirements) for one in waiting if one.has_gpu)
+        return free - max(usable, default=0)
 
     def workers_for(self, queue: Queue) -> list[Worker]:
         return [worker for worker in self.candidates_for(queue) if worker.suits(queue)]

@@ -31,6 +31,7 @@ RECENT_HALF_LIFE_MS: Final = HOUR_MS
 GAP_MS: Final = 60_000
 """An account stays behind through a gap in its work of this length, as between two stages of a loop."""
 FORGOTTEN_MS: Final = 6 * HOUR_MS
+LONG_JOB_MS: Final = 6 * HOUR_MS
 IDLE_ACCOUNTS_MAX: Final = 64
 START_MS: Final = 10
 """What a start counts for, so that items which end between two passes are not free."""
@@ -170,6 +171,11 @@ class Ledger:
         ended = round(usage.started - held, 6)
         mean_ms = usage.held_ms / ended if ended > 0 else max(usage.held_ms, HOUR_MS)
         return max(self._log_ms - usage.started_log_ms if held else 0, round(mean_ms))
+
+    def may_take_days(self, account: Account) -> bool:
+        """Return whether none of the account's items has ended yet, or they take ``LONG_JOB_MS`` or more."""
+        ended = round(self.accounts[account].started - self.holdings.held.get(account, 0), 6)
+        return ended <= 0 or self.expected_item_ms(account) >= LONG_JOB_MS
 
     def note_stop(self, taker: Account, victim: Account, lost_ms: float) -> None:
         """Count what a stop loses as the usage of the work that takes the place, and not as that of its victim."""

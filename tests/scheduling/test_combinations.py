@@ -14,6 +14,7 @@ from ringraft.scheduling.engines import Engine
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.scheduling.usage import SUBMITTER, Holdings, Ledger
 from ringraft.state import commands as ops
+from ringraft.state import invariants
 from ringraft.state.model import NewItem
 from ringraft.state.queue.scheduling.policy import eligible_workers
 from ringraft.state.records import CampaignOrder, Reservation
@@ -652,10 +653,23 @@ def test_a_wait_for_a_slot_names_the_job_that_has_it():
     assert "serves other submitters first: eve" in reason and "beside job-" in reason
 
 
-def test_the_reason_says_that_a_gang_counts_against_both_models_of_a_worker():
-    mixed = Machine(2, "A100,H100")
-    run = played([mixed, mixed], [long_job("alice", members=2), job("bob", model="H100")], hours=2)
-    assert "a gang that names no GPU model" in why(run)
+@pytest.mark.parametrize(("held", "wanted", "model"), [(1, 1, "H100"), (0.25, 0.5, "A100")])
+def test_a_gang_counts_only_against_the_models_that_its_members_have_got(held, wanted, model):
+    jobs = [long_job("alice", held, members=2), job("bob", wanted, model=model)]
+    run = played([Machine(2, "A100,H100")] * 2, jobs, hours=1.5)
+    assert has_started(run)
+    invariants.check(run.leader.machine)
+
+
+def test_the_reason_says_that_an_item_with_two_models_counts_against_both():
+    run = played([Machine(4, "A100,H100")], [long_job("alice", 2), job("bob", model="H100")], hours=2)
+    assert "counts against each model" in why(run)
+
+
+def test_a_job_is_told_that_it_waits_for_the_engines_of_a_paused_loop_to_exit():
+    later = [(59 * MINUTE_MS, ops.ControlLoop("loop-game", "pause"))]
+    run = played([TWO], [job("alice", 2)], ENGINES, hours=1.05, exit_ms=5 * MINUTE_MS, later_commands=later)
+    assert "play.1 to exit" in why(run)
 
 
 def test_a_new_leader_knows_that_stops_have_begun():
@@ -1574,7 +1588,8 @@ def test_no_engine_fills_the_short_backoff_of_a_gang_that_has_lost_a_worker():
 
 def test_a_job_is_not_said_to_take_turns_with_work_on_another_model():
     jobs = [Jobs("alice", DAY_MS, from_ms=1), Jobs("bob", DAY_MS, model="H100", from_ms=2)]
-    assert "takes turns with admin" in why(played([Machine(4, "A100,H100")], jobs, [Loop("game", model="H100")]))
+    reason = why(played([Machine(4, "A100,H100")], jobs, [Loop("game", model="H100")]))
+    assert "last room for the selfplay of loop-game" in reason and "alice" not in reason
 
 
 def test_loops_for_the_same_gpu_model_take_turns_within_their_owners_share():

@@ -56,3 +56,27 @@ def test_short_cpu_jobs_use_the_slots_of_a_loop_that_trains():
 def test_further_jobs_do_not_take_the_room_of_a_large_training_during_a_gate(machines):
     run = played(machines, [SWEEP], [replace(LOOPS["with an end"], training_gpus=2)])
     assert sum(lease.work == SWEEP for lease in run.history.starts) == 2 and count_trainings(run) >= 3
+
+
+ON_TWO_MODELS = [Machine(2), Machine(2, "T4")]
+TRAINS_ON_A100 = replace(ENGINES[0], generation_ms=2 * HOUR_MS, training_model="A100")
+
+
+@pytest.mark.parametrize(
+    ("machines", "sweep", "loop"),
+    [
+        (ON_TWO_MODELS, replace(SWEEP, model="A100"), TRAINS_ON_A100),
+        ([FOUR, Machine(1)], replace(SWEEP, gpus=2), replace(TRAINS_ON_A100, training_gpus=2)),
+    ],
+    ids=["of one model", "on one worker"],
+)
+def test_a_sweep_leaves_a_loop_its_half_of_the_only_gpus_on_which_it_can_train(machines, sweep, loop):
+    run = played(machines, [sweep], [loop])
+    assert starts_of(run, sweep) == 1 and count_trainings(run) >= 3
+    assert sum(run.history.gpu_ms.values()) > 0.98 * run.world.gpus * run.world.span_ms
+
+
+def test_a_sweep_gets_those_gpus_too_once_its_jobs_are_known_to_end():
+    sweep = replace(SWEEP, model="A100", run_ms=HOUR_MS)
+    run = played(ON_TWO_MODELS, [sweep], [TRAINS_ON_A100], hours=12)
+    assert run.history.gpu_ms[sweep] > 1.25 * run.world.span_ms and count_trainings(run) >= 5

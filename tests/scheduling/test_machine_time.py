@@ -6,6 +6,7 @@ import pytest
 
 from ringraft.duties import weights
 from ringraft.scheduling import upkeep
+from ringraft.scheduling.shares import weights_of
 from ringraft.state import commands as ops
 from ringraft.state import invariants
 from tests.scheduling.leader import HEX, Leader, gpus
@@ -59,6 +60,16 @@ def test_a_set_weight_counts_against_the_default_whatever_the_factors(leader):
     leader.done(ops.SetFactors((), ((HEX, 17, ()), (GO, 17, ()))))
     leader.done(ops.SetWeights(configs=((HEX, 30),)))
     assert time_of_first(leader, {"loop-1": 0.5, "loop-2": 4}) == pytest.approx(0.75, abs=0.02)
+
+
+@pytest.mark.parametrize(("set_weight", "ratio"), [(None, 6), (1, 10), (20, 0.5)])
+def test_a_work_types_set_weight_replaces_its_part_of_the_mix(leader, set_weight, ratio):
+    leader.done(ops.SetFactors((("selfplay", 60), ("tournament", 10)), ((HEX, 17, ()),)))
+    if set_weight:
+        leader.done(ops.SetWeights(types=(("tournament", set_weight),)))
+    play, tournament, match = (("gpu", "", f"{name}/{HEX}") for name in ("selfplay", "tournament", "evaluation"))
+    weights = weights_of(leader.tables, [(*kind, "") for kind in (play, tournament, match)])
+    assert (weights[play] / weights[tournament], weights[match]) == pytest.approx((ratio, 1))
 
 
 def test_two_experiments_of_a_variant_get_the_same_time(leader):
