@@ -22,6 +22,7 @@ from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
 from ringraft.scheduling.workers import JOB_FACTOR, KeptRoom, LargeStage, Round
+from ringraft.state.queue.decide import retries
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, CampaignOrder, LoopRecord, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
@@ -113,16 +114,21 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
     places, uploading = _places_of_leases(tables)
     for loop_id, place in (uploading | known).items():
         loop = tables.loops.get(loop_id)
-        if loop_id in places or loop is None or loop.state != ACTIVE:
+        if loop_id in places or loop is None or loop.state != ACTIVE or loop.is_backing_off:
             continue
         left_log_ms = place.left_log_ms or log_ms
         until_log_ms = place.until_log_ms or log_ms + GAP_MS
+        is_retrying = _retries_elsewhere(snapshot, loop_id, place.worker)
         if loop_id in uploading:
             until_log_ms = min(log_ms + GAP_MS, left_log_ms + UPLOAD_MS_MAX)
+        elif is_retrying:
+            until_log_ms = left_log_ms + retries.WAIT_MS_MAX + GAP_MS
         elif log_ms >= until_log_ms:
             continue
         places[loop_id] = place._replace(left_log_ms=left_log_ms, until_log_ms=until_log_ms)
-        if log_ms < until_log_ms and _is_between_stages(snapshot, loop_id, place.worker):
+        if log_ms < until_log_ms and is_retrying:
+            snapshot.fleet.kept[place.worker][loop_id] = KeptRoom(place.demand, Length.JOB, HOUR_MS)
+        elif log_ms < until_log_ms and _is_between_stages(snapshot, loop_id, place.worker):
             snapshot.fleet.kept[place.worker][loop_id] = KeptRoom(place.demand)
             if loop_id not in uploading:
                 snapshot.fleet.kept_leases[loop_id] = place.submitter
@@ -137,6 +143,13 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
             snapshot.fleet.kept_leases.pop(loop_id, None)
             snapshot.fleet.last_rounds.pop(loop_id, None)
     return places
+
+
+def _retries_elsewhere(snapshot: Snapshot, loop_id: str, worker: str) -> bool:
+    """Return whether all waiting items of a loop avoid a worker for now, because they have failed there."""
+    waiting = [snapshot.tables.items.get(one.first_id) for key, one in snapshot.queues.items() if key.source == loop_id]
+    known = (None if item is None else item.spec.retries for item in waiting)
+    return bool(waiting) and all(one is not None and one.failures and worker in one.avoided for one in known)
 
 
 def _follow_round(snapshot: Snapshot, loop_id: str, last: Round | None) -> Round | None:

@@ -115,7 +115,7 @@ def _only_replaces_engines(worker: Worker, demand: Demand, reserved: Demand) -> 
 
 def has_passed(worker: Worker, queue: Queue) -> bool:
     """Return whether it runs a job of the queue's owner that came after the first item, and is more urgent."""
-    own = filter(None, (one.item for one in worker.running if one.account == queue.kind.account))
+    own = filter(None, (one.item for one in worker.running if one.account[1:] == queue.kind.account[1:]))
     return any(item.priority > queue.priority and item.spec.seq > seq_at(queue.place) for item in own)
 
 

@@ -71,6 +71,7 @@ def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log
         if is_other_model and not engine.switches_models:
             raise _Unwanted("its run has another model, and its command has no {models_dir}")
     except _Unwanted as why:
+        scheduler.note_unwanted(item, log_ms)
         return EngineDecision("stop", str(why))
     if (decision := _give_way(tables, scheduler, item, engine, log_ms)) is not None:
         return decision

@@ -112,7 +112,7 @@ def _would_outlast_round(worker: Worker, job: Queue, loop_id: str) -> bool:
     fleet, last = worker.fleet, worker.fleet.last_rounds.get(loop_id)
     if last is None or not last.places[worker.name] or not fleet.shares.is_further_job(job):
         return False
-    return fleet.shares.expected_item_ms(job) > fleet.log_ms - last.began_log_ms
+    return fleet.shares.expected_item_ms(job, unknown_ms=0) > fleet.log_ms - last.began_log_ms
 
 
 def _has_other_place(fleet: Fleet, job: Queue) -> bool:

@@ -258,8 +258,8 @@ class _Planner:
         return not self._is_over and RoomSearch(self._snapshot, queue).may_stop_any and not self._is_giving_way(queue)
 
     def _is_giving_way(self, engine: Queue) -> bool:
-        """While its engines are being stopped, a loop stops no others. A fraction would join the GPU they leave."""
-        holds = self._snapshot.holds if engine.kind.length is Length.ENGINE and engine.size < 1 else ()
+        """While its engines are being stopped, a loop stops no others. It could count on the room that they leave."""
+        holds = self._snapshot.holds if engine.kind.length is Length.ENGINE else ()
         victims = (item for hold in holds for item in self._snapshot.victims_of(hold.reservation))
         return any(source_of(item.spec) == engine.key.source for item in victims)
 
@@ -313,7 +313,7 @@ class _Planner:
             if queue.count > 0 and worker.suits(queue) and worker.would_delay(later, queue):
                 if self._snapshot.shares.would_overdraw(queue, later, 0 if self._claimer is None else later.size):
                     continue
-                if self._snapshot.shares.gets_only_free_room(queue, later):
+                if later.outranks_own(queue) or self._snapshot.shares.gets_only_free_room(queue, later):
                     continue
                 is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
                 if not (is_own or queue.key.source) and has_passed(worker, queue):

@@ -24,6 +24,7 @@ from ringraft.state.training.games import TRAINING
 
 STAGE_RANKS: Final = {TRAINING: 0, SELFPLAY: 2}
 """The order of one loop's work. Its matches come between these."""
+GAME_TYPES: Final = (SELFPLAY, "evaluation", "tournament")
 GPU_SHAPES_MAX: Final = 16
 
 
@@ -97,7 +98,7 @@ class Kinds:
             gpus = gpus_of(demand.requirements)
             if self._gpu_shapes and not gpus:
                 gpus = self.capacity.displaced_gpus(tables, shape, self._gpu_shapes)
-                if gpus and shape.work_type in (SELFPLAY, "evaluation"):
+                if gpus and shape.work_type in GAME_TYPES:
                     gpus = min(gpus, self.capacity.gpus_per_place(tables, shape))
             elif len(self._gpu_shapes) > 1 and not source and demand.has_cpus_or_memory:
                 gpus = max(gpus, self.capacity.displaced_gpus(tables, shape, self._gpu_shapes))
@@ -130,7 +131,7 @@ def _kind(shape: ShapeKey, source: str, demand: Demand, gpus: float, is_engine: 
     account = (GPU if gpus else CPU, shape.submitter, f"{work_type}/{shape.variant}", source)
     if is_engine:
         length = Length.ENGINE
-    elif not source and not (shape.variant and shape.work_type in (SELFPLAY, "evaluation")):
+    elif not source and not (shape.variant and shape.work_type in GAME_TYPES):
         length = Length.JOB
     else:
         length = Length.TRAINING if shape.work_type == TRAINING else Length.SHORT

@@ -43,17 +43,22 @@ class Quotas:
             if is_first := submitter not in self._first and self._may_be_first(queue):
                 self._first[submitter] = queue
             if queue.lacks_leases and (is_reserved or (is_first and self._outranks_play(queue, queues))):
-                within_reach = leases_left(self._tables, submitter) + self._shares.count_playing(submitter)
-                queue.may_take_leases = within_reach >= queue.members
+                queue.may_take_leases = self._are_within_reach(queue)
 
     def mark_below_share(self, queues: Collection[Queue]) -> None:
         """Set ``may_take_leases`` of the work with nothing running that may stop its submitter's engines."""
         shares = self._shares
-        for queue in (one for one in queues if one.lacks_leases and one.members == 1 and not shares.is_running(one)):
+        for queue in (one for one in queues if one.lacks_leases and not shares.is_running(one)):
             submitter = queue.kind.account[:SUBMITTER]
             own = (one for one in +shares.engines if len(one) == SOURCE and one[:SUBMITTER] == submitter)
-            if not (queue.may_take_leases or leases_over_quota(self._tables, queue.key.shape.submitter)):
+            is_over_quota = leases_over_quota(self._tables, queue.key.shape.submitter) > 0
+            if not (queue.may_take_leases or is_over_quota) and self._are_within_reach(queue):
                 queue.may_take_leases = any(shares.harm_of_stop(queue, account) is not None for account in own)
+
+    def _are_within_reach(self, queue: Queue) -> bool:
+        """Return whether the free leases and those of its submitter's games would be enough for the first item."""
+        submitter = queue.key.shape.submitter
+        return leases_left(self._tables, submitter) + self._shares.count_playing(submitter) >= queue.members
 
     def _may_be_first(self, queue: Queue) -> bool:
         is_self_play = bool(queue.key.source) and not queue.is_loop_step

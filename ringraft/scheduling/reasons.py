@@ -205,9 +205,9 @@ def _exiting_in_way(opening: Opening, queue: Queue) -> list[str]:
 def _why_kept(
     snapshot: Snapshot, search: RoomSearch, slow: Mapping[Worker, Hold], openings: list[Opening]
 ) -> str | None:
-    """Explain for what a worker's room is kept; None if none is."""
+    """Explain for what a worker's room is kept; None if none is. Those where it could start come first."""
     queue = search.queue
-    for worker in snapshot.workers_for(queue):
+    for worker in sorted(snapshot.workers_for(queue), key=lambda one: not _fits_after_stops(search, one)):
         if would_crowd_engines(worker, queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
         if (stage := stage_barred_by(worker, queue)) is not None and not _needs_safe_engines(search, worker):
@@ -262,6 +262,10 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     if limited := [worker.name for worker in roomy if not worker.room.fits(demand)]:
         message = f"there is room on {_names(snapshot, limited)}, but the limit for {demand.work_type} is reached there"
         return f"{message}: wait for its turn, or raise that with ringraft work limits"
+    for worker in workers if queue.members == 1 else ():
+        exiting = {one: one.item for one in worker.running if one.item and _was_told_to_stop(snapshot, one.item)}
+        if exiting and not worker.holds and worker.room.without(exiting).fits(demand):
+            return f"{_about_revoked(item.spec.work_id for item in exiting.values())}, and then for its turn"
     if why := next(_engine_reasons(snapshot, queue, workers), None):
         return why
     if full := [worker.name for worker in workers if _lacks_slot_for_gpu(queue, worker)]:
@@ -358,8 +362,11 @@ def _is_about_to_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool
 
 
 def _as_urgent_before(snapshot: Snapshot, queue: Queue) -> Queue | None:
-    earlier = _earlier_queues(snapshot, queue)
-    return next((other for other in earlier if other.priority >= queue.priority and not other.key.source), None)
+    """Return a queue that goes first on the workers where this one could preempt."""
+    openings = list(filter(None, map(RoomSearch(snapshot, queue, has_waited=True).on, snapshot.workers_for(queue))))
+    workers = [one.worker for one in openings if not one.awaits] or [one.worker for one in openings]
+    urgent = (one for one in _earlier_queues(snapshot, queue) if one.priority >= queue.priority and not one.key.source)
+    return next((one for one in urgent if sum(not worker.suits(one) for worker in workers) < queue.members), None)
 
 
 def _could_soon_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:
@@ -401,7 +408,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         return f"{message}: {_about_revoked(revoked)}"
     if victims := snapshot.victims_of(reservation):
         names = listed(sorted({victim.spec.work_id for victim in victims}))
-        if all(snapshot.fleet.is_exiting(victim) for victim in victims):
+        if all(_was_told_to_stop(snapshot, victim) for victim in victims):
             return f"{message}: it waits for {names} to exit, which can take the stage's grace_s"
         if slow := _slow_victims(snapshot, hold):
             message += f": it takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
@@ -450,6 +457,11 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if starting := {held.item for one in workers for _, held in one.holds if not held.awaits}:
         return f"{message} for {listed(sorted(starting))} to start there and to end: wait, or start another worker"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _was_told_to_stop(snapshot: Snapshot, item: Item) -> bool:
+    report = None if item.grant is None else snapshot.memory.contacts.engines.get(item.grant.token)
+    return snapshot.fleet.is_exiting(item) or (report is not None and report.is_unwanted)
 
 
 def _who_can_pass(snapshot: Snapshot, hold: Hold) -> str:
@@ -546,6 +558,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
         cannot_reserve = bool(queue.key.source) and search.on(worker) is None
         for engine in engines if cannot_reserve or _fits_after_stops(search, worker) else ():
             taker = account_beside(queue.kind.account, engine.account)
+            is_at_share = taker != engine.account and math.isinf(_excess_ms(snapshot, queue, engine.account))
             if shares.runs_beside_gpus(queue):
                 yield "it needs no GPU, and items like it run, so no engine is stopped: wait for those, or add a worker"
             elif queue.kind.account[0] == CPU and engine.account[0] == GPU:
@@ -562,7 +575,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                 yield _preempted_by(engine.item.spec.work_id)
             elif shares.priority_over(queue, engine.account) < 0:
                 yield f"no engine is stopped for it: {_outranked_by(engine.account)}"
-            elif shares.spares_last_engine(queue, engine.account):
+            elif shares.spares_last_engine(queue, engine.account) and not is_at_share:
                 yield (
                     f"{_name(engine.account)} keeps its last engine while items like this one run: "
                     "wait for those, or start another worker"
@@ -618,8 +631,17 @@ def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     for other in islice((one for one in others if _accounts_of(queue, one) is not None), QUEUES_MAX):
         has_members = other.members == 1 or len(snapshot.workers_for(other)) >= other.members
         search, shared = RoomSearch(snapshot, other), (one for one in workers if _compete_on(one, queue, other))
-        if has_members and snapshot.quotas.left(other) > 0 and any(not search.preemptor_for(one) for one in shared):
+        gets_lease = snapshot.quotas.left(other) > 0 or _follows_own_job(other, queue, workers)
+        if has_members and gets_lease and any(not search.preemptor_for(one) for one in shared):
             yield other
+
+
+def _follows_own_job(rival: Queue, queue: Queue, workers: Iterable[Worker]) -> bool:
+    """Return whether a rival at its quota gets a lease by the very end that the queue waits for."""
+    if rival.members > 1 or rival.key.shape.submitter == queue.key.shape.submitter or queue.served:
+        return False
+    full = (worker for worker in workers if not worker.room.fits(queue.kind.demand))
+    return any(rival.kind.account in _accounts_in_way(worker, queue) for worker in full)
 
 
 def _accounts_of(queue: Queue, other: Queue) -> tuple[Account, Account] | None:

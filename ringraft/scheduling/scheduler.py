@@ -212,6 +212,14 @@ class Scheduler:
         memory.ledger.note_stop(account, victim.account, victim.size * warm_up_ms)
         return taker_name
 
+    def note_unwanted(self, engine: Item, log_ms: int) -> None:
+        """An engine that stops anyway is the cheapest to take the place of."""
+        assert engine.grant is not None
+        reports, token = self.memory.contacts.engines, engine.grant.token
+        before = reports.get(token) or EngineReport(engine.grant.node_id.lower(), 0, log_ms)
+        if not before.stops_for:
+            reports[token] = before._replace(warm_up_ms=0, log_ms=log_ms, is_unwanted=True)
+
     def _delayed_by_next_item(self, snapshot: Snapshot, engine: Item) -> Reservation | None:
         """To go on with another item that is played to its end is a start, which a waiting reservation can bar."""
         assert engine.grant is not None

@@ -132,8 +132,8 @@ class Shares:
     def warm_up_ms(self, account: Account) -> int:
         return self._usage[account].warm_up_ms or UNKNOWN_WARM_UP_MS
 
-    def expected_item_ms(self, queue: Queue) -> int:
-        return self._ledger.expected_item_ms(queue.kind.account)
+    def expected_item_ms(self, queue: Queue, unknown_ms: int = HOUR_MS) -> int:
+        return self._ledger.expected_item_ms(queue.kind.account, unknown_ms)
 
     def standing(self, account: Account) -> tuple[float, float]:
         """Return a sort key that roughly agrees with ``first``, without comparing any two accounts."""
@@ -309,8 +309,10 @@ class Shares:
         by default enough for either item, or for one member of a gang, with what the rival's loops are about to give
         up. A loop's step is a single item, so its size does not raise the job's share.
         """
-        if job.kind.length < Length.JOB or job.kind.account[0] != GPU or not rival.kind.demand.has_gpu:
+        if job.kind.length < Length.JOB or not rival.kind.demand.has_gpu:
             return False
+        if job.kind.account[0] == CPU or (job.members > 1 and not job.kind.demand.has_gpu):
+            return False  # Some of a gang's members may idle no GPU.
         if job.kind.account[:KIND] == rival.kind.account[:KIND] or rival.is_throttled:
             return False
         if not self.is_further_job(job):
@@ -325,6 +327,9 @@ class Shares:
         owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
         other_reservations = job.awaiting - 1 if is_reserved else job.awaiting
         has_share = mine + other_reservations * job.size >= share - ROUNDING
+        is_last_place = is_loop(rival.key.source) and theirs <= ROUNDING
+        if is_last_place and self._ledger.may_take_days(job.kind.account):
+            return has_share
         return has_share and owed_ms < job.size * self.expected_item_ms(job)
 
     def _turn_ms(self, siblings: Collection[Account]) -> int:
@@ -405,10 +410,19 @@ class Shares:
         return self._ledger.lead_over(own, other) * self.weights.get(own, 1) <= queue.size * payback_ms
 
     def spares_last_engine(self, queue: Queue, victim: Account) -> bool:
-        """A loop that cannot use its owner's other places would soon be passed over, and get its last one back."""
-        if victim not in self._confined or self.engines[victim] != 1 or self._has_playing_peer(self._confined[victim]):
+        """A loop keeps its last engine from a job that would overdraw for days.
+
+        One that cannot use its owner's other places also keeps it from further items. It would soon get it back.
+        """
+        if self.engines[victim] != 1:
             return False
-        _, other = rivals_of(account_beside(queue.kind.account, victim), victim)
+        own, other = rivals_of(account_beside(queue.kind.account, victim), victim)
+        if queue.kind.length is Length.JOB and self.engines[other] == 1 and self.is_further_job(queue):
+            has_share = self.held[own] - self._awaited[own] >= self._share_of_held(own, without_awaited=True) - ROUNDING
+            if has_share and self._ledger.may_take_days(queue.kind.account):
+                return True
+        if victim not in self._confined or self._has_playing_peer(self._confined[victim]):
+            return False
         return self.held[other] > self.held[victim] and self.is_running(queue) and queue.kind.footprint == 1
 
     def would_get_engine_back(self, victim: Account, from_level: int = SUBMITTER) -> bool:

@@ -54,6 +54,8 @@ class EngineReport(NamedTuple):
     """The item for which it was told to stop."""
     charged: tuple[Account, Kind] | None = None
     """Who has paid for that stop, and the engine's kind."""
+    is_unwanted: bool = False
+    """Whether it was told to stop for a reason of its own, such as a new version."""
 
 
 class Exit(NamedTuple):

@@ -666,10 +666,27 @@ def test_the_reason_says_that_an_item_with_two_models_counts_against_both():
     assert "counts against each model" in why(run)
 
 
-def test_a_job_is_told_that_it_waits_for_the_engines_of_a_paused_loop_to_exit():
-    later = [(59 * MINUTE_MS, ops.ControlLoop("loop-game", "pause"))]
-    run = played([TWO], [job("alice", 2)], ENGINES, hours=1.05, exit_ms=5 * MINUTE_MS, later_commands=later)
+@pytest.mark.parametrize("pause", [ops.ControlLoop("loop-game", "pause"), ops.PauseType("selfplay")])
+def test_a_job_is_told_that_it_waits_for_paused_engines_to_exit(pause):
+    times = {"hours": 1.02, "report_ms": MINUTE_MS, "exit_ms": 5 * MINUTE_MS}
+    run = played([TWO], [job("alice", 2)], ENGINES, later_commands=[(58 * MINUTE_MS, pause)], **times)
     assert "play.1 to exit" in why(run)
+
+
+def test_a_gang_below_its_share_gets_the_leases_of_its_owners_engines_beside_a_backlog():
+    jobs = [replace(BACKLOG, run_ms=5 * MINUTE_MS), job("admin", 2, members=3, priority=50)]
+    assert has_started(played([TWO] * 3, jobs, ENGINES, quota("", 3), quota("alice", 2), hours=1.8))
+
+
+def test_a_rival_at_its_quota_is_named_if_its_next_job_follows_the_one_in_the_way():
+    jobs = [replace(BACKLOG, run_ms=2 * HOUR_MS), job("admin", 4, priority=50)]
+    assert "alice goes first" in why(played([FOUR], jobs, ENGINES, quota("alice", 1), hours=1.01))
+
+
+def test_an_urgent_job_for_another_worker_is_no_reason_against_a_preemption():
+    running = [long_job("alice", model="A100"), long_job("alice", model="H100", has_checkpoints=True)]
+    jobs = [*running, job("bob", model="A100"), job("bob", priority=80)]
+    assert "it preempts less urgent work" in why(played([ONE, H100], jobs, hours=1.001, preempt_margin=20))
 
 
 def test_a_new_leader_knows_that_stops_have_begun():

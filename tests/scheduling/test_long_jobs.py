@@ -80,3 +80,11 @@ def test_a_sweep_gets_those_gpus_too_once_its_jobs_are_known_to_end():
     sweep = replace(SWEEP, model="A100", run_ms=HOUR_MS)
     run = played(ON_TWO_MODELS, [sweep], [TRAINS_ON_A100], hours=12)
     assert run.history.gpu_ms[sweep] > 1.25 * run.world.span_ms and count_trainings(run) >= 5
+
+
+@pytest.mark.parametrize("warm_up_ms", [0, 5 * MINUTE_MS], ids=["items", "engines"])
+@pytest.mark.parametrize("sweep", [SWEEP, CPU_SWEEP], ids=["GPUs", "slots"])
+def test_a_wait_is_not_made_up_with_a_loops_last_place_for_days(sweep, warm_up_ms):
+    loop = Loop("game", warm_up_ms=warm_up_ms, generation_ms=HOUR_MS, from_ms=1)
+    run = played([Machine(4, slots=4, cpus=16)], [job("admin", 4, from_ms=0, cpus=16), sweep], [loop], hours=4)
+    assert 2 <= starts_of(run, sweep) <= 3 and count_trainings(run)

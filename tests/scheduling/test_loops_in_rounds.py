@@ -9,6 +9,7 @@ from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
 from ringraft.state import commands as ops
 from ringraft.state.model import Origin, Purpose
+from ringraft.state.records import BackOff, Failures
 from ringraft.state.training import loops
 from tests.scheduling.leader import HEX, ITEM_MS, Leader, gpus
 from tests.state.support import new_item, played
@@ -63,6 +64,23 @@ def test_no_place_is_kept_for_a_stage_that_is_paused(leader, paused, granted):
     leader.done(ops.PauseType(paused))
     leader.finish(leader.lease, 1)
     assert leader.gets("w1") == granted
+
+
+def test_the_last_place_is_kept_from_long_jobs_while_a_retry_waits_for_another_worker(leader):
+    leader.done(ops.Fail(*leader.lease, "crashed"))
+    for _ in range(10):
+        assert leader.gets("w1") == []
+        leader.advance(1)
+    leader.advance(0.6)
+    assert leader.gets("w1") == ["selfplay"]
+
+
+def test_no_place_is_kept_for_a_loop_that_backs_off(leader):
+    leader.finish(leader.lease, 1)
+    failure = Failures(1, Purpose.PLAY, leader.lease[0], "the setup failed")
+    revision = loops.revision_of(leader.tables, HEX, leader.tables.loops[LOOP])
+    leader.done(ops.BackOffLoop(LOOP, revision, BackOff(failure, 1, leader.tables.wall_ms + HOUR_MS)))
+    assert leader.gets("w1") == ["job"]
 
 
 def test_a_loop_says_that_its_steps_are_paused(leader):

@@ -30,7 +30,7 @@ ONE, FOUR = Machine(1), Machine(4)
 REPORT_MS = 10 * MINUTE_MS
 COMBINED_SEEDS = [1, 20, 48, 50, 52, 60, 71, 75, 84, 114, 126, 168, 199, 205, 303, 304, 375, 376]
 COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218, 11005, 31033, 41012, 60008, 60064, 60065, 63045, 63054]
-COMBINED_SEEDS += [73030, 73126, 76001]
+COMBINED_SEEDS += [73030, 73126, 76001, 96008, 96016, 96036]
 
 
 def world(machines, jobs=(), loops=(), hours=4):
@@ -153,7 +153,7 @@ def test_the_promises_hold_with_engines_of_other_sizes(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(82000, 82006), 83120, 91029, 92001, 92011, 92017, 93004, 94001])
+@pytest.mark.parametrize("seed", [*range(82000, 82006), 83120, 91029, 92001, 92011, 92017, 93004, 94001, 96037])
 def test_the_promises_hold_where_engines_run_out_of_cpus(seed):
     assert Checker(with_engine_cpus(draw_combined(seed), seed), seed).check() == {}
 
