@@ -17,7 +17,7 @@ class Lease(TypedDict):
     expires_at: Time
     shared_gpu: NotRequired[int]
     gpu_name: NotRequired[str]
-    """On a worker with several models of GPU: the one that the item has got, or must take."""
+    """On a worker with several models of GPU: the one that the item has got, or must take. Several have ``;``."""
 
 
 class Attempt(TypedDict):

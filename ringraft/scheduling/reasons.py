@@ -281,7 +281,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
             return f"{message}, and {_about_unstarted(unstarted)}"
         message += f" beside {listed(awaited)}"
     if any(_hides_gpus(worker, queue) for worker in workers):
-        message += " (an item whose GPUs are not of one known model counts against each model of a mixed worker)"
+        message += " (an item whose GPU model is not known counts against each model of a mixed worker)"
     message += _about_preemption(snapshot, work_id, workers)
     # The nearest rival is named: what other submitters hold does not matter while its owner's work goes first.
     submitter = queue.key.shape.submitter
@@ -290,7 +290,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
             own, rival = rivals_of(*accounts)
             if other.is_loop_step and snapshot.memory.ledger.lead_over(own, rival) <= 0:
                 continue  # That step only takes the place of its own self-play, so no weight would help.
-            until = " for now"
+            until = f" for now, with {other.first_name(snapshot.tables)}" if other.first_id else " for now"
             if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
                 until = f" for {_span(wait_ms)} more, or until the engines are owed a long turn"
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
@@ -340,7 +340,8 @@ def _awaited_in(snapshot: Snapshot, queue: Queue, openings: Iterable[Opening]) -
 
 def _hides_gpus(worker: Worker, queue: Queue) -> bool:
     """Return whether an item there may or may not have the GPU that the queue needs."""
-    held, wanted = (one.demand.requirements for one in worker.running), queue.kind.demand.requirements
+    unknown = (item for item in worker.items if item.held_on(worker.name) == item.spec.new.requirements)
+    held, wanted = (item.spec.new.requirements for item in unknown), queue.kind.demand.requirements
     return any(may_take_rarer_gpu(one, wanted, worker.capabilities, COMMAND_VERSION) for one in held)
 
 

@@ -140,6 +140,9 @@ def fits_gpu(wanted: str | Mapping[str, Any], gpu: Mapping[str, Any], version: i
     return has_name and vram_gb >= (wanted.get("min_vram_gb") or 0)
 
 
+MODELS_SEPARATOR = ";"
+"""If an item's GPUs differ, its worker reports the name of each, with this between them."""
+MODELS_CHARS_MAX = 256
 AMOUNT_MAX = 1 << 40
 """Larger amounts of CPUs or GiB are clamped to this."""
 
@@ -183,8 +186,21 @@ def with_gpu_name(requirements: bytes, name: str) -> bytes:
 
 
 def of_model(wanted: str | Mapping[str, Any], name: str) -> dict[str, Any]:
-    """Narrow a ``gpu`` requirement to one model."""
-    return {**({} if isinstance(wanted, str) else wanted), "names": [name]}
+    """Narrow a ``gpu`` requirement to one model, or to one for each of its GPUs."""
+    others, names = {} if isinstance(wanted, str) else wanted, name.split(MODELS_SEPARATOR)
+    if 1 < len(names) == gpu_count(wanted):
+        return {**others, "names": names, "one_of_each": True}
+    return {**others, "names": [name]}
+
+
+@lru_cache(maxsize=4096)
+def _by_model(requirements: bytes) -> tuple[bytes, ...]:
+    """Split the requirements of an item whose GPUs are known to differ into one for each GPU."""
+    gpu = unpack_map(requirements)["gpu"]
+    if isinstance(gpu, str) or "one_of_each" not in gpu:
+        return (requirements,)
+    single = {"count": 1, "min_vram_gb": gpu.get("min_vram_gb")}
+    return tuple(msgpack.packb({"gpu": single | {"names": [name]}}) for name in gpu["names"])
 
 
 @lru_cache(maxsize=4096)
@@ -280,9 +296,10 @@ class Load:
         if not need.gpus:
             return
         counts = self.gpus if shared_gpu is None else self.shared.setdefault(shared_gpu, {})
-        counts[requirements] = counts.get(requirements, 0) + leases
-        if not counts[requirements]:
-            del counts[requirements]
+        for part in _by_model(requirements):
+            counts[part] = counts.get(part, 0) + leases
+            if not counts[part]:
+                del counts[part]
         if shared_gpu is not None and not counts:
             del self.shared[shared_gpu]
 

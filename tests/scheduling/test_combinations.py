@@ -661,9 +661,10 @@ def test_a_gang_counts_only_against_the_models_that_its_members_have_got(held, w
     invariants.check(run.leader.machine)
 
 
-def test_the_reason_says_that_an_item_with_two_models_counts_against_both():
-    run = played([Machine(4, "A100,H100")], [long_job("alice", 2), job("bob", model="H100")], hours=2)
-    assert "counts against each model" in why(run)
+def test_an_item_with_two_models_counts_once_against_each():
+    run = played([Machine(4, "A100,H100")], [long_job("alice", 2), job("bob", model="H100", count=2)], hours=1.5)
+    assert has_started(run) and len(run.waiting) == 1 and "is not known" not in why(run)
+    invariants.check(run.leader.machine)
 
 
 @pytest.mark.parametrize("pause", [ops.ControlLoop("loop-game", "pause"), ops.PauseType("selfplay")])

@@ -22,6 +22,7 @@ from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, LOOPS_OWNER, MINUTE_MS,
 from ringraft import __version__
 from ringraft.scheduling.engines import Engine
 from ringraft.state import commands as ops
+from ringraft.state.matching import MODELS_SEPARATOR
 from ringraft.state.model import Limits, NewItem, Origin, Purpose
 from ringraft.state.queue.decide.checkpoint import SAVE_DELAY_MS
 from ringraft.state.queue.decide.reservations import has_checkpoint
@@ -65,7 +66,7 @@ class Lease:
     is_resumed: bool = False
     is_copy: bool = False
     has_known_model: bool = True
-    """A copy's GPUs, and those of two models, count against all models of their machine."""
+    """A copy's GPUs count against all models of their machine."""
 
     @property
     def owner(self) -> str:
@@ -399,10 +400,11 @@ class Run:
 
     def _report_model(self, lease: Lease) -> None:
         models = self.machines[lease.worker].models
-        own = {models[card] for card in lease.cards}
-        lease.has_known_model = not own or (len(own) == 1 and not lease.is_copy)
+        own = [models[card] for card in lease.cards]
+        lease.has_known_model = not (own and lease.is_copy)
         if own and lease.has_known_model and len(set(models)) > 1:
-            self.leader.do(ops.Renew(lease.worker, (ops.LeaseRef(lease.work_id, lease.token, gpu_name=own.pop()),)))
+            names = own[0] if len(set(own)) == 1 else MODELS_SEPARATOR.join(own)
+            self.leader.do(ops.Renew(lease.worker, (ops.LeaseRef(lease.work_id, lease.token, gpu_name=names),)))
 
     def _exit(self, lease: Lease) -> None:
         if lease not in self.running.get(lease.worker, ()):

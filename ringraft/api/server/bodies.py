@@ -36,6 +36,7 @@ from ringraft.base.schema import (
     Object,
     String,
 )
+from ringraft.state.matching import MODELS_CHARS_MAX
 from ringraft.state.model import AVOIDED_NODES_MAX, GANG_SIZE_MAX, HELD_ITEMS_MAX, WAITING_CHARS_MAX, Limits, WindowSize
 from ringraft.state.queue.decide.checkpoint import CHECKPOINT_FILES_MAX
 from ringraft.state.training.datasets import COUNT_MAX, WINDOW_FILES_MAX
@@ -258,7 +259,8 @@ def bodies(limits: Limits) -> dict[str, Object]:
     exited = Field(Nullable(Boolean()), "True once the program has exited. Its CPUs, memory and GPUs are then free.")
     waiting = Field(Nullable(String(WAITING_CHARS_MAX)), "Why the worker cannot go on. An empty text clears it.")
     gpu_name = Field(
-        Nullable(String(256)), "The model of the item's GPUs. The worker's other models then count as free."
+        Nullable(String(MODELS_CHARS_MAX)),
+        "The model of the item's GPUs, or of each with ; between them. The worker's other GPUs then count as free.",
     )
     progress = Field(Anything(), "At most 64 KiB.")
     renewal = _by_token(progress=progress, has_exited=exited, waiting=waiting, gpu_name=gpu_name).fields

@@ -31,7 +31,7 @@ def count_attempt(usage: EngineUsage, leased: Item, after: Item, wall_ms: int) -
     if after.state is not COMPLETED:
         cause = _cause_without_result(leased, after)
         lost_ms = usage.warm_up_ms
-        if cause == EARLY:
+        if cause == EARLY or (cause == FAILED and not lost_ms):
             lost_ms = min(lost_ms or WARM_UP_MS_MAX, max(0, wall_ms - (leased.grant.started_wall_ms or 0)))
         return usage if cause is None else _add_stops(usage, cause, 1, lost_ms)
     assert after.end is not None

@@ -10,7 +10,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.state.matching import WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction, of_model
+from ringraft.state.matching import (
+    MODELS_CHARS_MAX,
+    MODELS_SEPARATOR,
+    WHOLE_GPU,
+    fits_gpu,
+    gpu_count,
+    gpu_fraction,
+    of_model,
+)
 from ringraft.worker.executors import Executor
 
 EMPTY_SHARE: Final = 0.1
@@ -146,13 +154,14 @@ class Gpus:
         return self._holds[token].ids if token in self._holds else ()
 
     def chosen_model(self, item: Mapping[str, Any]) -> str:
-        """The name of an item's GPUs if they have only one, and it could have got others. Otherwise empty."""
+        """The name of an item's GPUs, or of each if they differ. Empty if it could have got no other model."""
         token, wanted, _ = _request(item)
         if wanted is None:
             return ""
         fitting = {gpu_id: str(gpu["name"]) for gpu_id, gpu in self._offered.items() if fits_gpu(wanted, gpu)}
-        chosen = {fitting.get(gpu_id, "") for gpu_id in self.gpu_ids_of(token)}
-        return chosen.pop() if len(chosen) == 1 < len(set(fitting.values())) else ""
+        chosen = [fitting.get(gpu_id, "") for gpu_id in self.gpu_ids_of(token)]
+        names = chosen[0] if len(set(chosen)) == 1 else MODELS_SEPARATOR.join(chosen)
+        return names if all(chosen) and len(set(fitting.values())) > 1 and len(names) <= MODELS_CHARS_MAX else ""
 
     def has_lost(self, item: Mapping[str, Any]) -> bool:
         """Whether an item lacks a GPU because that was withdrawn after the grant."""
