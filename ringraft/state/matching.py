@@ -197,7 +197,7 @@ def of_model(wanted: str | Mapping[str, Any], name: str) -> dict[str, Any]:
 def _by_model(requirements: bytes) -> tuple[bytes, ...]:
     """Split the requirements of an item whose GPUs are known to differ into one for each GPU."""
     gpu = unpack_map(requirements)["gpu"]
-    if isinstance(gpu, str) or "one_of_each" not in gpu:
+    if isinstance(gpu, str) or "one_of_each" not in gpu or len(gpu.get("names") or ()) != gpu_count(gpu):
         return (requirements,)
     single = {"count": 1, "min_vram_gb": gpu.get("min_vram_gb")}
     return tuple(msgpack.packb({"gpu": single | {"names": [name]}}) for name in gpu["names"])

@@ -108,6 +108,14 @@ async def test_a_new_version_restarts_an_engine_only_for_what_it_uses(run, files
     assert (await run.hand_in(engine, 1) is None) == bool(restarts)
 
 
+async def test_a_crash_before_the_loops_first_games_costs_the_engines_run_time(run):
+    await run.begin(**ENDLESS)
+    engine = await run.take("w1")
+    pass_time(run, 10_000)
+    await run.post("/work/fail", **lease(engine), error="segmentation fault")
+    assert (await run.status(run.loop))["engines"]["lost_s"] >= 10
+
+
 async def test_the_status_has_each_stop_with_its_cause_and_cost_and_a_kill_is_a_problem(run):
     await run.begin(**ENDLESS)
     for is_killed in (True, False):
