@@ -553,7 +553,7 @@ def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, fl
     """Return the weight in force of these accounts and of those above them. The default is 1.
 
     The leader's computed factors only divide what the variants without a set weight get together. A variant that
-    is too new to have any counts as their mean. The same holds for the work types of the populator's mix.
+    is too new to have any counts as their mean. The same holds for the work types of ``campaign.mix_*``.
     """
     known = [record.weight for (of, _), record in tables.factors.items() if of == "config"]
     mean_factor = fmean(known) if known else WEIGHT_DEFAULT
