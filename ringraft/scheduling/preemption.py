@@ -534,7 +534,7 @@ class RoomSearch:
         if self.reservation is None and (engine.size > self.queue.kind.size or self.first_run_left_ms(engine) > 0):
             return False  # Its owner has not had the turn, but only room that the engine has left over.
         own, other = need_of(self.queue.kind.demand.requirements), need_of(engine.demand.requirements)
-        if self.queue.members > 1 or self.queue.kind.size > engine.size:
+        if self.queue.has_more_gpus_than(engine):
             return True
         return own.cpus > other.cpus > 0 or own.memory > other.memory > 0
 

@@ -10,7 +10,7 @@ from itertools import islice, tee
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity, demand_of
-from ringraft.scheduling.room import Demand, Length, gpus_of
+from ringraft.scheduling.room import Demand, Length, Occupant, gpus_of
 from ringraft.scheduling.usage import CPU, GPU, Account
 from ringraft.state.matching import WHOLE_GPU, need_of
 from ringraft.state.queue.scheduling.policy import is_allowed, is_quarantined, share_of
@@ -217,6 +217,10 @@ class Queue:
         if self.key.copy_of:
             return -1, STAGE_RANKS.get(self.key.shape.work_type, 1)
         return STAGE_RANKS.get(self.key.shape.work_type, 1), self.peek(self.served)[0]
+
+    def has_more_gpus_than(self, engine: Occupant) -> bool:
+        """A gang counts as larger than any engine."""
+        return self.members > 1 or self.kind.size > engine.size
 
     def outranks_own(self, other: Queue) -> bool:
         """Return whether both are one submitter's items of one kind, and this one has the higher priority."""

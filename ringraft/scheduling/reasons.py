@@ -17,7 +17,7 @@ from ringraft.scheduling.kept import (
 )
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room
 from ringraft.scheduling.queues import Kind, Queue, is_loop
-from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
+from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, overdrawn_loop, with_places_beside_gpus
 from ringraft.scheduling.room import Length, Occupant, Room
 from ringraft.scheduling.shares import Shares, account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
@@ -176,6 +176,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             return f"{message}{f' beside {listed(awaited)}' if awaited else ''}: wait, or start another worker"
         names = _names(snapshot, (one.worker.name for one in ready))
         taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
+        if taker is queue and (loop := overdrawn_loop(snapshot, queue, [one.worker.name for one in cheapest])):
+            comparison = _compare(snapshot, *rivals_of(queue.kind.account, loop.kind.account))
+            return f"no room is made for a further large job while {loop.key.source} waits: {comparison}"
         if taker is queue and work_id in ("", queue.first_id):
             exiting = [_exiting_in_way(one, queue) for one in ready]
             if exiting.count([]) < queue.members:
@@ -511,7 +514,11 @@ def _how_many(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> str:
     if hold.queue.members > 1 or len(awaited) == 1:
         return ""
     worker, demand = snapshot.fleet[hold.reservation.workers[0]], hold.queue.kind.demand
-    room = worker.room.without(one for one in worker.running if one.length < hold.reservation.awaits)
+    shorter = (one for one in worker.running if one.length < hold.reservation.awaits)
+    gone = (one for one in shorter if one.length is not Length.ENGINE or hold.queue.has_more_gpus_than(one))
+    room = worker.room.without(gone)
+    if room.fits(demand):
+        room = worker.room  # It may not stop those engines.
     ending = [one for one in worker.running if one.item is not None and one.item.spec.work_id in awaited]
     if all(room.without([one]).fits(demand) for one in ending):
         return "one of "

@@ -148,14 +148,6 @@ class Reserver:
         earlier = (one for one in islice(waiting, QUEUES_MAX) if worker.suits(one) and goes_first(one))
         return [one for one in earlier if snapshot.quotas.left(one) > 0 and worker.would_delay(queue, one)]
 
-    def would_overdraw_loop(self, job: Queue, workers: Sequence[str]) -> bool:
-        """A large job can get its turn while a loop wants nothing, or nothing there. That is no turn against it."""
-        snapshot = self._snapshot
-        queues = snapshot.queues.values() if job.is_large_job else ()
-        loops = (one for one in queues if is_loop(one.key.source) and one.count > 0 and not one.lacks_leases)
-        poorer = (one for one in islice(loops, QUEUES_MAX) if snapshot.shares.would_overdraw(job, one))
-        return any(snapshot.fleet[name].suits(one) for one in poorer for name in workers)
-
     def _ready_openings(self, search: RoomSearch) -> list[Opening]:
         """Return the cheapest openings that need no waiting: one for each member, if there are as many."""
         promising = list(filter(search.is_promising, self._snapshot.candidates_for(search.queue, self._asking)))
@@ -238,7 +230,7 @@ class Reserver:
         chosen = with_places_beside_gpus(snapshot, search, self._with_engines_for_jobs(search, chosen))
         chosen = self._spread_over_loops(search, chosen)
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
-        if before is None and self.would_overdraw_loop(queue, workers):
+        if before is None and overdrawn_loop(snapshot, queue, workers):
             return None
         victims = [one for opening in chosen for one in opening.stops]
         if (for_leases := search.lease_stops(victims)) is None:
@@ -271,6 +263,17 @@ class Reserver:
             return after
         is_timed = before.free_log_ms is not None and workers == before.workers
         return after._replace(free_log_ms=before.free_log_ms if is_timed else log_ms)
+
+
+def overdrawn_loop(snapshot: Snapshot, job: Queue, workers: Sequence[str]) -> Queue | None:
+    """Return a loop's queue against which a large job would overdraw its share on these workers.
+
+    The job can get its turn while that loop wants nothing, or nothing there. That is no turn against it.
+    """
+    queues = snapshot.queues.values() if job.is_large_job else ()
+    loops = (one for one in queues if is_loop(one.key.source) and one.count > 0 and not one.lacks_leases)
+    poorer = (one for one in islice(loops, QUEUES_MAX) if snapshot.shares.would_overdraw(job, one))
+    return next((one for one in poorer if any(snapshot.fleet[name].suits(one) for name in workers)), None)
 
 
 def with_places_beside_gpus(snapshot: Snapshot, search: RoomSearch, chosen: Sequence[Opening]) -> Sequence[Opening]:

@@ -441,9 +441,10 @@ class Worker:
             demand = demand.without_gpus()
         stops_engines = large.size > 1 and large.kind.account[0] == GPU and large.kind.demand.work_type != SELFPLAY
         if stops_engines and any(hold.queue is large for hold in self.holds):
-            # It will stop the engines on its worker, so they leave no less room for others.
-            room = room.without(one for one in occupants if one.length is Length.ENGINE)
-            occupants = [one for one in occupants if one.length is not Length.ENGINE]
+            # It will stop the smaller engines here, unless it waits although that would be enough.
+            engines = [one for one in occupants if one.length is Length.ENGINE and large.has_more_gpus_than(one)]
+            if engines and not self._waits_beside_engines(large):
+                room, occupants = room.without(engines), [one for one in occupants if one not in engines]
         if large.kind.account[0] == GPU and small.kind.account[0] == CPU:
             # While it waits for a GPU, it can count on the slot and the CPUs that will be freed with that.
             if not room.without(one for one in occupants if one.account[0] == CPU).fits(large.kind.demand):
@@ -455,6 +456,12 @@ class Worker:
             room, staying = room.without(ending), [one for one in occupants if one not in ending]
             return room.would_delay_at_any_end(demand, large.kind.demand, staying)
         return room.would_delay(demand, large.kind.demand)
+
+    def _waits_beside_engines(self, large: Queue) -> bool:
+        """Return whether a reservation here waits, although only engines are in its way on all of its workers."""
+        waiting = (held for queue, held in self.holds if queue is large and held.awaits)
+        futures = ([self.fleet[name].future() for name in held.workers] for held in waiting)
+        return any(all(_fits_without_engines(large.kind.demand, *future) for future in own) for own in futures)
 
     def unreserved_model_for(self, queue: Queue) -> str:
         """Return the GPU model that keeps an item out of the reservations' way. If empty, the worker chooses."""
@@ -501,6 +508,10 @@ def plays_to_end(tables: Tables, item: Item) -> bool:
     node = tables.nodes.get(item.grant.node_id.lower())
     asks_early = node is not None and (release_of(node.version) or 0) >= FIRST_THAT_ASKS_EARLY
     return not (asks_early and purpose_of(item) is Purpose.PLAY and may_restart(item))
+
+
+def _fits_without_engines(demand: Demand, room: Room, occupants: Iterable[Occupant]) -> bool:
+    return room.without(one for one in occupants if one.length is Length.ENGINE).fits(demand)
 
 
 def _add(room: Room, kind: Kind) -> Occupant:

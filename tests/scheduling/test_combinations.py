@@ -679,6 +679,14 @@ def test_a_gang_below_its_share_gets_the_leases_of_its_owners_engines_beside_a_b
     assert has_started(played([TWO] * 3, jobs, ENGINES, quota("", 3), quota("alice", 2), hours=1.8))
 
 
+@pytest.mark.parametrize("play_gpus", [1, 2])
+def test_later_jobs_do_not_pass_a_reserved_one_by_the_room_of_engines_that_it_may_not_stop(play_gpus):
+    small = job("alice", priority=50, count=3)
+    large, later = replace(small, gpus=2, count=1), replace(small, count=30)
+    history = played([FOUR], [small, large, later], [replace(ENGINES[0], play_gpus=play_gpus)]).history
+    assert next(lease.work for lease in history.starts if lease.work in (large, later)) == large
+
+
 def test_a_rival_at_its_quota_is_named_if_its_next_job_follows_the_one_in_the_way():
     jobs = [replace(BACKLOG, run_ms=2 * HOUR_MS), job("admin", 4, priority=50)]
     assert "alice goes first" in why(played([FOUR], jobs, ENGINES, quota("alice", 1), hours=1.01))
