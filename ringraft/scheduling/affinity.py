@@ -55,6 +55,8 @@ def bind_trainings(snapshot: Snapshot) -> dict[QueueKey, int]:
         if not snapshot.fleet[trainer].suits(queue) or _is_behind_in_setup(snapshot.tables, key.shape, trainer):
             continue
         if not _is_making_room(snapshot, queue, trainer):
+            if _would_idle_behind_jobs(snapshot, queue, trainer):
+                continue
             unready_since_ms[key] = snapshot.memory.trainer_unready_since_ms.get(key, log_ms)
         is_elsewhere = any(hold.queue is queue and trainer not in hold.reservation.workers for hold in snapshot.holds)
         if log_ms - unready_since_ms.get(key, log_ms) < UNREADY_MS_MAX and not is_elsewhere:
@@ -76,6 +78,17 @@ def _is_making_room(snapshot: Snapshot, queue: Queue, trainer: str) -> bool:
             return hold.reservation.awaits <= Length.SHORT and hold.reservation.free_log_ms is None
     opening = RoomSearch(snapshot, queue).on(worker)
     return opening is not None and (bool(opening.stops) or opening.awaits == Length.SHORT)
+
+
+def _would_idle_behind_jobs(snapshot: Snapshot, training: Queue, trainer: str) -> bool:
+    """Return whether the loop's last GPU would idle during a wait that the jobs on its trainer should outlast."""
+    place, ledger = snapshot.memory.loop_places.get(training.key.source), snapshot.memory.ledger
+    if place is None or not place.demand.has_gpu or place.left_log_ms is None:
+        return False
+    worker = snapshot.fleet[trainer]
+    jobs = (one for one in worker.running if one.length is Length.JOB)
+    staying = [one for one in jobs if ledger.expected_item_ms(one.account) > UNREADY_MS_MAX]
+    return not worker.room.without(one for one in worker.running if one not in staying).fits(training.kind.demand)
 
 
 def _is_behind_in_setup(tables: Tables, shape: ShapeKey, trainer: str) -> bool:

@@ -98,11 +98,16 @@ def _is_about_to_return(worker: Worker, hold: Hold) -> bool:
 
 
 def _only_replaces_engines(worker: Worker, demand: Demand, reserved: Demand) -> bool:
-    """Return whether an item needs engines to stop, and each end that would make room for another still does."""
-    before, occupants = worker.future()
+    """Return whether an item takes only engines' room, and each end that would make room for another still does.
+
+    Free room counts as that of the engines which would fill it.
+    """
+    room, occupants = worker.future()
+    before, after = room.without(), room.without()
+    for engine in filter(worker.suits, worker.fleet.engine_queues) if room.fits(demand) else ():
+        before.fill(engine.kind.demand)
     if before.fits(demand):
         return False
-    after = before.without()
     for one in occupants:
         if one.length is Length.ENGINE and not after.fits(demand):
             after.remove(one)

@@ -448,6 +448,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited:
         names = _how_many(snapshot, hold, awaited) + listed(awaited)
+        if snapshot.fleet[reservation.workers[0]].waits_beside_engines(queue) and not queue.lacks_leases:
+            names += ", or until the shares let it stop engines"
         if (rival := _rival_that_passes(snapshot, hold)) is not None:
             comparison = _compare(snapshot, *rivals_of(queue.kind.account, rival.kind.account))
             return f"{message} for the end of {names}, but work that is below its share can go first: {comparison}"

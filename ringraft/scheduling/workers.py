@@ -443,7 +443,7 @@ class Worker:
         if stops_engines and any(hold.queue is large for hold in self.holds):
             # It will stop the smaller engines here, unless it waits although that would be enough.
             engines = [one for one in occupants if one.length is Length.ENGINE and large.has_more_gpus_than(one)]
-            if engines and not self._waits_beside_engines(large):
+            if engines and not self.waits_beside_engines(large):
                 room, occupants = room.without(engines), [one for one in occupants if one not in engines]
         if large.kind.account[0] == GPU and small.kind.account[0] == CPU:
             # While it waits for a GPU, it can count on the slot and the CPUs that will be freed with that.
@@ -457,7 +457,7 @@ class Worker:
             return room.would_delay_at_any_end(demand, large.kind.demand, staying)
         return room.would_delay(demand, large.kind.demand)
 
-    def _waits_beside_engines(self, large: Queue) -> bool:
+    def waits_beside_engines(self, large: Queue) -> bool:
         """Return whether a reservation here waits, although only engines are in its way on all of its workers."""
         waiting = (held for queue, held in self.holds if queue is large and held.awaits)
         futures = ([self.fleet[name].future() for name in held.workers] for held in waiting)

@@ -687,6 +687,13 @@ def test_later_jobs_do_not_pass_a_reserved_one_by_the_room_of_engines_that_it_ma
     assert next(lease.work for lease in history.starts if lease.work in (large, later)) == large
 
 
+def test_a_reserved_job_is_told_that_its_turn_against_engines_would_end_its_wait_too():
+    small = job("alice", priority=50, count=3)
+    jobs = [small, replace(small, count=30, from_ms=2 * HOUR_MS), replace(small, gpus=2, count=1)]
+    run = played([FOUR], jobs, [replace(ENGINES[0], play_gpus=2)], hours=2.6)
+    assert "until the shares let it stop engines" in run.leader.why(next(iter(run.waiting)))
+
+
 def test_a_rival_at_its_quota_is_named_if_its_next_job_follows_the_one_in_the_way():
     jobs = [replace(BACKLOG, run_ms=2 * HOUR_MS), job("admin", 4, priority=50)]
     assert "alice goes first" in why(played([FOUR], jobs, ENGINES, quota("alice", 1), hours=1.01))

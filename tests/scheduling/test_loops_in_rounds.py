@@ -93,8 +93,9 @@ def test_the_last_place_is_kept_until_the_training_has_given_up_its_trainer(lead
     assert leader.gets("w1") == []
     assert f"w1 keeps its room for the next stage of {LOOP}" in leader.why("job-1")["reasons"][0]["detail"]
     leader.add_stage("training", window=(0, 0, 5))
-    assert leader.gets("w1") == []
-    leader.done(ops.Tick(), UNREADY_MS_MAX)
+    if not leader.requirements:  # A GPU does not wait for a trainer that runs a long job.
+        assert leader.gets("w1") == []
+        leader.done(ops.Tick(), UNREADY_MS_MAX)
     assert leader.gets("w1") == ["training"]
 
 

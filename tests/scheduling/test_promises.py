@@ -213,3 +213,9 @@ def test_large_jobs_do_not_starve_loops_by_the_room_that_their_engines_leave_ove
 
 def test_a_reserved_job_whose_lease_is_kept_for_a_training_is_not_said_to_be_next():
     assert Checker(with_engine_sizes(draw_combined(91022), 91022), 91022).check() == {}
+
+
+def test_a_fraction_gets_free_room_on_a_reserved_worker_if_it_could_stop_an_engine_there():
+    jobs = (Jobs("a", 5 * MINUTE_MS, from_ms=10 * MINUTE_MS), Jobs("b", 3 * MINUTE_MS, 0.5, from_ms=15 * MINUTE_MS))
+    loop = Loop("game", warm_up_ms=3 * MINUTE_MS, play_gpus=0.5)
+    assert Checker(World((FOUR,), jobs, (loop,), 2 * HOUR_MS, 3 * MINUTE_MS), 7).check() == {}
