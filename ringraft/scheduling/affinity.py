@@ -13,9 +13,7 @@ from typing import Final
 
 from ringraft.scheduling import setups
 from ringraft.scheduling.capacity import demand_of
-from ringraft.scheduling.kept import (
-    room_for_loops,
-)
+from ringraft.scheduling.kept import room_for_loops
 from ringraft.scheduling.preemption import RoomSearch
 from ringraft.scheduling.queues import Queue, plays_in_rounds
 from ringraft.scheduling.room import Length, gpus_of

@@ -44,8 +44,10 @@ def _is_further_large_job(worker: Worker, queue: Queue) -> bool:
 def loop_barred_by(worker: Worker, queue: Queue) -> str | None:
     """Return a loop whose kept room the queue's first item would take. The loops' rooms add up, if they fit."""
     demand, earlier = queue.kind.demand, dict[str, Demand]()
+    if demand.work_type == PLAN_TYPE:
+        return None  # A step takes a moment, and may add the very work for which the room is kept.
     for loop_id, (kept, barred, job_ms_min) in worker.fleet.kept.get(worker.name, {}).items():
-        if queue.key.source == loop_id or queue.kind.length < barred or demand.work_type == PLAN_TYPE:
+        if queue.key.source == loop_id or queue.kind.length < barred:
             continue
         if job_ms_min and worker.fleet.shares.expected_item_ms(queue) < job_ms_min:
             continue

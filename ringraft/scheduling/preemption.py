@@ -14,12 +14,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.backfill import blocking_holds, fits_beside_holds, would_miss_room
-from ringraft.scheduling.kept import (
-    count_barred_stages,
-    has_model_of_stage,
-    is_kept_from,
-    would_crowd_engines,
-)
+from ringraft.scheduling.kept import count_barred_stages, has_model_of_stage, is_kept_from, would_crowd_engines
 from ringraft.scheduling.queues import Queue, leases_over_quota
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
 from ringraft.scheduling.shares import ROUNDING, TURN_WARM_UPS, Harm, rivals_of

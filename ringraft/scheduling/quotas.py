@@ -8,9 +8,7 @@ from itertools import islice
 
 from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.copies import count_copies
-from ringraft.scheduling.kept import (
-    room_for_loops,
-)
+from ringraft.scheduling.kept import room_for_loops
 from ringraft.scheduling.queues import Kind, Queue, count_running, leases_over_quota
 from ringraft.scheduling.room import Length, Occupant
 from ringraft.scheduling.shares import Shares, is_late

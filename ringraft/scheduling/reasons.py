@@ -9,12 +9,7 @@ from itertools import chain, islice
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.backfill import blocking_holds
-from ringraft.scheduling.kept import (
-    is_only_for_engines,
-    loop_barred_by,
-    stage_barred_by,
-    would_crowd_engines,
-)
+from ringraft.scheduling.kept import is_only_for_engines, loop_barred_by, stage_barred_by, would_crowd_engines
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room
 from ringraft.scheduling.queues import Kind, Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, overdrawn_loop, with_places_beside_gpus
