@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine
-from tests.scheduling.test_combinations import ENGINES, FOUR, job, long_job, played
+from tests.scheduling.test_combinations import ENGINES, FOUR, job, long_job, played, why
 
 SWEEP = Jobs("alice", 9 * DAY_MS, from_ms=15 * MINUTE_MS)
 CPU_SWEEP = replace(SWEEP, gpus=0)
@@ -88,3 +88,10 @@ def test_a_wait_is_not_made_up_with_a_loops_last_place_for_days(sweep, warm_up_m
     loop = Loop("game", warm_up_ms=warm_up_ms, generation_ms=HOUR_MS, from_ms=1)
     run = played([Machine(4, slots=4, cpus=16)], [job("admin", 4, from_ms=0, cpus=16), sweep], [loop], hours=4)
     assert 2 <= starts_of(run, sweep) <= 3 and count_trainings(run)
+
+
+def test_quarters_that_would_join_the_trainings_gpu_get_their_share_when_it_starts():
+    loop = replace(ENGINES[0], play_gpus=0.75, match_gpus=0.25, generation_ms=2 * HOUR_MS)
+    quarters, machines = replace(SWEEP, gpus=0.25), [Machine(2, slots=12)]
+    assert "wait for that stage to start" in why(played(machines, [quarters], [loop], hours=0.5))
+    assert starts_of(played(machines, [quarters], [loop]), quarters) == 4
