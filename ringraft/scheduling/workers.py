@@ -460,8 +460,16 @@ class Worker:
     def waits_beside_engines(self, large: Queue) -> bool:
         """Return whether a reservation here waits, although only engines are in its way on all of its workers."""
         waiting = (held for queue, held in self.holds if queue is large and held.awaits)
-        futures = ([self.fleet[name].future() for name in held.workers] for held in waiting)
-        return any(all(_fits_without_engines(large.kind.demand, *future) for future in own) for own in futures)
+        return any(all(self.fleet[name]._lacks_only_stops(large, held) for name in held.workers) for held in waiting)
+
+    def _lacks_only_stops(self, large: Queue, own: Reservation) -> bool:
+        """Return whether an item would fit without the engines, also after the earlier reservations that would."""
+        room, occupants = self.future()
+        room = room.without(one for one in occupants if one.length is Length.ENGINE)
+        earlier = (queue.kind for queue, held in self.holds_before(own) if held.awaits)
+        for demand in filter(room.fits, (kind.demand for kind in earlier if kind.length is not Length.ENGINE)):
+            room.add(demand)
+        return room.fits(large.kind.demand)
 
     def unreserved_model_for(self, queue: Queue) -> str:
         """Return the GPU model that keeps an item out of the reservations' way. If empty, the worker chooses."""
@@ -508,10 +516,6 @@ def plays_to_end(tables: Tables, item: Item) -> bool:
     node = tables.nodes.get(item.grant.node_id.lower())
     asks_early = node is not None and (release_of(node.version) or 0) >= FIRST_THAT_ASKS_EARLY
     return not (asks_early and purpose_of(item) is Purpose.PLAY and may_restart(item))
-
-
-def _fits_without_engines(demand: Demand, room: Room, occupants: Iterable[Occupant]) -> bool:
-    return room.without(one for one in occupants if one.length is Length.ENGINE).fits(demand)
 
 
 def _add(room: Room, kind: Kind) -> Occupant:
