@@ -80,10 +80,10 @@ def _is_making_room(snapshot: Snapshot, queue: Queue, trainer: str) -> bool:
 
 def _would_idle_behind_jobs(snapshot: Snapshot, training: Queue, trainer: str) -> bool:
     """Return whether the loop's last GPU would idle during a wait that the jobs on its trainer should outlast."""
-    place, ledger = snapshot.memory.loop_places.get(training.key.source), snapshot.memory.ledger
-    if place is None or not place.demand.has_gpu or place.left_log_ms is None:
+    is_running = any(source == training.key.source for _, source in snapshot.tables.indexes.running)
+    if is_running or not (training.is_loop_step and training.kind.demand.has_gpu):
         return False
-    worker = snapshot.fleet[trainer]
+    worker, ledger = snapshot.fleet[trainer], snapshot.memory.ledger
     jobs = (one for one in worker.running if one.length is Length.JOB)
     staying = [one for one in jobs if ledger.expected_item_ms(one.account) > UNREADY_MS_MAX]
     return not worker.room.without(one for one in worker.running if one not in staying).fits(training.kind.demand)

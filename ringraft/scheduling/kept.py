@@ -103,10 +103,14 @@ def stage_barred_by(worker: Worker, job: Queue) -> LargeStage | None:
         would_outlast = _would_outlast_round(worker, job, stage.loop_id)
         if not (would_outlast or any(map(worker.suits, stage.waiting))):
             continue
-        rooms = (_room_beside_jobs(fleet[name]) for name in stage.workers if name != worker.name)
-        if not any(room.fits(stage.demand) for room in rooms) and (would_outlast or _has_other_place(fleet, job)):
+        if _has_last_room(worker, stage) and (would_outlast or _has_other_place(fleet, job)):
             return stage
     return None
+
+
+def _has_last_room(worker: Worker, stage: LargeStage) -> bool:
+    rooms = (_room_beside_jobs(worker.fleet[name]) for name in stage.workers if name != worker.name)
+    return not any(room.fits(stage.demand) for room in rooms)
 
 
 def _would_outlast_round(worker: Worker, job: Queue, loop_id: str) -> bool:
@@ -123,7 +127,8 @@ def _has_other_place(fleet: Fleet, job: Queue) -> bool:
     if fleet.shares.would_exceed_for_days(job, places.gpus):
         return True
     roomy = (one for one in map(fleet.__getitem__, places.workers) if _room_beside_jobs(one).fits(demand))
-    return any(not _barred_stages(one, demand) and not _is_held_against(one, job) for one in roomy)
+    harmless = (one for one in roomy if not any(_has_last_room(one, stage) for stage in _barred_stages(one, demand)))
+    return any(not _is_held_against(one, job) for one in harmless)
 
 
 def _is_held_against(worker: Worker, queue: Queue) -> bool:

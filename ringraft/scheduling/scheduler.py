@@ -20,7 +20,7 @@ from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
 from ringraft.scheduling.workers import NEXT_CLAIM_MS, OPEN_CLAIM_MS, EngineReport, OpenClaim, plays_to_end
 from ringraft.state.commands import Claim, Complete, GrantSuccessor, NodeStatus, Op, Renew, SetReservations, SetUsage
-from ringraft.state.model import Applied, Done, Entry, Epoch
+from ringraft.state.model import Applied, Done, Entry, Epoch, WorkState
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.claim import could_claim, is_valid
 from ringraft.state.queue.decide.claimant import has_gang_to_collect
@@ -352,8 +352,11 @@ def _waits_for_slower_stops(snapshot: Snapshot, item: Item) -> bool:
     """Return whether an engine plays on, because its GPU would idle until another stop is heard of, or is over."""
     assert item.grant is not None
     own = [hold for hold in snapshot.holds if item.grant.token in hold.reservation.stops]
-    if not all(is_continuous(snapshot.tables, one) for hold in own for one in snapshot.victims_of(hold.reservation)):
+    victims = [one for hold in own for one in snapshot.victims_of(hold.reservation)]
+    if not all(is_continuous(snapshot.tables, one) for one in victims):
         return True  # A job is yet to be preempted, and to save.
+    if any(one.state is WorkState.ASSIGNED and one.waiting and one is not item for one in victims):
+        return True  # That engine reports only after its setup.
     slower = (snapshot.fleet.slow_victims_of(hold.reservation) for hold in own)
     return any(slow and item not in slow for slow in slower) or any(map(snapshot.revoked_before, own))
 

@@ -101,6 +101,23 @@ def test_a_gang_on_one_model_is_not_in_the_way_of_a_job_for_another(go):  # noqa
 
 
 @pytest.mark.long
+def test_no_engine_is_stopped_while_another_that_the_job_needs_is_in_its_setup(go):  # noqa: F811
+    machine(go, "w1", 2)
+    play(go, 2)
+    game = go.add_engine("slow", requirements=ONE_GPU) / "game.yaml"
+    setup = ["sh", "-c", f"until [ -e {go.directory}/setup.end ]; do sleep 0.2; done"]
+    game.write_text(yaml.safe_dump(yaml.safe_load(game.read_text()) | {"setup": setup}))
+    go.cli("game", "add", str(game.parent))
+    loop = go.loop("slow", "lead_games=0", *NEVER_TRAINS)
+    eventually(lambda: json.loads(go.cli("loop", "status", loop, "--json").stdout).get("setups"))
+    job(go, "job", "--gpus", "2")
+    go.await_reports(4)
+    assert len(go.events("end")) == 1 and "setup" in why(go, "job")
+    end(go, "setup")
+    runs(go, "job")
+
+
+@pytest.mark.long
 def test_a_gang_reserves_nothing_beside_a_worker_that_is_shutting_down(go):  # noqa: F811
     machine(go, "w1", 2, settings=("worker.drain_s=300",))
     job(go, "last", "--gpus", "1")

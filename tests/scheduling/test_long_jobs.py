@@ -95,3 +95,10 @@ def test_quarters_that_would_join_the_trainings_gpu_get_their_share_when_it_star
     quarters, machines = replace(SWEEP, gpus=0.25), [Machine(2, slots=12)]
     assert "wait for that stage to start" in why(played(machines, [quarters], [loop], hours=0.5))
     assert starts_of(played(machines, [quarters], [loop]), quarters) == 4
+
+
+def test_a_job_takes_one_of_several_rooms_for_self_play_rather_than_the_last_for_a_training():
+    loop = replace(ENGINES[0], play_gpus=2, training_gpus=3, generation_ms=2 * HOUR_MS)
+    single = replace(SWEEP, count=1)
+    run = played([Machine(3), Machine(2), Machine(2)], [single], [loop], hours=3)
+    assert not run.waiting and not starts_of(run, single) and count_trainings(run)
