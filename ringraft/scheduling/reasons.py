@@ -446,7 +446,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited:
         names = _how_many(snapshot, hold, awaited) + listed(awaited)
-        if snapshot.fleet[reservation.workers[0]].waits_beside_engines(queue) and not queue.lacks_leases:
+        may_get_turn = queue.kind.length is Length.JOB and not queue.lacks_leases
+        if may_get_turn and snapshot.fleet[reservation.workers[0]].waits_beside_engines(queue):
             names += ", or until the shares let it stop engines"
         if (rival := _rival_that_passes(snapshot, hold)) is not None:
             comparison = _compare(snapshot, *rivals_of(queue.kind.account, rival.kind.account))
@@ -607,10 +608,11 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
                     span = _span(excess_ms / rate)
                     if shares.is_running(queue):
                         span += ", or until an item like it ends"
-                    yield (
-                        f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped: "
-                        f"{_name(own)} has had its share, counting any games that were lost for it{_advice(own)}"
-                    )
+                    cause = f"{_name(own)} has had its share, counting any games that were lost for it"
+                    if snapshot.memory.ledger.lead_over(own, rival) < 0:
+                        cause = f"with this item, {_name(own)} would hold more for its weight"
+                    message = f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped"
+                    yield f"{message}: {cause}{_advice(own)}"
 
 
 def _excess_ms(snapshot: Snapshot, queue: Queue, victim: Account) -> float:

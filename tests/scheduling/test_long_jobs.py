@@ -102,3 +102,8 @@ def test_a_job_takes_one_of_several_rooms_for_self_play_rather_than_the_last_for
     single = replace(SWEEP, count=1)
     run = played([Machine(3), Machine(2), Machine(2)], [single], [loop], hours=3)
     assert not run.waiting and not starts_of(run, single) and count_trainings(run)
+
+
+def test_a_submitter_who_has_had_less_is_not_said_to_have_had_its_share():
+    reason = why(played([Machine(5)], [replace(SWEEP, gpus=2)], ENGINES, hours=2))
+    assert "with this item, alice would hold more" in reason
