@@ -107,13 +107,13 @@ def note_large_stages(snapshot: Snapshot) -> None:
         shapes += (queue.key.shape for queue in waiting)
         shapes += [] if place.round is None else [place.round.shape]
         shapes += filter(None, [place.training if loop.order is None else shape_of(tables, loop.order.train)])
-        stages = {
-            demand_of(tables, shape): capacity.places(tables, shape) for shape in shapes if not shape.excluded_nodes
-        }
-        most_gpus = max((places.gpus for places in stages.values()), default=0)
-        smallest = min((gpus_of(demand.requirements) or 1 for demand in stages), default=1)
-        for demand, places in stages.items():
-            if gpus_of(demand.requirements) > min(1, smallest) or 0 < places.gpus < most_gpus:
+        stages = {demand_of(tables, shape): shape for shape in shapes if not shape.excluded_nodes}
+        stages = {demand: shape for demand, shape in stages.items() if demand.has_gpu}
+        gpu_shapes = (*stages.values(), *snapshot.kinds.gpu_shapes)
+        most_gpus = max((capacity.places(tables, shape).gpus for shape in gpu_shapes), default=0)
+        for demand, shape in stages.items():
+            places = capacity.places(tables, shape)
+            if gpus_of(demand.requirements) > 1 or any(map(demand.exceeds, stages)) or 0 < places.gpus < most_gpus:
                 dataset = tables.datasets.get(loop.key) if demand.work_type == TRAINING else None
                 stage = LargeStage(loop_id, demand, places.workers, dataset.trainer if dataset else None, waiting)
                 snapshot.fleet.large_stages.append(stage)

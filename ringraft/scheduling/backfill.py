@@ -14,7 +14,7 @@ from ringraft.state.records import Reservation
 
 def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = None) -> bool:
     """Return whether the queue's first item fits now, and takes nothing that is reserved for an earlier one."""
-    demand = queue.kind.demand
+    demand = worker.demand_of(queue)
     if not worker.fits_now(demand):
         return False
     if _is_being_cleared(worker, worker.room.shared_gpu_for(demand)):
@@ -22,7 +22,7 @@ def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = No
             return False
     for hold in (hold for hold in worker.holds_before(own) if not hold.reservation.awaits):
         room, _ = worker.future(own, apart_from=hold)
-        if not room.fits(demand) or room.would_delay(demand, hold.queue.kind.demand, worker.room.gpu_for(demand)):
+        if not room.fits(demand) or room.would_delay(demand, worker.demand_of(hold.queue), worker.room.gpu_for(demand)):
             return False
         if own is not None and _would_overtake(worker, Hold(queue, own), hold):
             return False
@@ -84,7 +84,8 @@ def _fills_idle_gpu(worker: Worker, job: Queue, hold: Hold) -> bool:
     if not (job.is_single_job and job.kind.demand.has_gpu and worker.room.fits(job.kind.demand)):
         return False
     waited_ms = worker.fleet.log_ms - reservation.first_log_ms
-    passing = (one for one in worker.occupants if one.length < Length.JOB or one.age_ms < waited_ms)
+    others = (one for one in worker.occupants if one.account != engine.kind.account)
+    passing = (one for one in others if one.length < Length.JOB or one.age_ms < waited_ms)
     room = worker.room.without(passing)
     return room.has_resources(engine.kind.demand.only_gpus()) and not room.fits(engine.kind.demand)
 

@@ -12,7 +12,7 @@ from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.capacity import demand_of
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Demand, Length, Occupant, Room
-from ringraft.scheduling.usage import CPU, HOUR_MS
+from ringraft.scheduling.usage import CPU
 from ringraft.scheduling.workers import JOB_FACTOR, Fleet, LargeStage, Worker
 from ringraft.state.matching import may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
@@ -94,10 +94,8 @@ def stage_barred_by(worker: Worker, job: Queue) -> LargeStage | None:
     While the loop has work for this worker, the job looks for another place, or follows its owner's earlier jobs.
     While its self-play pauses, a further job waits until the shares can decide between the two.
     """
-    fleet, demand = worker.fleet, job.kind.demand
-    if not (fleet.large_stages and job.is_single_job and demand.has_gpu):
-        return None
-    if fleet.shares.expected_item_ms(job) < HOUR_MS:
+    fleet, demand = worker.fleet, worker.demand_of(job)
+    if not (fleet.large_stages and fleet.shares.is_long_job(job)):
         return None
     for stage in _barred_stages(worker, demand, worker.room.gpu_for(demand)):
         would_outlast = _would_outlast_round(worker, job, stage.loop_id)
@@ -128,7 +126,7 @@ def _has_other_place(fleet: Fleet, job: Queue) -> bool:
         return True
     roomy = (one for one in map(fleet.__getitem__, places.workers) if _room_beside_jobs(one).fits(demand))
     harmless = (one for one in roomy if not any(_has_last_room(one, stage) for stage in _barred_stages(one, demand)))
-    return any(not _is_held_against(one, job) for one in harmless)
+    return any(not _is_held_against(one, job) and not would_crowd_engines(one, job) for one in harmless)
 
 
 def _is_held_against(worker: Worker, queue: Queue) -> bool:

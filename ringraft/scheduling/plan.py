@@ -49,7 +49,8 @@ class Plan:
     members: list[Worker] = field(default_factory=list)
     """The other workers, if that is a gang."""
     gpu_name: str = ""
-    """The model that it must take, if that is a single item."""
+    shared_gpu: int | None = None
+    """The model that it must take, or the GPU that it must join, if that is a single item."""
     reservations: tuple[Reservation, ...] = ()
     timed_out: list[Reservation] = field(default_factory=list)
     absent: set[str] = field(default_factory=set)
@@ -393,18 +394,19 @@ class _Planner:
                 return False
             waiting = (hold.reservation for hold in passed if hold.reservation.awaits)
             self._plan.backfilled.update((one.first_log_ms, self._claimer.name) for one in waiting)
-        self._plan.members, self._plan.gpu_name = members, self._claimer.unreserved_model_for(queue)
+        self._plan.members, self._plan.gpu_name = members, self._claimer.model_for(queue)
+        self._plan.shared_gpu = self._claimer.demand_of(queue).shared_gpu
+        self._wanted = 0 if _needs_own_claim(queue, self._claimer) else self._wanted - 1
         snapshot.start(queue, [self._claimer, *self._plan.members])
         starts.append(queue)
-        self._wanted = 0 if queue.key.shape.gang_size or self._plan.gpu_name else self._wanted - 1
         return True
 
     def _may_join_claim(self, queue: Queue, claimer: Worker) -> bool:
-        """A claim grants single items, or copies, or one gang, or one item with its GPU model."""
+        """A claim grants single items, or copies, or one gang, or one item with its GPU."""
         if not self._plan.starts:
             return True
         is_alike = bool(self._plan.starts[0].key.copy_of) == bool(queue.key.copy_of)
-        return is_alike and not (queue.key.shape.gang_size or claimer.unreserved_model_for(queue))
+        return is_alike and not _needs_own_claim(queue, claimer)
 
     def _ends_wait_before_backfill(self, hold: Hold, engine: Queue, worker: Worker) -> bool:
         """An engine's start can make stops fair, and would be one of them. The reservation gets the others at once."""
@@ -443,6 +445,10 @@ class _Planner:
         self._plan.reservations = tuple(reservations)
         self._plan.timed_out, self._plan.absent = self._reserver.timed_out, self._reserver.absent
         return self._plan
+
+
+def _needs_own_claim(queue: Queue, worker: Worker) -> bool:
+    return bool(queue.key.shape.gang_size or worker.model_for(queue)) or worker.demand_of(queue).shared_gpu is not None
 
 
 def _count_in_room_of(item: Queue, engine: Queue, worker: Worker) -> int:

@@ -267,7 +267,7 @@ class RoomSearch:
 
     def _opening(self, worker: Worker, backfill_since_ms: int | None) -> Opening | None:
         """``backfill_since_ms`` is set on a held worker: engines that have started since may be stopped in any case."""
-        queue, demand, is_held = self.queue, self.queue.kind.demand, backfill_since_ms is not None
+        queue, demand, is_held = self.queue, worker.demand_of(self.queue), backfill_since_ms is not None
         if not worker.suits(queue):
             return None
         if self.lacking_leases and self.lacking_leases > len(self._lease_costs):

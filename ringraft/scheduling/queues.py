@@ -88,7 +88,7 @@ class Kinds:
     def __init__(self, tables: Tables, capacity: Capacity, shapes: Iterable[ShapeKey]) -> None:
         self._tables, self.capacity = tables, capacity
         with_gpu = (shape for shape in dict.fromkeys(shapes) if need_of(tables.requirements_of(shape)).gpus)
-        self._gpu_shapes = frozenset(islice(with_gpu, GPU_SHAPES_MAX))
+        self.gpu_shapes = frozenset(islice(with_gpu, GPU_SHAPES_MAX))
         self._known: dict[tuple[ShapeKey, str], Kind] = {}
 
     def of(self, shape: ShapeKey, source: str) -> Kind:
@@ -96,12 +96,12 @@ class Kinds:
         if kind is None:
             tables, demand = self._tables, demand_of(self._tables, shape)
             gpus = gpus_of(demand.requirements)
-            if self._gpu_shapes and not gpus:
-                gpus = self.capacity.displaced_gpus(tables, shape, self._gpu_shapes)
+            if self.gpu_shapes and not gpus:
+                gpus = self.capacity.displaced_gpus(tables, shape, self.gpu_shapes)
                 if gpus and shape.work_type in GAME_TYPES:
                     gpus = min(gpus, self.capacity.gpus_per_place(tables, shape))
-            elif len(self._gpu_shapes) > 1 and not source and demand.has_cpus_or_memory:
-                gpus = max(gpus, self.capacity.displaced_gpus(tables, shape, self._gpu_shapes))
+            elif len(self.gpu_shapes) > 1 and not source and demand.has_cpus_or_memory:
+                gpus = max(gpus, self.capacity.displaced_gpus(tables, shape, self.gpu_shapes))
             is_engine = plays_continuously(tables, shape.work_type, shape.variant)
             kind = _kind(shape, source, demand, gpus, is_engine)
             if need_of(demand.requirements).fraction:
@@ -114,12 +114,12 @@ class Kinds:
         """Return whether a member of a gang that counts as GPU work would leave no GPU idle on this worker."""
         if gang.members == 1 or gang.kind.as_cpu_work is None or name not in self._tables.nodes:
             return False
-        return not self.capacity.displaced_on(self._tables, name, gang.key.shape, self._gpu_shapes)
+        return not self.capacity.displaced_on(self._tables, name, gang.key.shape, self.gpu_shapes)
 
     def _with_unusable_rest(self, demand: Demand) -> float:
         """Return a fraction with its part of what such items leave of a GPU, unless other sizes can share that GPU."""
         own = need_of(demand.requirements).fraction
-        others = {need_of(self._tables.requirements_of(shape)).fraction for shape in self._gpu_shapes} - {0, own}
+        others = {need_of(self._tables.requirements_of(shape)).fraction for shape in self.gpu_shapes} - {0, own}
         return own / WHOLE_GPU if any(own + other <= WHOLE_GPU for other in others) else 1 / (WHOLE_GPU // own)
 
 

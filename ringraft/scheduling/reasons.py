@@ -214,10 +214,12 @@ def _why_kept(
             if stage.loop_id in snapshot.fleet.last_rounds or snapshot.shares.would_exceed_for_days(queue, gpus):
                 message += f" of {stage.loop_id}, which no further job gets that may run for long"
                 return f"{message}: wait for its submitter's jobs to end, pause that loop, or add a worker"
-            if worker.room.shared_gpu_for(queue.kind.demand) is not None:
-                message += f" of {stage.loop_id} on the GPU that this fraction would join"
-                return f"{message}: wait for that stage to start or for other work to end, or add a worker"
-            return f"{message} of {stage.loop_id}, so it waits for its turn on other GPUs: wait, or add a worker"
+            return f"{message} of {stage.loop_id}, so it waits for its turn elsewhere: wait, or add a worker"
+        if (stage := worker.stage_spared_by(queue)) is not None and not worker.room.fits(worker.demand_of(queue)):
+            if worker.room.fits(queue.kind.demand):
+                message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type}"
+                message += f" of {stage.loop_id}, so this fraction waits for its turn on a GPU that has jobs"
+                return f"{message}: wait, pause that loop, or add a worker"
         if (loop_id := loop_barred_by(worker, queue)) is not None:
             name = _names(snapshot, [worker.name])
             if loop_id not in snapshot.tables.loops:

@@ -258,7 +258,7 @@ class Reserver:
         free = (one.worker for one in chosen if not one.stops and not (before.stops and one.worker.is_between_claims))
         is_in_doubt = not is_stopping and any(is_silent(worker, queue) for worker in free)
         after = after._replace(stops=() if is_in_doubt else tuple(sorted(stops)), is_stopping=is_stopping)
-        has_room = all(one.worker.fits_now(queue.kind.demand) for one in chosen)
+        has_room = all(one.worker.fits_now(one.worker.demand_of(queue)) for one in chosen)
         if not is_in_doubt and (stops or not has_room or snapshot.quotas.left(queue, is_reserved=True) < queue.members):
             return after
         is_timed = before.free_log_ms is not None and workers == before.workers
@@ -320,7 +320,7 @@ def _takes_more(openings: Sequence[Opening], than: Sequence[Opening]) -> bool:
 
 
 def is_silent(worker: Worker, queue: Queue) -> bool:
-    return worker.fits_now(queue.kind.demand) and not has_asked_since(worker, queue)
+    return worker.fits_now(worker.demand_of(queue)) and not has_asked_since(worker, queue)
 
 
 def has_asked_since(worker: Worker, queue: Queue) -> bool:

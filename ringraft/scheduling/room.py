@@ -58,6 +58,8 @@ class Demand(NamedTuple):
 
     work_type: str
     requirements: bytes
+    shared_gpu: int | None = None
+    """The GPU that a fraction must join. By default it joins the fullest one that has room."""
 
     @property
     def has_gpu(self) -> bool:
@@ -67,6 +69,12 @@ class Demand(NamedTuple):
     def has_cpus_or_memory(self) -> bool:
         need = need_of(self.requirements)
         return need.cpus > 0 or need.memory > 0
+
+    def exceeds(self, other: Demand) -> bool:
+        """Return whether it needs more GPUs, CPUs or memory."""
+        own, theirs = need_of(self.requirements), need_of(other.requirements)
+        has_more_gpus = gpus_of(self.requirements) > gpus_of(other.requirements)
+        return has_more_gpus or own.cpus > theirs.cpus or own.memory > theirs.memory
 
     def only_gpus(self) -> Demand:
         return self._replace(requirements=msgpack.packb({"gpu": unpack_map(self.requirements).get("gpu")}))
@@ -107,7 +115,8 @@ class Room:
         return self.slots > 0 and self.limits.get(demand.work_type, 1) > 0 and self.has_resources(demand)
 
     def has_resources(self, demand: Demand) -> bool:
-        return not demand.requirements or self.load.leaves_room(demand.requirements, self.capabilities, COMMAND_VERSION)
+        _, requirements, shared_gpu = demand
+        return not requirements or self.load.leaves_room(requirements, self.capabilities, COMMAND_VERSION, shared_gpu)
 
     def add(self, demand: Demand, joined_gpu: int | None = None) -> int | None:
         """Count one more item. Return the id of its shared GPU, if it needs a fraction of one."""
@@ -121,6 +130,8 @@ class Room:
         """Return the shared GPU that an item would join, if it needs a fraction that one has left."""
         if not need_of(demand.requirements).fraction:
             return None
+        if demand.shared_gpu is not None:
+            return demand.shared_gpu
         return self.load.shared_gpu_for(demand.requirements, self.capabilities, COMMAND_VERSION)
 
     def gpu_for(self, demand: Demand) -> int | None:

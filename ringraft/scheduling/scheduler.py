@@ -12,7 +12,6 @@ from ringraft.scheduling import affinity, claims, copies, followers, upgrade
 from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.plan import Plan, plan
-from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import gpus_of
 from ringraft.scheduling.shares import account_beside, set_weight_of
@@ -78,7 +77,7 @@ class Scheduler:
         chosen = plan(snapshot, claiming=name)
         self._adopt(snapshot, chosen)
         if chosen.starts:
-            self._note_starts((name, *(member.name for member in chosen.members)), chosen.starts, log_ms)
+            self._note_starts((name, *(member.name for member in chosen.members)), chosen, log_ms)
         if tables.version < SCHEDULER_SINCE:
             return upgrade.with_hints(claim, snapshot, chosen)
         to_copy = (tables.items[queue.key.copy_of] for queue in chosen.starts if queue.key.copy_of)
@@ -90,6 +89,7 @@ class Scheduler:
             picks=tuple((key, len(list(run))) for key, run in groupby(keys)),
             members=tuple((other.node_id, other.lease_ms or tables.limits.lease_default_ms) for other in others),
             gpu_name=chosen.gpu_name,
+            shared_gpu=chosen.shared_gpu,
         )
 
     def has_work(self, tables: Tables, claim: Claim, log_ms: int, *, with_copies: bool = False) -> bool:
@@ -136,9 +136,9 @@ class Scheduler:
         else:
             contacts.unlisted.add(name)
 
-    def _note_starts(self, workers: tuple[str, ...], starts: list[Queue], log_ms: int) -> None:
-        memory = self.memory
-        memory.proposals.append(Proposal(workers, Counter(queue.key for queue in starts), log_ms))
+    def _note_starts(self, workers: tuple[str, ...], chosen: Plan, log_ms: int) -> None:
+        memory, starts = self.memory, chosen.starts
+        memory.proposals.append(Proposal(workers, Counter(queue.key for queue in starts), log_ms, chosen.shared_gpu))
         for queue, count in Counter(starts).items():
             for kind in queue.kind.charged:
                 memory.ledger.note_start(kind.account, queue.members * kind.size, kind.footprint, count)

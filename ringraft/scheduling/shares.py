@@ -135,6 +135,9 @@ class Shares:
     def expected_item_ms(self, queue: Queue, unknown_ms: int = HOUR_MS) -> int:
         return self._ledger.expected_item_ms(queue.kind.account, unknown_ms)
 
+    def is_long_job(self, queue: Queue) -> bool:
+        return queue.is_single_job and self.expected_item_ms(queue) >= HOUR_MS
+
     def standing(self, account: Account) -> tuple[float, float]:
         """Return a sort key that roughly agrees with ``first``, without comparing any two accounts."""
         return self.held[account] / self.weights[account], self._usage[account].lead_ms

@@ -31,6 +31,7 @@ class Proposal(NamedTuple):
     """The claiming one first, and then a gang's other members."""
     counts: Counter[QueueKey]
     log_ms: int
+    shared_gpu: int | None = None
 
 
 class LoopPlace(NamedTuple):
@@ -144,7 +145,7 @@ class Snapshot:
                 leases[kind] += count * len(proposal.workers)
                 self._leases_taken[key.shape.submitter] += count * len(proposal.workers)
                 for name in proposal.workers:
-                    self.fleet.starting[name] += [kind] * count
+                    self.fleet.starting[name] += [(kind, kind.demand._replace(shared_gpu=proposal.shared_gpu))] * count
                 if key in self.queues:
                     self.queues[key].skip(count)
         if any(kind.as_cpu_work for kind in leases):

@@ -64,6 +64,8 @@ class Usage:
     started: float = 0.0
     held_ms: float = 0.0
     """The sizes of the recent items that it has started under this leader, and what those have held."""
+    item_ms: int = 0
+    """What its items took under earlier leaders; 0 if none has ended."""
 
     def forget_old_items(self, held: float, size: float) -> None:
         """Keep the mean run time, and give it the weight of ``MEAN_ROUNDS`` items in each place at most."""
@@ -89,12 +91,12 @@ class Ledger:
         self.accounts: defaultdict[Account, Usage] = defaultdict(Usage)
         for one in recorded:
             usage = self.accounts[one.account] = Usage(
-                one.lead_ms, one.recent_ms, one.largest, one.warm_up_ms, 0, log_ms
+                one.lead_ms, one.recent_ms, one.largest, one.warm_up_ms, 0, log_ms, item_ms=one.item_ms
             )
             usage.earlier_leads_ms = {(*one.account[:-1], name): lead_ms for name, lead_ms in one.earlier_leads_ms}
         self._drop_leads_of_unknown()
         self.holdings = Holdings()
-        self._log_ms = log_ms
+        self._log_ms = self._since_log_ms = log_ms
 
     def to_record(self) -> tuple[AccountUsage, ...]:
         """Return the accounts that matter most: submitters first, and then by their usage."""
@@ -107,6 +109,7 @@ class Ledger:
                 usage.largest,
                 usage.warm_up_ms,
                 tuple((one[-1], round(lead_ms)) for one, lead_ms in usage.earlier_leads_ms.items()),
+                self.expected_item_ms(account) if self._mean_item_ms(account) else 0,
             )
             for account, usage in ranked[:RECORDED_MAX]
         )
@@ -168,14 +171,18 @@ class Ledger:
         Until one has ended, that is all of its run time, and at least ``unknown_ms``.
         """
         usage, held = self.accounts[account], self.holdings.held.get(account, 0)
-        ended = round(usage.started - held, 6)
-        mean_ms = usage.held_ms / ended if ended > 0 else max(usage.held_ms, unknown_ms)
-        return max(self._log_ms - usage.started_log_ms if held else 0, round(mean_ms))
+        mean_ms = self._mean_item_ms(account) or round(max(usage.held_ms, unknown_ms))
+        return max(self._log_ms - max(usage.started_log_ms, self._since_log_ms) if held else 0, mean_ms)
+
+    def _mean_item_ms(self, account: Account) -> int:
+        """Return 0 if none has ended."""
+        usage = self.accounts[account]
+        ended = round(usage.started - self.holdings.held.get(account, 0), 6)
+        return max(1, round(usage.held_ms / ended)) if ended > 0 else usage.item_ms
 
     def may_take_days(self, account: Account) -> bool:
         """Return whether none of the account's items has ended yet, or they take ``LONG_JOB_MS`` or more."""
-        ended = round(self.accounts[account].started - self.holdings.held.get(account, 0), 6)
-        return ended <= 0 or self.expected_item_ms(account) >= LONG_JOB_MS
+        return not self._mean_item_ms(account) or self.expected_item_ms(account) >= LONG_JOB_MS
 
     def note_stop(self, taker: Account, victim: Account, lost_ms: float) -> None:
         """Count what a stop loses as the usage of the work that takes the place, and not as that of its victim."""

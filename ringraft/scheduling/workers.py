@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import islice
 from typing import Final, NamedTuple
 
 from ringraft.base.setup_wait import setup_wait_in
@@ -16,10 +17,10 @@ from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, 
 from ringraft.scheduling.shares import ROUNDING, Shares
 from ringraft.scheduling.usage import CPU, GPU, Account
 from ringraft.state.commands import Claim
-from ringraft.state.matching import Load, may_take_rarer_gpu, need_other_gpus
+from ringraft.state.matching import Load, may_take_rarer_gpu, need_of, need_other_gpus
 from ringraft.state.model import COMMAND_VERSION, Purpose
 from ringraft.state.queue.decide.restarts import may_restart
-from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
+from ringraft.state.queue.scheduling.policy import NO_SHARED_GPU, is_drained, limit_of, refused_because, room_for
 from ringraft.state.records import SCHEDULER_SINCE, Item, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaign_workers import shuns_worker
@@ -116,7 +117,7 @@ class KeptRoom(NamedTuple):
 
 
 class LargeStage(NamedTuple):
-    """A loop's training or self-play that needs more GPUs than its other stages, several, or rare ones."""
+    """A loop's stage on GPUs that needs several, rare ones, or more of anything than its other such stages."""
 
     loop_id: str
     demand: Demand
@@ -149,7 +150,7 @@ class Fleet:
         self.tables, self.contacts, self.kinds, self.log_ms = tables, contacts, kinds, log_ms
         self.revoked = revoked.by_worker
         self.holds: defaultdict[str, list[Hold]] = defaultdict(list)
-        self.starting: defaultdict[str, list[Kind]] = defaultdict(list)
+        self.starting: defaultdict[str, list[tuple[Kind, Demand]]] = defaultdict(list)
         """What the claims that are on their way through the log will start."""
         self.kept: defaultdict[str, dict[str, KeptRoom]] = defaultdict(dict)
         """By worker, and by the loop or by the item that has left that room (``followers``)."""
@@ -284,7 +285,7 @@ class Worker:
             free_slots = max(free_slots, claimed_slots)
         load = tables.indexes.loads.get(name)
         room = Room(self.capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits)
-        self._started = [_add(room, kind) for kind in starting]
+        self._started = [_add(room, kind, demand) for kind, demand in starting]
         return room
 
     def fits_now(self, demand: Demand) -> bool:
@@ -319,7 +320,7 @@ class Worker:
         return gpu_count(self.capabilities) - sum(gpus_of(demand.requirements) for demand in arriving)
 
     def start(self, queue: Queue) -> None:
-        occupant = _add(self.room, queue.kind)
+        occupant = _add(self.room, queue.kind, self.demand_of(queue))
         self._started.append(occupant)
 
     @cached_property
@@ -377,10 +378,10 @@ class Worker:
         staying = [one for one in self.running if one not in leaving]
         room, arriving = self.room_after_uploads(leaving), []
         for hold in (hold for hold in holds if not hold.reservation.awaits and hold is not apart_from):
-            if not room.fits(hold.queue.kind.demand):
+            if not room.fits(demand := self.demand_of(hold.queue)):
                 # It has counted on another's stops. Its own review will find it new room, and may give up its stops.
                 return self._find_future([one for one in holds if one is not hold], apart_from)
-            arriving.append(_add(room, hold.queue.kind))
+            arriving.append(_add(room, hold.queue.kind, demand))
         return room, [*staying, *self._started, *arriving]
 
     def room_after_uploads(self, leaving: Iterable[Occupant] = ()) -> Room:
@@ -422,7 +423,7 @@ class Worker:
         """Return whether the decided stops make room for all reserved items, and for the queue's first one."""
         room, occupants = self.future()
         arriving = [one for one in occupants if one not in self.running and one not in self._started]
-        return len(arriving) == len(self.holds) and room.fits(queue.kind.demand)
+        return len(arriving) == len(self.holds) and room.fits(self.demand_of(queue))
 
     def has_other_gpus(self, one: Demand, other: Demand) -> bool:
         return need_other_gpus(one.requirements, other.requirements, self.capabilities, COMMAND_VERSION)
@@ -436,7 +437,7 @@ class Worker:
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self.capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
-        demand = small.kind.demand.on_model(self.unreserved_model_for(small))
+        demand = self.demand_of(small).on_model(self.model_for(small))
         if self.gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
             demand = demand.without_gpus()
         stops_engines = large.size > 1 and large.kind.account[0] == GPU and large.kind.demand.work_type != SELFPLAY
@@ -471,24 +472,6 @@ class Worker:
             room.add(demand)
         return room.fits(large.kind.demand)
 
-    def unreserved_model_for(self, queue: Queue) -> str:
-        """Return the GPU model that keeps an item out of the reservations' way. If empty, the worker chooses."""
-        demand, capabilities = queue.kind.demand, self.capabilities
-        reserved = [
-            other.kind.demand
-            for other, _ in self.holds
-            if may_take_rarer_gpu(demand.requirements, other.kind.demand.requirements, capabilities, COMMAND_VERSION)
-        ]
-        if not reserved or queue.key.shape.gang_size or queue.key.copy_of or self._tables.version < SCHEDULER_SINCE:
-            return ""
-        release = 0 if self.node is None else release_of(self.node.version) or 0
-        if release < FIRST_THAT_TAKES_NAMED_GPUS or self.room.shared_gpu_for(demand) is not None:
-            return ""
-        for name in self.room.load.free_models(demand.requirements, capabilities, COMMAND_VERSION):
-            if all(self.has_other_gpus(demand.on_model(name), other) for other in reserved):
-                return name
-        return ""
-
     def _leaves_fraction(self, small: Demand, large: Demand) -> bool:
         """Return whether both fit on the shared GPU that one joins, once the items have ended that bar the other."""
         if (joined := self.room.shared_gpu_for(small)) is None:
@@ -508,6 +491,55 @@ class Worker:
             large.requirements, self.capabilities, COMMAND_VERSION, with_shared=room.shared_gpu_for(small) is None
         )
 
+    # -- which of its GPUs an item gets --------------------------------------------------------------------------
+
+    def model_for(self, queue: Queue) -> str:
+        """Return the free GPU model that keeps an item out of the way of the reservations, or else of large stages.
+
+        If it is empty, the worker chooses.
+        """
+        demand, capabilities = queue.kind.demand, self.capabilities
+
+        def is_rarer(other: Demand) -> bool:
+            return may_take_rarer_gpu(demand.requirements, other.requirements, capabilities, COMMAND_VERSION)
+
+        stages = (stage.demand for stage in self.fleet.large_stages if queue.is_single_job)
+        spared = [*filter(is_rarer, (other.kind.demand for other, _ in self.holds))] or [*filter(is_rarer, stages)]
+        if not spared or queue.key.shape.gang_size or queue.key.copy_of or self._tables.version < SCHEDULER_SINCE:
+            return ""
+        release = 0 if self.node is None else release_of(self.node.version) or 0
+        if release < FIRST_THAT_TAKES_NAMED_GPUS or self.room.shared_gpu_for(self.demand_of(queue)) is not None:
+            return ""
+        for name in self.room.load.free_models(demand.requirements, capabilities, COMMAND_VERSION):
+            if all(self.has_other_gpus(demand.on_model(name), other) for other in spared):
+                return name
+        return ""
+
+    def demand_of(self, queue: Queue) -> Demand:
+        """A long job for a fraction must join other jobs, if a further GPU is the last room for a large stage."""
+        demand = queue.kind.demand
+        if not self.fleet.large_stages or self.stage_spared_by(queue) is None:
+            return demand
+        return demand._replace(shared_gpu=self._room_beside_running_jobs().shared_gpu_for(demand))
+
+    def stage_spared_by(self, job: Queue) -> LargeStage | None:
+        """Return the stage whose last room a fraction leaves only on a GPU that has jobs."""
+        fleet, demand = self.fleet, job.kind.demand
+        if not need_of(demand.requirements).fraction or self._tables.version < SCHEDULER_SINCE:
+            return None
+        room = self._room_beside_running_jobs()
+        if not (fleet.shares.is_long_job(job) and room.fits(demand)) or room.shared_gpu_for(demand) is None:
+            return None
+        for stage in (one for one in fleet.large_stages if any(map(self.suits, one.waiting))):
+            if room.fits(stage.demand) and room.would_delay(demand, stage.demand, NO_SHARED_GPU):
+                roomy = (name for name in stage.workers if fleet[name]._room_beside_running_jobs().fits(stage.demand))
+                if list(islice(roomy, 2)) == [self.name]:
+                    return stage
+        return None
+
+    def _room_beside_running_jobs(self) -> Room:
+        return self.room.without(one for one in self.occupants if one.length < Length.JOB)
+
 
 def plays_to_end(tables: Tables, item: Item) -> bool:
     """Return whether an item's engine can be stopped only when the item has its games."""
@@ -518,5 +550,5 @@ def plays_to_end(tables: Tables, item: Item) -> bool:
     return not (asks_early and purpose_of(item) is Purpose.PLAY and may_restart(item))
 
 
-def _add(room: Room, kind: Kind) -> Occupant:
-    return Occupant(kind.demand, room.add(kind.demand), kind.account, kind.length, size=kind.size)
+def _add(room: Room, kind: Kind, demand: Demand) -> Occupant:
+    return Occupant(kind.demand, room.add(demand), kind.account, kind.length, size=kind.size)

@@ -358,8 +358,10 @@ class Load:
     def _left_of(self, shared_gpu: int) -> int:
         return WHOLE_GPU - sum(need_of(other).fraction * leases for other, leases in self.shared[shared_gpu].items())
 
-    def shared_gpu_for(self, requirements: bytes, capabilities: bytes, version: int) -> int | None:
-        """The fullest shared GPU that has room for a fraction, the oldest among equals; None when there is none."""
+    def shared_gpu_for(
+        self, requirements: bytes, capabilities: bytes, version: int, preferred: int | None = None
+    ) -> int | None:
+        """A shared GPU that has room for a fraction: the preferred one, or else the fullest and oldest, or None."""
         own, fraction = _gpus_for(requirements, capabilities, version), need_of(requirements).fraction
         found = []
         for shared_gpu, sharers in self.shared.items():
@@ -369,5 +371,5 @@ class Load:
             # The worker chose the GPU, so every GPU that it may have chosen must suit the new item.
             candidates = _gpus_for_all(sharers, capabilities, version)
             if candidates and not candidates & ~own:
-                found.append((left, shared_gpu))
-        return min(found)[1] if found else None
+                found.append((shared_gpu != preferred, left, shared_gpu))
+        return min(found)[-1] if found else None

@@ -32,7 +32,7 @@ class Scheduled(Queue):
         return super().do(self.chosen(op) if isinstance(op, ops.Claim) else op, key=key)
 
     def chosen(self, claim):
-        if claim.copies or claim.gpu_name:
+        if claim.copies or claim.gpu_name or claim.picks:
             return claim  # The test has chosen in the scheduler's place.
         command = Command(self.scheduler.choose(self.tables, claim, self.log_ms))
         return fit_to_version(command, self.machine.voter_table).op

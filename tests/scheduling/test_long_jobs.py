@@ -90,11 +90,57 @@ def test_a_wait_is_not_made_up_with_a_loops_last_place_for_days(sweep, warm_up_m
     assert 2 <= starts_of(run, sweep) <= 3 and count_trainings(run)
 
 
-def test_quarters_that_would_join_the_trainings_gpu_get_their_share_when_it_starts():
-    loop = replace(ENGINES[0], play_gpus=0.75, match_gpus=0.25, generation_ms=2 * HOUR_MS)
-    quarters, machines = replace(SWEEP, gpus=0.25), [Machine(2, slots=12)]
-    assert "wait for that stage to start" in why(played(machines, [quarters], [loop], hours=0.5))
-    assert starts_of(played(machines, [quarters], [loop]), quarters) == 4
+SHARES_GPUS = replace(ENGINES[0], play_gpus=0.75, match_gpus=0.25, generation_ms=2 * HOUR_MS)
+QUARTERS = replace(SWEEP, gpus=0.25)
+
+
+@pytest.mark.parametrize(("hours", "trainings"), [(0.5, 0), (5, 1)])
+def test_quarters_get_one_gpu_at_once_and_leave_the_other_to_the_training(hours, trainings):
+    run = played([Machine(2, slots=12)], [QUARTERS], [SHARES_GPUS], hours=hours)
+    cards = [lease.cards for lease in run.history.starts if lease.work == QUARTERS]
+    assert cards == [cards[0]] * 4 and count_trainings(run) >= trainings
+
+
+def test_a_newcomers_quarter_joins_the_gpu_that_has_a_job():
+    jobs = [replace(QUARTERS, count=1), job("bob", 0.25, from_ms=20 * MINUTE_MS)]
+    run = played([Machine(2, slots=12)], jobs, [SHARES_GPUS], hours=0.6)
+    first, second = (lease.cards for lease in run.history.starts if lease.work in jobs)
+    assert first == second
+
+
+def test_a_job_for_any_gpu_takes_a_free_one_that_the_training_cannot_use():
+    loop = replace(TRAINS_ON_A100, model="T4")
+    run = played([Machine(3, "A100,T4,L4")], [replace(SWEEP, count=1)], [loop])
+    assert not run.waiting and count_trainings(run)
+
+
+@pytest.mark.parametrize("training_gpus", [1, 2])
+@pytest.mark.parametrize("count", [3, 0], ids=["few", "backlog"])
+def test_cpu_jobs_leave_a_training_its_cpus(training_gpus, count):
+    loop = replace(TRAINS_ON_A100, play_cpus=2, training_cpus=12, training_gpus=training_gpus)
+    jobs = replace(CPU_SWEEP, cpus=5, count=count)
+    run = played([Machine(2, cpus=16), Machine(0, slots=8, cpus=16)], [jobs], [loop])
+    assert starts_of(run, jobs, "w2") == 3 and count_trainings(run) >= 2
+
+
+def test_jobs_do_not_spare_one_loops_training_by_taking_the_only_gpu_of_another():
+    large = replace(TRAINS_ON_A100, model="A100", training_gpus=4)
+    rare = replace(ENGINES[0], name="rare", model="T4", training_model="T4")
+    run = played([FOUR, Machine(1, "T4")], [SWEEP], [large, rare], hours=0.5)
+    assert starts_of(run, SWEEP) >= 2 and not starts_of(run, SWEEP, "w2")
+
+
+def test_jobs_use_the_gpus_on_which_a_further_engine_lacks_cpus():
+    jobs = replace(SWEEP, cpus=1)
+    run = played([Machine(8, cpus=16)], [jobs], [replace(ENGINES[0], play_cpus=8)], hours=1)
+    assert starts_of(run, jobs) == 7
+
+
+def test_a_new_leader_knows_how_long_jobs_take():
+    jobs = [Jobs("alice", HOUR_MS), Jobs("bob", 9 * DAY_MS)]
+    run = played([FOUR], jobs, hours=8.25, faults=[(8 * HOUR_MS, "leader")])
+    ledger = run.leader.scheduler.memory.ledger
+    assert [ledger.may_take_days(("gpu", one.owner, "job/", "")) for one in jobs] == [False, True]
 
 
 def test_a_job_takes_one_of_several_rooms_for_self_play_rather_than_the_last_for_a_training():

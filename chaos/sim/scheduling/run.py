@@ -76,7 +76,7 @@ class Lease:
     def cpus(self) -> int:
         if isinstance(self.work, Jobs):
             return self.work.cpus or int(not self.gpus)
-        return self.work.play_cpus if self.work_type == "selfplay" else 0
+        return {"selfplay": self.work.play_cpus, "training": self.work.training_cpus}.get(self.work_type, 0)
 
     @property
     def is_gang(self) -> bool:
@@ -264,7 +264,7 @@ class Run:
         config, item_games = msgpack.packb({"board_type": loop.name}), max(1, loop.item_ms // GAME_MS)
         order = partial(CampaignOrder, config=config, class_key=variant, loop=loop_id, item_units=item_games)
         games = loop.generation_ms // GAME_MS or 10**9
-        needs = requirements(loop.training_gpus, loop.training_model)
+        needs = requirements(loop.training_gpus, loop.training_model, loop.training_cpus)
         train = order("training", games=games, window=1, priority=60, requirements=needs)
         play = order("selfplay", requirements=requirements(loop.play_gpus, loop.model, loop.play_cpus))
         endless = EndlessOrder(play, train, b"\x80", b"\x80", max_lag=loop.max_lag)

@@ -80,6 +80,8 @@ class Loop:
     play_cpus: int = 0
     """The CPUs that an endless loop's self-play asks for."""
     match_gpus: float = 1
+    training_cpus: int = 0
+    """The CPUs that an endless loop's training asks for."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -80,7 +80,8 @@ class Claim(Op):
     members: Annotated[tuple[tuple[str, int], ...], Since(13, is_hint=True)] = ()
     """Set by the leader if it picks a gang: (node id, lease in ms) of the other members."""
     gpu_name: Annotated[str, Since(13, is_hint=True)] = ""
-    """Set by the leader if the first pick must take this model of GPU, because the node's others are reserved."""
+    shared_gpu: Annotated[int | None, Since(13, is_hint=True)] = None
+    """Set by the leader if a single pick should take this model, or join this GPU, to leave the others free."""
 
     def weight(self) -> int:
         return OP_WEIGHT + max(1, self.max_items)

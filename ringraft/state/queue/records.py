@@ -795,6 +795,7 @@ class AccountUsage(NamedTuple):
     largest: int
     warm_up_ms: int
     earlier_leads_ms: tuple[tuple[str, int], ...] = ()
+    item_ms: int = 0
 
 
 @stored("ledger", since=13)

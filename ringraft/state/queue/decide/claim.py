@@ -96,6 +96,8 @@ def _lease(
     spare: FreeCapacity | None = None
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
     expires_log_ms, expires_wall_ms = at.log_ms + lease_ms, at.wall_ms + lease_ms
+    # Further items were counted beside one on the default GPU, and might not fit beside one on another.
+    is_single = op.shared_gpu is not None and sum(count for _, count in op.picks or ()) == 1
     for token, name in enumerate(ids, first_token):
         item = made[name] if name in made else tables.items[name]
         grant = Grant(op.node_id, token, lease_ms, expires_log_ms, expires_wall_ms)
@@ -104,7 +106,7 @@ def _lease(
         shared_gpus: tuple[int, ...] = ()
         if item.spec.new.requirements:
             spare = spare or spare_of(tables, op)
-            shared_gpus = spare.take(item.spec.shape, token)
+            shared_gpus = spare.take(item.spec.shape, token, op.shared_gpu if is_single else None)
         if op.gpu_name and token == first_token and shared_gpus in ((), (token,)) and _has_model(tables, op, item):
             item = item._replace(gpu_name=(token, op.gpu_name))
         items[name] = leased(item, ASSIGNED, grant, item.progress, shared_gpus)

@@ -377,7 +377,7 @@ class FreeCapacity:
             self._load = self._load.copy()
             self._load.add(item.held_on(self.node_id), -1, item.shared_gpu_on(self.node_id))
 
-    def take(self, shape: ShapeKey, token: int | None = None) -> tuple[int, ...]:
+    def take(self, shape: ShapeKey, token: int | None = None, preferred_gpu: int | None = None) -> tuple[int, ...]:
         """Count a grant. Returns the id of the shared GPU if the item needs a GPU fraction, else an empty tuple.
 
         A new shared GPU's id is the ``token`` of its first lease. Without a token, the id is valid only for counting.
@@ -395,7 +395,7 @@ class FreeCapacity:
         if not need_of(requirements).fraction or version < GPU_FRACTIONS_SINCE:
             load.add(requirements)
             return ()
-        shared_gpu = load.shared_gpu_for(requirements, self.capabilities, version)
+        shared_gpu = load.shared_gpu_for(requirements, self.capabilities, version, preferred_gpu)
         if shared_gpu is None:
             shared_gpu = max(load.shared, default=0) + 1 if token is None else token
         load.add(requirements, 1, shared_gpu)

@@ -175,6 +175,19 @@ def test_a_worker_takes_the_model_that_the_leader_names_if_that_is_still_free(co
     assert taken == [(H100["name"], "large"), (None, "small")]
 
 
+def test_a_fraction_joins_the_gpu_that_the_leader_names_while_that_has_room():
+    cluster = Cluster([RTX, RTX])
+    cluster.add(0.75, 0.5)
+    fuller, named = (item["lease"]["shared_gpu"] for item in cluster.granted())
+    cluster.add(0.25, 0.25, 0.25)
+    [queue], joined = cluster.scheduler.view(cluster.tables, cluster.log_ms).queues, []
+    for _ in range(3):
+        [work_id] = cluster.done(ops.Claim("w1", None, 1, None, None, picks=((queue, 1),), shared_gpu=named))["claimed"]
+        joined.append(cluster.machine.item(work_id)["lease"]["shared_gpu"])
+        invariants.check(cluster.machine)
+    assert joined == [named, named, fuller]
+
+
 wanted_gpus = st.fixed_dictionaries(
     {"count": st.sampled_from([0.1, 0.25, 0.4, 0.5, 0.6, 0.75, 1, 2])},
     optional={"names": st.sampled_from([["H100"], ["4090"]])},
