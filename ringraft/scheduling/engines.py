@@ -159,7 +159,8 @@ def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:
         raise _Unwanted("its loop or campaign wants no more games now")
     following = next_item(tables, campaign.order, tally, units)
     if (why := why_other_engine(tables, item, following)) is not None:
-        raise _Unwanted(why)
+        is_resized = following.requirements != item.spec.new.requirements
+        raise _Unwanted("its self-play has other requirements" if is_resized else why)
     return "", following
 
 

@@ -255,7 +255,8 @@ class RoomSearch:
             may_follow = worker.name in self.reservation.workers
         elif self._is_passed:
             # It would stop an engine of its size at that one's start.
-            may_follow = all(one.kind.length is not Length.ENGINE or one.size < self.queue.size for one, _ in holds)
+            gpus = self.queue.members * gpus_of(self.queue.kind.demand.requirements)
+            may_follow = all(one.kind.length is not Length.ENGINE or one.size < gpus for one, _ in holds)
         else:
             may_follow = self.queue.is_single_job and all(one.members > 1 for one, _ in holds)
         if not may_follow or any(hold.queue is self.queue for hold in holds):

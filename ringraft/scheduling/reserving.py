@@ -241,7 +241,7 @@ class Reserver:
             awaits = max(awaits, int(Length.SHORT))  # Nothing is stopped for it before it can start.
         if awaits == Length.JOB and queue.awaiting and self._has_reserved_enough(search, chosen):
             return None
-        if before is None:
+        if before is None or (not awaits and any(_counts_on_later_stops(one, queue, before) for one in chosen)):
             # Its time is its place in the order of reservations, so no two have the same.
             first_log_ms = max([log_ms, *(hold.reservation.first_log_ms + 1 for hold in snapshot.holds)])
             before = Reservation(queue.key, "", workers, first_log_ms, first_log_ms)
@@ -288,6 +288,14 @@ def with_places_beside_gpus(snapshot: Snapshot, search: RoomSearch, chosen: Sequ
     others = list(islice(filter(None, map(search.on, beside)), len(stopping)))
     spared = stopping[len(stopping) - len(others) :]
     return [*(one for one in chosen if one not in spared), *others]
+
+
+def _counts_on_later_stops(opening: Opening, queue: Queue, moving: Reservation) -> bool:
+    """An item that moves to what later reservations' stops leave over must queue behind those."""
+    worker = opening.worker
+    if queue.members > 1 or worker.name in moving.workers or worker.room.without(opening.stops).fits(queue.kind.demand):
+        return False
+    return any(held.stops and held.first_log_ms > moving.first_log_ms for _, held in worker.holds)
 
 
 def _by_cost(opening: Opening) -> tuple[object, ...]:
