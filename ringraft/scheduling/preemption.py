@@ -433,8 +433,7 @@ class RoomSearch:
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
         engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
         is_backfill = self._is_backfill(worker, occupant, backfill_since_ms)
-        is_alike = self.queue.kind.length is Length.ENGINE and occupant.account == self.queue.kind.account
-        if is_backfill and self.competes(occupant) and not (is_alike and occupant.size == self.queue.size):
+        if is_backfill and self.competes(occupant) and not self._is_further_engine_like(occupant):
             if self._is_larger_than(occupant) or (backfill_since_ms, worker.name) in snapshot.memory.backfilled:
                 return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if not is_decided and self._has_counted_on(worker, occupant):
@@ -447,6 +446,12 @@ class RoomSearch:
         if backfill_since_ms is None and self._spares_own_engine(worker, occupant):
             return None
         return self._cost_of_engine(occupant, engine_harm)
+
+    def _is_further_engine_like(self, engine: Occupant) -> bool:
+        """Between two such engines only the shares decide, or the stopped one would take its place back."""
+        own = self.queue.kind
+        is_playing = own.account == engine.account or self._snapshot.shares.engines[own.account] > 0
+        return own.length is Length.ENGINE and is_playing and own.size == engine.size
 
     def _has_counted_on(self, worker: Worker, engine: Occupant) -> bool:
         """An item whose stops begin first passes earlier reservations, and may still need what their stops free."""
