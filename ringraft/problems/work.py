@@ -242,7 +242,8 @@ def long_reservations(snapshot: Snapshot) -> Iterator[Problem]:
             f"because {hold.reservation.item} waits there for the end of {awaited}"
         )
         fix = f"wait, add a worker of that size, or cancel one of these items; see ringraft work list --node {name}"
-        yield Problem(Kind.WORKER_RESERVED, name, INFO, cause, fix, page_of("machines", node=name))
+        page = page_of("machines", node=name)
+        yield Problem(Kind.WORKER_RESERVED, name, INFO, cause, fix, page, snapshot.wall_ms - held_ms)
 
 
 def stuck_programs(snapshot: Snapshot) -> Iterator[Problem]:
@@ -258,11 +259,12 @@ def stuck_programs(snapshot: Snapshot) -> Iterator[Problem]:
 
 def waiting_loops(snapshot: Snapshot) -> Iterator[Problem]:
     """The loops that other work keeps from their workers."""
-    overdue = (queue for queue in snapshot.queues.values() if snapshot.log_ms - queue.since_log_ms >= LOOP_WAIT_MS)
+    overdue = [queue for queue in snapshot.queues.values() if snapshot.log_ms - queue.since_log_ms >= LOOP_WAIT_MS]
     for name in sorted({queue.key.source for queue in overdue} & snapshot.tables.loops.keys()):
         if (why := reasons.why_loop_waits(snapshot, name)) is not None:
-            fix = "see the shares and quotas with ringraft work shares"
-            yield Problem(Kind.LOOP_WAITS, name, INFO, f"{name}: {why}", fix, page_of("plan", "loop", name))
+            fix, page = "see the shares and quotas with ringraft work shares", page_of("plan", "loop", name)
+            waited_ms = snapshot.log_ms - min(queue.since_log_ms for queue in overdue if queue.key.source == name)
+            yield Problem(Kind.LOOP_WAITS, name, INFO, f"{name}: {why}", fix, page, snapshot.wall_ms - waited_ms)
 
 
 def full_queue(tables: Tables) -> Iterator[Problem]:

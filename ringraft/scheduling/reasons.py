@@ -514,15 +514,22 @@ def _about_revoked(work_ids: Iterable[str]) -> str:
 
 def _how_many(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> str:
     """Return the words for how many of the awaited items must end; empty if all must."""
-    if hold.queue.members > 1 or len(awaited) == 1:
+    if len(awaited) == 1:
         return ""
-    worker, demand = snapshot.fleet[hold.reservation.workers[0]], hold.queue.kind.demand
+    words = [_how_many_on(snapshot.fleet[name], hold, awaited) for name in hold.reservation.workers]
+    return "some of " if len(words) > 1 and any(words) else words[0]
+
+
+def _how_many_on(worker: Worker, hold: Hold, awaited: list[str]) -> str:
+    demand = hold.queue.kind.demand
     shorter = (one for one in worker.running if one.length < hold.reservation.awaits)
     gone = (one for one in shorter if one.length is not Length.ENGINE or hold.queue.has_more_gpus_than(one))
     room = worker.room.without(gone)
     if room.fits(demand):
         room = worker.room  # It may not stop those engines.
     ending = [one for one in worker.running if one.item is not None and one.item.spec.work_id in awaited]
+    if len(ending) <= 1:
+        return ""
     if all(room.without([one]).fits(demand) for one in ending):
         return "one of "
     return "some of " if any(room.without(set(ending) - {one}).fits(demand) for one in ending) else ""

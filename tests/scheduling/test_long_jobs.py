@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine
+from ringraft.problems.work import waiting_loops
 from tests.scheduling.test_combinations import ENGINES, FOUR, job, long_job, played, why
 
 SWEEP = Jobs("alice", 9 * DAY_MS, from_ms=15 * MINUTE_MS)
@@ -153,3 +154,15 @@ def test_a_job_takes_one_of_several_rooms_for_self_play_rather_than_the_last_for
 def test_a_submitter_who_has_had_less_is_not_said_to_have_had_its_share():
     reason = why(played([Machine(5)], [replace(SWEEP, gpus=2)], ENGINES, hours=2))
     assert "with this item, alice would hold more" in reason
+
+
+def test_a_gang_is_told_that_only_some_of_the_jobs_must_end():
+    jobs = [replace(SWEEP, count=2, model="A100"), job("bob", members=2), job("carol", from_ms=61 * MINUTE_MS)]
+    run = played([Machine(2), Machine(1, "T4")], jobs, hours=2)
+    assert "for the end of some of" in why(run)
+
+
+def test_status_dates_a_loops_wait_from_its_beginning():
+    leader = played([Machine(1)], [SWEEP], [replace(ENGINES[0], from_ms=HOUR_MS)], hours=2).leader
+    snapshot = leader.scheduler.view(leader.tables, leader.now_ms)
+    assert [snapshot.wall_ms - one.since_wall_ms for one in waiting_loops(snapshot)] == [HOUR_MS]
