@@ -19,7 +19,7 @@ from ringraft.scheduling.queues import Queue, plays_in_rounds
 from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
-from ringraft.scheduling.workers import JOB_FACTOR, KeptRoom, LargeStage, Round
+from ringraft.scheduling.workers import JOB_FACTOR, KeptRoom, Round, Stage
 from ringraft.state.queue.decide import retries
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, CampaignOrder, LoopRecord, QueueKey, ShapeKey, source_of
@@ -96,27 +96,34 @@ def _is_behind_in_setup(tables: Tables, shape: ShapeKey, trainer: str) -> bool:
     return any(setups.is_set_up(tables, name, shape.variant) and is_well(tables, shape, name) for name in tables.nodes)
 
 
-def note_large_stages(snapshot: Snapshot) -> None:
-    """Set ``Fleet.large_stages``. Long jobs in the wrong places would keep those from starting."""
-    tables, capacity = snapshot.tables, snapshot.memory.capacity
-    for loop_id, place in snapshot.memory.loop_places.items():
+def note_stages(snapshot: Snapshot) -> None:
+    """Set ``Fleet.stages`` and ``Fleet.large_stages``. Long jobs in the wrong places would keep those from starting."""
+    tables, capacity, fleet = snapshot.tables, snapshot.memory.capacity, snapshot.fleet
+    going_on = {source for _, source in tables.indexes.running}.union(*fleet.kept.values())
+    for loop_id in dict.fromkeys((*snapshot.memory.loop_places, *(key.source for key in snapshot.queues))):
         if (loop := tables.loops.get(loop_id)) is None or loop.state != ACTIVE:
             continue
         waiting = [queue for key, queue in snapshot.queues.items() if key.source == loop_id and not queue.lacks_leases]
         shapes = [shape for shape, source in tables.indexes.running if source == loop_id]
         shapes += (queue.key.shape for queue in waiting)
-        shapes += [] if place.round is None else [place.round.shape]
-        shapes += filter(None, [place.training if loop.order is None else shape_of(tables, loop.order.train)])
+        if loop.order is not None:
+            shapes += shape_of(tables, loop.order.play), shape_of(tables, loop.order.train)
+        elif (place := snapshot.memory.loop_places.get(loop_id)) is not None:
+            shapes += filter(None, [place.round and place.round.shape, place.training])
         stages = {demand_of(tables, shape): shape for shape in shapes if not shape.excluded_nodes}
         stages = {demand: shape for demand, shape in stages.items() if demand.has_gpu}
         gpu_shapes = (*stages.values(), *snapshot.kinds.gpu_shapes)
         most_gpus = max((capacity.places(tables, shape).gpus for shape in gpu_shapes), default=0)
+        last, dataset = fleet.last_rounds.get(loop_id), tables.datasets.get(loop.key)
+        paused_on = last.places if last is not None and loop_id in going_on else ()
         for demand, shape in stages.items():
-            places = capacity.places(tables, shape)
-            if gpus_of(demand.requirements) > 1 or any(map(demand.exceeds, stages)) or 0 < places.gpus < most_gpus:
-                dataset = tables.datasets.get(loop.key) if demand.work_type == TRAINING else None
-                stage = LargeStage(loop_id, demand, places.workers, dataset.trainer if dataset else None, waiting)
-                snapshot.fleet.large_stages.append(stage)
+            places, account = capacity.places(tables, shape), snapshot.kinds.of(shape, loop_id).account
+            is_large = gpus_of(demand.requirements) > 1 or any(map(demand.exceeds, stages)) or places.gpus < most_gpus
+            trainer = dataset.trainer if dataset is not None and demand.work_type == TRAINING else None
+            if places.workers:
+                stage = Stage(loop_id, account, demand, places.workers, is_large, trainer, waiting, paused_on)
+                fleet.stages.append(stage)
+    fleet.large_stages = [stage for stage in fleet.stages if stage.is_large]
 
 
 def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
@@ -144,7 +151,6 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
             if loop_id not in uploading:
                 snapshot.fleet.kept_leases[loop_id] = place.submitter
     for loop_id, place in places.items():
-        _keep_for_large_play(snapshot, loop_id, place)
         with_gpu = _keep_during_matches(snapshot, loop_id, place, known.get(loop_id, place))
         with_round = with_gpu._replace(round=_follow_round(snapshot, loop_id, known.get(loop_id, place).round))
         places[loop_id] = _keep_for_training(snapshot, loop_id, with_round, known.get(loop_id))
@@ -169,13 +175,13 @@ def _follow_round(snapshot: Snapshot, loop_id: str, last: Round | None) -> Round
     waiting = [key.shape for key in snapshot.queues if key.source == loop_id and key.shape.work_type == SELFPLAY]
     running = [shape for shape, source in tables.indexes.running if source == loop_id and shape.work_type == SELFPLAY]
     if (shape := next(iter(waiting or running), None)) is not None and (last is None or last.is_over):
-        last = Round(shape, log_ms, log_ms, Counter())
+        last = Round(shape, log_ms, Counter())
     if last is None or loop is None or loop.state != ACTIVE or not demand_of(tables, shape or last.shape).has_gpu:
         return None
     playing = min(LEASES_READ_MAX, sum(tables.indexes.running[shape, loop_id] for shape in running))
     places = last.places if playing == last.places.total() else _count_places(tables, loop_id, running)
     if waiting:
-        return Round(waiting[0], last.began_log_ms, log_ms, places)
+        return Round(waiting[0], log_ms, places)
     snapshot.fleet.last_rounds[loop_id] = last._replace(places=last.places | places, is_over=not running)
     return snapshot.fleet.last_rounds[loop_id]
 
@@ -192,24 +198,6 @@ def _may_be_paused_after(tables: Tables, stage: str) -> bool:
     """Return whether a paused work type can keep a loop from going on. Any stage can follow a match."""
     following = {SELFPLAY: (SELFPLAY, TRAINING), TRAINING: ("evaluation",)}.get(stage, STAGES)
     return not tables.paused.keys().isdisjoint(("plan", *following))
-
-
-def _keep_for_large_play(snapshot: Snapshot, loop_id: str, place: LoopPlace) -> None:
-    """A loop's last place must suit its self-play too. While that pauses, no queue keeps long jobs from the rest."""
-    tables, loop = snapshot.tables, snapshot.tables.loops.get(loop_id)
-    if loop is None or loop.order is None or loop.state != ACTIVE:
-        return
-    shape = shape_of(tables, loop.order.play)
-    demand = demand_of(tables, shape)
-    if gpus_of(demand.requirements) <= 1 or not place.demand.has_gpu:
-        return
-    if place.worker not in snapshot.memory.capacity.places(tables, shape).workers:
-        return
-    if (kept := snapshot.fleet.kept[place.worker].get(loop_id)) is not None:
-        if gpus_of(demand.requirements) > gpus_of(kept.demand.requirements):
-            snapshot.fleet.kept[place.worker][loop_id] = kept._replace(demand=demand)
-    elif not any(key.source == loop_id and key.shape.work_type == SELFPLAY for key in snapshot.queues):
-        snapshot.fleet.kept[place.worker][loop_id] = KeptRoom(demand, Length.JOB, HOUR_MS)
 
 
 def _keep_during_matches(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace) -> LoopPlace:

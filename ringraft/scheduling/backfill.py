@@ -133,13 +133,19 @@ def _outranks_awaited_job(worker: Worker, urgent: Queue, hold: Hold) -> bool:
     margin, large = worker.fleet.tables.limits.preempt_margin, hold.queue
     if not margin or not urgent.first_id or (urgent.priority <= large.priority and not large.key.campaign):
         return False
-    low = _jobs_up_to(worker, urgent.priority - margin)
-    low = [one for one in low if one.demand.has_gpu or not urgent.kind.demand.has_gpu]
-    preemptible = (one for one in low if one.item is not None and is_preemptible(one.item))
+    preemptible = preemptible_jobs(worker, urgent)
     if not worker.room.fits(urgent.kind.demand) and worker.room.without(preemptible).fits(urgent.kind.demand):
         return True
     reserved = map(worker.fleet.__getitem__, hold.reservation.workers)
     return any(_has_job_in_way_of(one, large, urgent.priority - margin) for one in reserved)
+
+
+def preemptible_jobs(worker: Worker, urgent: Queue) -> list[Occupant]:
+    """Return the jobs that an item may preempt there. If it needs a GPU, they have one."""
+    margin = worker.fleet.tables.limits.preempt_margin
+    low = _jobs_up_to(worker, urgent.priority - margin) if margin else ()
+    useful = (one for one in low if one.demand.has_gpu or not urgent.kind.demand.has_gpu)
+    return [one for one in useful if one.item is not None and is_preemptible(one.item)]
 
 
 def _jobs_up_to(worker: Worker, priority: int) -> list[Occupant]:

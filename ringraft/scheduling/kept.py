@@ -6,17 +6,19 @@ A loop has no item in the queue for its later stages, and a job that took their 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from itertools import islice
 
-from ringraft.scheduling.backfill import blocking_holds
+from ringraft.scheduling.backfill import blocking_holds, preemptible_jobs
 from ringraft.scheduling.capacity import demand_of
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Demand, Length, Occupant, Room
 from ringraft.scheduling.usage import CPU
-from ringraft.scheduling.workers import JOB_FACTOR, Fleet, LargeStage, Worker
+from ringraft.scheduling.workers import JOB_FACTOR, Fleet, Stage, Worker
 from ringraft.state.matching import may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.records import Reservation
+from ringraft.state.training.continuous import SELFPLAY
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 
 
@@ -88,45 +90,56 @@ def room_for_loops(worker: Worker, barred: Length, *loop_ids: str) -> Room:
     return worker.room.without(one for one in worker.occupants if one.account[-1] in loop_ids or one.length < barred)
 
 
-def stage_barred_by(worker: Worker, job: Queue) -> LargeStage | None:
-    """Return a stage whose last room a long job would take here. The loop could then stand still for days.
+def stage_barred_by(worker: Worker, job: Queue) -> Stage | None:
+    """Return a stage whose last room a long job may not take here. The loop could then stand still for days.
 
-    While the loop has work for this worker, the job looks for another place, or follows its owner's earlier jobs.
-    While its self-play pauses, a further job waits until the shares can decide between the two.
+    The job must leave that room if it can wait for another place, or for the end of its owner's jobs.
     """
-    fleet, demand = worker.fleet, worker.demand_of(job)
-    if not (fleet.large_stages and fleet.shares.is_long_job(job)):
+    fleet = worker.fleet
+    if not (fleet.stages and fleet.shares.is_long_job(job) and (scarce := fleet.scarce_stages(job.members))):
         return None
-    for stage in _barred_stages(worker, demand, worker.room.gpu_for(demand)):
-        would_outlast = _would_outlast_round(worker, job, stage.loop_id)
-        if not (would_outlast or any(map(worker.suits, stage.waiting))):
-            continue
-        if _has_last_room(worker, stage) and (would_outlast or _has_other_place(fleet, job)):
-            return stage
+    wanted = (one for one in scarce if worker.name in one.paused_on or any(map(worker.suits, one.waiting)))
+    demand = worker.demand_of(job)
+    for stage in _barred_stages(worker, wanted, demand, worker.room.gpu_for(demand)):
+        if _has_last_room(worker, stage, job.members):
+            if must_follow_own_jobs(worker, job, stage) or _has_other_place(fleet, job):
+                return stage
     return None
 
 
-def _has_last_room(worker: Worker, stage: LargeStage) -> bool:
-    rooms = (_room_beside_jobs(worker.fleet[name]) for name in stage.workers if name != worker.name)
-    return not any(room.fits(stage.demand) for room in rooms)
+def _has_last_room(worker: Worker, stage: Stage, members: int = 1) -> bool:
+    """A gang could also take the rooms on its other workers."""
+    others = (one for one in worker.fleet.rooms_for(stage) if one is not worker)
+    return len(list(islice(others, members))) < members
 
 
-def _would_outlast_round(worker: Worker, job: Queue, loop_id: str) -> bool:
-    """Return whether a further job would take a place of a loop's last round, and keep it beyond the next one."""
-    fleet, last = worker.fleet, worker.fleet.last_rounds.get(loop_id)
-    if last is None or not last.places[worker.name] or not fleet.shares.is_further_job(job):
+def must_follow_own_jobs(worker: Worker, job: Queue, stage: Stage) -> bool:
+    """A further job gets the last room of a training or a match only within its share, and never that of self-play.
+
+    While self-play waits, the shares decide instead, once the owner's jobs are known to end within hours.
+    This is only about a job that would run beside the jobs there, and not in the place of one.
+    """
+    fleet, shares = worker.fleet, worker.fleet.shares
+    if not worker.room_beside_jobs().fits(worker.demand_of(job)) or preemptible_jobs(worker, job):
         return False
-    return fleet.shares.expected_item_ms(job, unknown_ms=0) > fleet.log_ms - last.began_log_ms
+    if not shares.is_further_job(job) or not (stage.paused_on or shares.may_take_days(job)):
+        return False
+    gpus = fleet.kinds.capacity.places(fleet.tables, job.key.shape).gpus
+    return stage.demand.work_type == SELFPLAY or shares.would_exceed_share(job, gpus, stage.account)
 
 
 def _has_other_place(fleet: Fleet, job: Queue) -> bool:
-    """Return whether a job can wait for a place where no job is in its way, or for those that are its owner's share."""
+    """Return whether a job can wait for its workers where no job is in its way, and it takes no last room."""
     demand, places = job.kind.demand, fleet.kinds.capacity.places(fleet.tables, job.key.shape)
-    if fleet.shares.would_exceed_for_days(job, places.gpus):
-        return True
-    roomy = (one for one in map(fleet.__getitem__, places.workers) if _room_beside_jobs(one).fits(demand))
-    harmless = (one for one in roomy if not any(_has_last_room(one, stage) for stage in _barred_stages(one, demand)))
-    return any(not _is_held_against(one, job) and not would_crowd_engines(one, job) for one in harmless)
+
+    def is_harmless(worker: Worker) -> bool:
+        barred = _barred_stages(worker, fleet.scarce_stages(job.members), demand)
+        if any(_has_last_room(worker, stage, job.members) for stage in barred):
+            return False
+        return not _is_held_against(worker, job) and not would_crowd_engines(worker, job)
+
+    roomy = (one for one in map(fleet.__getitem__, places.workers) if one.room_beside_jobs().fits(demand))
+    return len(list(islice(filter(is_harmless, roomy), job.members))) == job.members
 
 
 def _is_held_against(worker: Worker, queue: Queue) -> bool:
@@ -134,21 +147,16 @@ def _is_held_against(worker: Worker, queue: Queue) -> bool:
 
 
 def count_barred_stages(worker: Worker, job: Demand) -> int:
-    """A training counts twice on its own trainer."""
-    return sum(1 + (worker.name == one.trainer) for one in _barred_stages(worker, job))
+    """Count the large ones. A training counts twice on its own trainer."""
+    barred = _barred_stages(worker, worker.fleet.large_stages, job)
+    return sum(1 + (worker.name == stage.trainer) for stage in barred)
 
 
-def _barred_stages(worker: Worker, job: Demand, joined_gpu: int | None = None) -> list[LargeStage]:
+def _barred_stages(worker: Worker, stages: Iterable[Stage], job: Demand, joined_gpu: int | None = None) -> list[Stage]:
     """Return the stages that fit beside its jobs, but only without this one. By default a fraction joins a job."""
-    room = _room_beside_jobs(worker)
-    fitting = (one for one in worker.fleet.large_stages if worker.name in one.workers and room.fits(one.demand))
+    room = worker.room_beside_jobs()
+    fitting = (one for one in stages if worker.name in one.workers and room.fits(one.demand))
     return [one for one in fitting if room.would_delay(job, one.demand, joined_gpu)]
-
-
-def _room_beside_jobs(worker: Worker) -> Room:
-    """The jobs that are about to start count too."""
-    room, occupants = worker.future()
-    return room.without(one for one in occupants if one.length < Length.JOB)
 
 
 def has_model_of_stage(worker: Worker, occupant: Occupant, job: Demand) -> bool:

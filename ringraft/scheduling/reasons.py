@@ -9,7 +9,13 @@ from itertools import chain, islice
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.backfill import blocking_holds
-from ringraft.scheduling.kept import is_only_for_engines, loop_barred_by, stage_barred_by, would_crowd_engines
+from ringraft.scheduling.kept import (
+    is_only_for_engines,
+    loop_barred_by,
+    must_follow_own_jobs,
+    stage_barred_by,
+    would_crowd_engines,
+)
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room
 from ringraft.scheduling.queues import Kind, Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, overdrawn_loop, with_places_beside_gpus
@@ -208,18 +214,6 @@ def _why_kept(
     for worker in sorted(snapshot.workers_for(queue), key=lambda one: not _fits_after_stops(search, one)):
         if would_crowd_engines(worker, queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
-        if (stage := stage_barred_by(worker, queue)) is not None and not _needs_safe_engines(search, worker):
-            gpus = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).gpus
-            message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type}"
-            if stage.loop_id in snapshot.fleet.last_rounds or snapshot.shares.would_exceed_for_days(queue, gpus):
-                message += f" of {stage.loop_id}, which no further job gets that may run for long"
-                return f"{message}: wait for its submitter's jobs to end, pause that loop, or add a worker"
-            return f"{message} of {stage.loop_id}, so it waits for its turn elsewhere: wait, or add a worker"
-        if (stage := worker.stage_spared_by(queue)) is not None and not worker.room.fits(worker.demand_of(queue)):
-            if worker.room.fits(queue.kind.demand):
-                message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type}"
-                message += f" of {stage.loop_id}, so this fraction waits for its turn on a GPU that has jobs"
-                return f"{message}: wait, pause that loop, or add a worker"
         if (loop_id := loop_barred_by(worker, queue)) is not None:
             name = _names(snapshot, [worker.name])
             if loop_id not in snapshot.tables.loops:
@@ -237,7 +231,23 @@ def _why_kept(
         ):
             hold = blocking_holds(worker, queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
+        if why := _why_last_room(snapshot, search, worker):
+            return why
     return None
+
+
+def _why_last_room(snapshot: Snapshot, search: RoomSearch, worker: Worker) -> str | None:
+    job, room = search.queue, worker.room
+    if (stage := stage_barred_by(worker, job)) is not None and not _needs_safe_engines(search, worker):
+        outcome = "so it waits for its turn elsewhere: wait"
+        if must_follow_own_jobs(worker, job, stage):
+            outcome = "which no further job gets that may run for long: wait for its submitter's jobs to end"
+    elif (stage := worker.stage_spared_by(job)) and room.fits(job.kind.demand) and not room.fits(worker.demand_of(job)):
+        outcome = "so this fraction waits for its turn on a GPU that has jobs: wait"
+    else:
+        return None
+    message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type} of {stage.loop_id}"
+    return f"{message}, {outcome}, pause that loop, or add a worker"
 
 
 def _earlier_takers(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> Iterator[Queue]:

@@ -333,7 +333,7 @@ class Scheduler:
         memory.queued_since_ms = {key: memory.queued_since_ms.get(key, log_ms) for key in snapshot.queues}
         memory.trainer_unready_since_ms = affinity.bind_trainings(snapshot)
         memory.loop_places = affinity.keep_loop_places(snapshot)
-        affinity.note_large_stages(snapshot)
+        affinity.note_stages(snapshot)
         followers.keep_for_followers(snapshot)
         return snapshot
 

@@ -113,12 +113,16 @@ class Shares:
             return True
         return self.held[job.kind.account] - self._awaited[job.kind.account] >= job.served_from - ROUNDING
 
-    def would_exceed_for_days(self, job: Queue, gpus: int) -> bool:
-        """Return whether a further job may keep its account above its share of so many GPUs for days."""
-        account = job.kind.account
-        share = gpus * self.part_of(account[:SUBMITTER]) * self.part_of(account[:KIND])
-        held = self.held[account] - self._awaited[account]
-        return self.is_further_job(job) and held + job.size > share + ROUNDING and self._ledger.may_take_days(account)
+    def would_exceed_share(self, job: Queue, gpus: int, loop: Account) -> bool:
+        """Return whether a job would exceed its share of so many GPUs, beside a loop that may have no items now."""
+        account, weights = job.kind.account, self.weights
+        if loop not in weights:
+            weights = weights_of(self._tables, [loop, *(one for one in weights if len(one) == SOURCE)])
+        share = gpus * _part_of(weights, account[:SUBMITTER]) * _part_of(weights, account[:KIND])
+        return self.held[account] - self._awaited[account] + job.size > share + ROUNDING
+
+    def may_take_days(self, job: Queue) -> bool:
+        return self._ledger.may_take_days(job.kind.account)
 
     def count_playing(self, submitter: str) -> int:
         """Return the leases of its games and matches, which soon end or can be stopped."""
@@ -132,11 +136,11 @@ class Shares:
     def warm_up_ms(self, account: Account) -> int:
         return self._usage[account].warm_up_ms or UNKNOWN_WARM_UP_MS
 
-    def expected_item_ms(self, queue: Queue, unknown_ms: int = HOUR_MS) -> int:
-        return self._ledger.expected_item_ms(queue.kind.account, unknown_ms)
+    def expected_item_ms(self, queue: Queue) -> int:
+        return self._ledger.expected_item_ms(queue.kind.account)
 
     def is_long_job(self, queue: Queue) -> bool:
-        return queue.is_single_job and self.expected_item_ms(queue) >= HOUR_MS
+        return queue.kind.length is Length.JOB and self.expected_item_ms(queue) >= HOUR_MS
 
     def standing(self, account: Account) -> tuple[float, float]:
         """Return a sort key that roughly agrees with ``first``, without comparing any two accounts."""
@@ -144,7 +148,7 @@ class Shares:
 
     def part_of(self, account: Account) -> float:
         """Return its part of the weights of its siblings that have work."""
-        return self.weights[account] / sum(weight for one, weight in self.weights.items() if one[:-1] == account[:-1])
+        return _part_of(self.weights, account)
 
     def _share_of_held(self, account: Account, *, without_awaited: bool = False) -> float:
         """Return its share of what it and its siblings hold."""
@@ -330,9 +334,6 @@ class Shares:
         owed_ms = self._ledger.lead_over(other, own) * self.weights[own]
         other_reservations = job.awaiting - 1 if is_reserved else job.awaiting
         has_share = mine + other_reservations * job.size >= share - ROUNDING
-        is_last_place = is_loop(rival.key.source) and theirs <= ROUNDING
-        if is_last_place and self._ledger.may_take_days(job.kind.account):
-            return has_share
         return has_share and owed_ms < job.size * self.expected_item_ms(job)
 
     def _turn_ms(self, siblings: Collection[Account]) -> int:
@@ -413,19 +414,10 @@ class Shares:
         return self._ledger.lead_over(own, other) * self.weights.get(own, 1) <= queue.size * payback_ms
 
     def spares_last_engine(self, queue: Queue, victim: Account) -> bool:
-        """A loop keeps its last engine from a job that would overdraw for days.
-
-        One that cannot use its owner's other places also keeps it from further items. It would soon get it back.
-        """
-        if self.engines[victim] != 1:
+        """A loop that cannot use its owner's other places keeps its last engine. It would soon get it back."""
+        if self.engines[victim] != 1 or victim not in self._confined or self._has_playing_peer(self._confined[victim]):
             return False
-        own, other = rivals_of(account_beside(queue.kind.account, victim), victim)
-        if queue.kind.length is Length.JOB and self.engines[other] == 1 and self.is_further_job(queue):
-            has_share = self.held[own] - self._awaited[own] >= self._share_of_held(own, without_awaited=True) - ROUNDING
-            if has_share and self._ledger.may_take_days(queue.kind.account):
-                return True
-        if victim not in self._confined or self._has_playing_peer(self._confined[victim]):
-            return False
+        _, other = rivals_of(account_beside(queue.kind.account, victim), victim)
         return self.held[other] > self.held[victim] and self.is_running(queue) and queue.kind.footprint == 1
 
     def would_get_engine_back(self, victim: Account, from_level: int = SUBMITTER) -> bool:
@@ -509,6 +501,10 @@ def account_beside(taker: Account, victim: Account) -> Account:
 def rivals_of(one: Account, other: Account) -> tuple[Account, Account]:
     """Return the siblings at which the paths of two different accounts part."""
     return next(pair for pair in zip(levels_of(one), levels_of(other), strict=True) if pair[0] != pair[1])
+
+
+def _part_of(weights: Mapping[Account, float], account: Account) -> float:
+    return weights[account] / sum(weight for one, weight in weights.items() if one[:-1] == account[:-1])
 
 
 def _startable(head: Queue, own: Sequence[Queue], fitting: Collection[Queue]) -> Queue:

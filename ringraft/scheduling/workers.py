@@ -36,6 +36,8 @@ SILENT_ENGINE_MS: Final = 600_000
 """An engine that has not reported for this long, and for two of its warm-ups, would not hear of a stop."""
 UPLOAD_WAIT_MS: Final = 30_000
 """At a quota or a limit, a freed place waits this long for the item that has left it to upload its files."""
+SPARE_ROOMS: Final = 3
+"""A pass starts jobs on few workers. Its reservations are reviewed again before anything is stopped for them."""
 JOB_FACTOR: Final = 4
 """One time is short beside another if it is at most a quarter of it."""
 
@@ -116,23 +118,27 @@ class KeptRoom(NamedTuple):
     """So can a job that should take less than this."""
 
 
-class LargeStage(NamedTuple):
-    """A loop's stage on GPUs that needs several, rare ones, or more of anything than its other such stages."""
+class Stage(NamedTuple):
+    """A stage of an active loop that needs GPUs, whether or not it has items now."""
 
     loop_id: str
+    account: Account
     demand: Demand
     workers: Collection[str]
+    is_large: bool
+    """Whether it needs several GPUs, rare ones, or more of anything than another such stage of its loop."""
     trainer: str | None
     """For a training: the worker that has its files."""
     waiting: Collection[Queue]
     """The loop's queues."""
+    paused_on: Collection[str]
+    """The workers to which its self-play returns after the stages that are under way."""
 
 
 class Round(NamedTuple):
     """A loop's latest self-play on GPUs."""
 
     shape: ShapeKey
-    began_log_ms: int
     wanted_log_ms: int
     """When it last waited for a further place."""
     places: Counter[str]
@@ -166,9 +172,11 @@ class Fleet:
         self.outdated: set[Kind] = set()
         """The engines whose loops now want another size. They end by themselves."""
         self.paused = {source for _, source in tables.indexes.running if is_paused(tables, source)}
-        self.large_stages: list[LargeStage] = []
+        self.stages: list[Stage] = []
+        self.large_stages: list[Stage] = []
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
         self._workers: dict[str, Worker] = {}
+        self._scarce: dict[int, list[Stage]] = {}
 
     def __getitem__(self, name: str) -> Worker:
         if name not in self._workers:
@@ -178,6 +186,17 @@ class Fleet:
     @property
     def engine_queues(self) -> list[Queue]:
         return [queue for queue in self.play_queues if queue.kind.length is Length.ENGINE]
+
+    def scarce_stages(self, members: int) -> list[Stage]:
+        """Return the stages whose last room this pass could give to a job of that size. Most fleets have none."""
+        if members not in self._scarce:
+            ample = (next(islice(self.rooms_for(one), members + SPARE_ROOMS, None), None) for one in self.stages)
+            self._scarce[members] = [stage for stage, spare in zip(self.stages, ample, strict=True) if spare is None]
+        return self._scarce[members]
+
+    def rooms_for(self, stage: Stage) -> Iterator[Worker]:
+        """Yield the workers on which no job is in a stage's way."""
+        return (one for one in map(self.__getitem__, stage.workers) if one.room_beside_jobs().fits(stage.demand))
 
     def is_exiting(self, engine: Item) -> bool:
         """Return whether an item's engine has been told to stop, or will be because its loop or campaign is paused."""
@@ -205,6 +224,7 @@ class Worker:
         self.holds = fleet.holds[name]
         self._started: list[Occupant] = []
         self._future: tuple[object, tuple[Room, list[Occupant]]] | None = None
+        self._beside_jobs: tuple[object, Room] | None = None
         self._suits: dict[Queue, bool] = {}
         self.capabilities = b"" if node is None else node.capabilities
         self._offer = b"" if node is None else fleet.tables.registered_offer(node)
@@ -419,6 +439,13 @@ class Worker:
         wanted = self._tables.requirements_of(own.queue.shape)
         return may_take_rarer_gpu(hold.queue.kind.demand.requirements, wanted, self.capabilities, COMMAND_VERSION)
 
+    def room_beside_jobs(self) -> Room:
+        """Return what is free once all but its jobs have ended. The jobs that are about to start count too."""
+        future = room, occupants = self.future()
+        if self._beside_jobs is None or self._beside_jobs[0] is not future:
+            self._beside_jobs = future, room.without(one for one in occupants if one.length < Length.JOB)
+        return self._beside_jobs[1]
+
     def has_room_beside_holds(self, queue: Queue) -> bool:
         """Return whether the decided stops make room for all reserved items, and for the queue's first one."""
         room, occupants = self.future()
@@ -522,10 +549,10 @@ class Worker:
             return demand
         return demand._replace(shared_gpu=self._room_beside_running_jobs().shared_gpu_for(demand))
 
-    def stage_spared_by(self, job: Queue) -> LargeStage | None:
+    def stage_spared_by(self, job: Queue) -> Stage | None:
         """Return the stage whose last room a fraction leaves only on a GPU that has jobs."""
         fleet, demand = self.fleet, job.kind.demand
-        if not need_of(demand.requirements).fraction or self._tables.version < SCHEDULER_SINCE:
+        if not need_of(demand.requirements).fraction or job.members > 1 or self._tables.version < SCHEDULER_SINCE:
             return None
         room = self._room_beside_running_jobs()
         if not (fleet.shares.is_long_job(job) and room.fits(demand)) or room.shared_gpu_for(demand) is None:

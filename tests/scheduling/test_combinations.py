@@ -1460,7 +1460,7 @@ def test_short_items_that_need_the_cpus_of_several_engines_do_not_keep_them_rest
 
 
 def test_a_job_says_that_it_needs_the_cpus_of_too_many_engines():
-    jobs = [long_job("alice", cpus=8), job("alice", cpus=8)]
+    jobs = [long_job("alice", cpus=7), job("alice", cpus=7)]
     run = played([FOUR], jobs, [replace(ENGINES[0], play_cpus=2, from_ms=1)], hours=1.5)
     assert "the CPUs or memory of several engines" in why(run)
 

@@ -166,3 +166,23 @@ def test_status_dates_a_loops_wait_from_its_beginning():
     leader = played([Machine(1)], [SWEEP], [replace(ENGINES[0], from_ms=HOUR_MS)], hours=2).leader
     snapshot = leader.scheduler.view(leader.tables, leader.now_ms)
     assert [snapshot.wall_ms - one.since_wall_ms for one in waiting_loops(snapshot)] == [HOUR_MS]
+
+
+def test_further_jobs_leave_self_play_its_last_slot_although_its_owners_jobs_hold_that_share():
+    jobs = [replace(QUARTERS, owner="admin"), replace(QUARTERS, owner="bob", from_ms=HOUR_MS)]
+    run = played([Machine(8, slots=9)], jobs, [replace(ENGINES[0], play_gpus=2)], hours=3)
+    assert starts_of(run, jobs[1]) and max(one.end_ms for one in run.history.starts if one.is_engine) == 3 * HOUR_MS
+
+
+@pytest.mark.parametrize("from_minute", [25, 47])
+def test_a_sweep_that_arrives_while_self_play_pauses_leaves_the_room_for_the_next_training(from_minute):
+    loop = Loop("game", training_gpus=2, training_ms=15 * MINUTE_MS, generation_ms=HOUR_MS, has_end=True)
+    run = played([Machine(1), Machine(2)], [replace(SWEEP, from_ms=from_minute * MINUTE_MS)], [loop])
+    assert starts_of(run, run.world.jobs[0]) == 1 and count_trainings(run) >= 3
+
+
+def test_a_further_gang_leaves_a_loop_the_room_for_its_training():
+    jobs = [replace(QUARTERS, owner="admin"), replace(SWEEP, gpus=2, members=2, from_ms=HOUR_MS)]
+    loop = replace(ENGINES[0], play_gpus=0.5, play_cpus=4, generation_ms=3 * HOUR_MS)
+    run = played([Machine(4, slots=5, cpus=32), Machine(8, cpus=16)], jobs, [loop], hours=6)
+    assert starts_of(run, jobs[1]) == 1 and count_trainings(run) >= 3
