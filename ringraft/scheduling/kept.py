@@ -26,21 +26,12 @@ def is_kept_from(worker: Worker, queue: Queue, own: Reservation | None = None) -
     """Return whether the queue's first item would take the room of a loop's next stage, or of its engines.
 
     An item that has reserved this worker has had its turn, but until its stops begin it can still go elsewhere.
-    A further large job may have reserved while a loop wanted nothing, so it has had no turn against that.
     """
     if own is not None and worker.name in own.workers:
-        if own.is_stopping:
-            return False
-        if not _is_further_large_job(worker, queue):
-            return stage_barred_by(worker, queue) is not None
+        return not own.is_stopping and stage_barred_by(worker, queue) is not None
     if would_crowd_engines(worker, queue) or stage_barred_by(worker, queue) is not None:
         return True
     return loop_barred_by(worker, queue) is not None
-
-
-def _is_further_large_job(worker: Worker, queue: Queue) -> bool:
-    running = (worker.fleet.kinds.of(*key) for key in worker.fleet.tables.indexes.running)
-    return queue.is_large_job and any(kind.account == queue.kind.account for kind in running)
 
 
 def loop_barred_by(worker: Worker, queue: Queue) -> str | None:

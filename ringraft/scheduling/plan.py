@@ -25,7 +25,7 @@ from ringraft.scheduling.backfill import has_passed
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.preemption import RoomSearch, has_free_room
 from ringraft.scheduling.queues import Queue, is_loop
-from ringraft.scheduling.reserving import QUEUES_MAX, Reserver, has_asked_since, overdrawn_loop
+from ringraft.scheduling.reserving import QUEUES_MAX, Reserver, has_asked_since
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import rivals_of
 from ringraft.scheduling.snapshot import Snapshot
@@ -106,8 +106,6 @@ class _Planner:
         """Start a reserved item if it can. Return whether it has started, or has lost its turn."""
         snapshot, (queue, reservation) = self._snapshot, hold
         if self._was_made_before_victim_waited(hold):
-            return True
-        if not reservation.is_stopping and overdrawn_loop(snapshot, queue, reservation.workers):
             return True
         if self._fits_claim(queue, reservation) and not self._yields_claimer(hold):
             if not reservation.is_stopping and self._yields_to_gate(queue):
@@ -432,7 +430,6 @@ class _Planner:
         names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
         others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)
         ready = [one for one in others if has_asked_since(one, queue) and has_free_room(one, queue, reservation)]
-        ready = [one for one in ready if held or not overdrawn_loop(snapshot, queue, [one.name])]
         return ready[: queue.members - 1] if len(ready) + 1 >= queue.members else None
 
     def finish(self) -> Plan:

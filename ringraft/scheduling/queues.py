@@ -202,11 +202,6 @@ class Queue:
         return self.members == 1 and self.kind.length is Length.JOB
 
     @property
-    def is_large_job(self) -> bool:
-        """Whether it is a gang, or a job for several GPUs."""
-        return self.members > 1 or (self.kind.length is Length.JOB and self.kind.demand.has_gpu and self.size > 1)
-
-    @property
     def is_loop_step(self) -> bool:
         """Whether it has a loop's trainings or matches, which go before that loop's self-play."""
         return is_loop(self.key.source) and self.key.shape.work_type != SELFPLAY

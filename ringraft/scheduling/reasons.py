@@ -18,7 +18,7 @@ from ringraft.scheduling.kept import (
 )
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room
 from ringraft.scheduling.queues import Kind, Queue, is_loop
-from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, overdrawn_loop, with_places_beside_gpus
+from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
 from ringraft.scheduling.room import Length, Occupant, Room
 from ringraft.scheduling.shares import Shares, account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
@@ -177,9 +177,6 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             return f"{message}{f' beside {listed(awaited)}' if awaited else ''}: wait, or start another worker"
         names = _names(snapshot, (one.worker.name for one in ready))
         taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
-        if taker is queue and (loop := overdrawn_loop(snapshot, queue, [one.worker.name for one in cheapest])):
-            comparison = _compare(snapshot, *rivals_of(queue.kind.account, loop.kind.account))
-            return f"no room is made for a further large job while {loop.key.source} waits: {comparison}"
         if taker is queue and work_id in ("", queue.first_id):
             exiting = [_exiting_in_way(one, queue) for one in ready]
             if exiting.count([]) < queue.members:

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Final
 
 from ringraft.scheduling.preemption import Opening, RoomSearch
-from ringraft.scheduling.queues import Queue, is_loop
+from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
@@ -230,8 +230,6 @@ class Reserver:
         chosen = with_places_beside_gpus(snapshot, search, self._with_engines_for_jobs(search, chosen))
         chosen = self._spread_over_loops(search, chosen)
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
-        if before is None and overdrawn_loop(snapshot, queue, workers):
-            return None
         victims = [one for opening in chosen for one in opening.stops]
         if (for_leases := search.lease_stops(victims)) is None:
             if before is None and queue.members > 1 and snapshot.quotas.earlier_than(queue):
@@ -263,17 +261,6 @@ class Reserver:
             return after
         is_timed = before.free_log_ms is not None and workers == before.workers
         return after._replace(free_log_ms=before.free_log_ms if is_timed else log_ms)
-
-
-def overdrawn_loop(snapshot: Snapshot, job: Queue, workers: Sequence[str]) -> Queue | None:
-    """Return a loop's queue against which a large job would overdraw its share on these workers.
-
-    The job can get its turn while that loop wants nothing, or nothing there. That is no turn against it.
-    """
-    queues = snapshot.queues.values() if job.is_large_job else ()
-    loops = (one for one in queues if is_loop(one.key.source) and one.count > 0 and not one.lacks_leases)
-    poorer = (one for one in islice(loops, QUEUES_MAX) if snapshot.shares.would_overdraw(job, one))
-    return next((one for one in poorer if any(snapshot.fleet[name].suits(one) for name in workers)), None)
 
 
 def with_places_beside_gpus(snapshot: Snapshot, search: RoomSearch, chosen: Sequence[Opening]) -> Sequence[Opening]:
