@@ -235,6 +235,9 @@ def _why_kept(
 
 def _why_last_room(snapshot: Snapshot, search: RoomSearch, worker: Worker) -> str | None:
     job, room = search.queue, worker.room
+    roomy = (one for one in snapshot.workers_for(job) if one.room_beside_jobs().fits(job.kind.demand))
+    if job.members > 1 and len(list(islice(roomy, job.members))) < job.members:
+        return None  # Jobs are in its way whatever is kept.
     if (stage := stage_barred_by(worker, job)) is not None and not _needs_safe_engines(search, worker):
         outcome = "so it waits for its turn elsewhere: wait"
         if must_follow_own_jobs(worker, job, stage):
