@@ -132,14 +132,16 @@ class _Planner:
         )
 
     def _has_got_share(self, job: Queue) -> bool:
-        """Return whether a job's owner no longer needs its reservation. A large one's has already cost idle time."""
+        """Return whether a job gives up its reservation to a rival with less. A smaller one would waste the wait."""
         waiting = (one for one in self._snapshot.queues.values() if one.count > 0 or one.awaiting)
-        poorer = (one for one in islice(waiting, QUEUES_MAX) if self._snapshot.shares.would_overdraw(job, one))
-        return job.kind.footprint == 1 and any(map(self._fits_claim, poorer))
+        large = (one for one in islice(waiting, QUEUES_MAX) if one.kind.footprint >= job.kind.footprint)
+        poorer = [one for one in large if self._snapshot.shares.would_overdraw(job, one)]
+        behind = (hold for hold in self._snapshot.holds if hold.queue in poorer)
+        return any(map(self._fits_claim, poorer)) or any(self._fits_claim(*hold) for hold in behind)
 
     def _waiting_behind(self, gang: Hold) -> list[Hold]:
-        workers = (self._snapshot.fleet[name] for name in gang.reservation.workers)
-        jobs = (hold for worker in workers for hold in worker.holds if hold.queue.is_single_job)
+        holds = (hold for name in gang.reservation.workers for hold in self._snapshot.fleet[name].holds)
+        jobs = dict.fromkeys(hold for hold in holds if hold.queue.kind.length is Length.JOB)
         return [job for job in jobs if job.reservation.awaits and job.rank() > gang.rank()]
 
     def _concerns_asking(self, reservation: Reservation) -> bool:
