@@ -274,9 +274,10 @@ class _Planner:
         if self._fits_claim(queue) and (members := self._ready_members(queue)) is not None:
             return any(self._protect(passed, queue, one) for one in members) or self._start(queue)
         reservation = self._reserver.on(claimer, queue)
-        if reservation is not None:
-            self._hold_in_turn(queue, reservation, passed)
-        return reservation is not None
+        if reservation is None or (reservation.awaits and queue.members > 1):
+            return False
+        self._hold_in_turn(queue, reservation, passed)
+        return True
 
     def _make_room(self, queue: Queue, passed: list[Queue]) -> bool:
         """Return whether anything was decided."""
@@ -432,6 +433,7 @@ class _Planner:
         names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
         others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)
         ready = [one for one in others if has_asked_since(one, queue) and has_free_room(one, queue, reservation)]
+        ready = ready if held else list(self._reserver.uncontested(queue, ready))
         return ready[: queue.members - 1] if len(ready) + 1 >= queue.members else None
 
     def finish(self) -> Plan:

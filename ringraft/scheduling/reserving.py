@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -60,13 +60,17 @@ class Reserver:
         return self._reservation(search, openings)
 
     def _members_for(self, gang: Queue) -> Iterator[Worker]:
+        emptiest = sorted(self._snapshot.candidates_for(gang), key=lambda one: (-one.gpus_within_reach, one.used_slots))
+        return self.uncontested(gang, (worker for worker in emptiest if worker.suits(gang)))
+
+    def uncontested(self, gang: Queue, workers: Iterable[Worker]) -> Iterator[Worker]:
         """A gang has had its turn only against the work for the claiming worker. Other work may go before it."""
         snapshot, claimer = self._snapshot, self._claimer
         others = (one for one in snapshot.queues.values() if one.count > 0 and claimer and not claimer.asks_for(one))
         earlier = [queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue]
-        earlier = [queue for queue in earlier if snapshot.quotas.left(queue) > 0 and queue.members == 1]
-        for worker in sorted(snapshot.candidates_for(gang), key=lambda one: (-one.gpus_within_reach, one.used_slots)):
-            if worker.suits(gang) and not any(worker.suits(one) and worker.would_delay(gang, one) for one in earlier):
+        earlier = [queue for queue in earlier if snapshot.quotas.left(queue) >= queue.members]
+        for worker in workers:
+            if not any(worker.suits(one) and worker.would_delay(gang, one) for one in earlier):
                 yield worker
 
     def by_stops(self, queue: Queue) -> Reservation | None:
