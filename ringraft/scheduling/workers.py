@@ -464,6 +464,8 @@ class Worker:
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self.capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
+        if large.members > 1 and (awaited := self._members_of_awaited_gangs(large)):
+            room, occupants = room.without(awaited), [one for one in occupants if one not in awaited]
         demand = self.demand_of(small).on_model(self.model_for(small))
         if self.gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
             demand = demand.without_gpus()
@@ -484,6 +486,17 @@ class Worker:
             room, staying = room.without(ending), [one for one in occupants if one not in ending]
             return room.would_delay_at_any_end(demand, large.kind.demand, staying)
         return room.would_delay(demand, large.kind.demand)
+
+    def _members_of_awaited_gangs(self, gang: Queue) -> list[Occupant]:
+        """Return what must end before a reserved gang has room on another of its workers, and so ends here too."""
+        members = [one for one in self.future()[1] if one.item is not None and one.item.spec.shape.gang_size]
+        names = next((held.workers for queue, held in self.holds if queue is gang and held.awaits), ())
+        others = (self.fleet[name] for name in names if members and name != self.name)
+        awaited = {one.item.spec.id for worker in others for one in worker._surely_ending(gang) if one.item is not None}
+        return [one for one in members if one.item is not None and one.item.spec.id in awaited]
+
+    def _surely_ending(self, large: Queue) -> list[Occupant]:
+        return self.room.surely_ending(self.occupants, large.kind.demand)
 
     def waits_beside_engines(self, large: Queue) -> bool:
         """Return whether a reservation here waits, although only engines are in its way on all of its workers."""

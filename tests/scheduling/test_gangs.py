@@ -1,0 +1,33 @@
+"""Gangs beside other submitters' jobs, on fleets that they do not fill."""
+
+import pytest
+
+from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Machine
+from tests.scheduling.test_combinations import ONE, played
+
+SHORT_MS, LONG_MS = 25 * MINUTE_MS, 2 * HOUR_MS
+CASES = {
+    "a worker is left over": ([1] * 5, Jobs("a", SHORT_MS, 1, 2), Jobs("b", LONG_MS, 1, 2)),
+    "three gangs": ([2] * 3, Jobs("a", SHORT_MS, 2, 2), Jobs("b", LONG_MS, 2, 2), Jobs("c", LONG_MS, 2, 2)),
+    "a job that only one member could run": ([4, 2], Jobs("a", SHORT_MS, 4), Jobs("b", LONG_MS, 2, 2)),
+    "a gang that only some members could run": ([4, 2, 1], Jobs("a", SHORT_MS, 2, 2), Jobs("b", LONG_MS, 1, 3)),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_short_work_gets_its_time_beside_long_gangs(case):
+    sizes, *jobs = CASES[case]
+    used_ms = played([Machine(size) for size in sizes], jobs, hours=30, report_ms=HOUR_MS).history.gpu_ms
+    assert min(used_ms[one] for one in jobs) > 0.75 * max(used_ms.values())
+
+
+def test_a_newcomers_gang_goes_before_the_second_gang_of_a_backlog():
+    jobs = [Jobs("alice", LONG_MS, 1, 2), Jobs("bob", SHORT_MS, 1, 2, from_ms=MINUTE_MS)]
+    starts = played([ONE] * 3, jobs, hours=3).history.starts
+    assert [lease.owner for lease in starts[:4]] == ["alice", "alice", "bob", "bob"]
+
+
+def test_no_gpu_is_kept_for_a_gang_that_gets_the_place_of_the_gang_that_it_waits_for():
+    jobs = [Jobs("a", SHORT_MS, 1, 2, weight=30), Jobs("b", LONG_MS)]
+    run = played([Machine(4), ONE], jobs, hours=10)
+    assert sum(run.history.gpu_ms.values()) > 0.95 * run.world.gpus * run.world.span_ms
