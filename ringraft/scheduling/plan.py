@@ -23,7 +23,7 @@ from typing import Final
 
 from ringraft.scheduling.backfill import has_passed
 from ringraft.scheduling.capacity import WORKERS_MAX
-from ringraft.scheduling.preemption import RoomSearch, has_free_room
+from ringraft.scheduling.preemption import RoomSearch, has_free_room, has_long_turn
 from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, Reserver, has_asked_since
 from ringraft.scheduling.room import Length
@@ -239,14 +239,10 @@ class _Planner:
         return rivals
 
     def _would_stop(self, rival: Queue, engine: Queue, worker: Worker) -> bool:
-        """An item that would displace more engines than it needs GPUs keeps its place until it has caught up."""
-        own, other, count = rival.kind, engine.kind, _count_in_room_of(rival, engine, worker)
-        if rival.members == 1 and own.account[0] == other.account[0] and worker.room.fits(own.demand):
-            is_dear = own.account != other.account and worker.room.count_displaced(other.demand, own.demand) > count
-            if is_dear and self._fits_claim(rival) and worker.would_delay(engine, rival):
-                if self._snapshot.memory.ledger.lead_over(*rivals_of(other.account, own.account)) > 0:
-                    return True
-        with self._snapshot.shares.adding(engine.kind, count):
+        if has_long_turn(self._snapshot, rival, engine, worker.room):
+            if self._fits_claim(rival) and worker.would_delay(engine, rival):
+                return True
+        with self._snapshot.shares.adding(engine.kind, _count_in_room_of(rival, engine, worker)):
             return RoomSearch(self._snapshot, rival).would_stop(engine, worker)
 
     def _has_chance(self, queue: Queue) -> bool:

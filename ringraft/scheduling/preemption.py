@@ -69,6 +69,17 @@ def has_free_room(worker: Worker, queue: Queue, own: Reservation | None = None) 
     return fits_beside_holds(worker, queue, own) and not is_kept_from(worker, queue, own)
 
 
+def has_long_turn(snapshot: Snapshot, item: Queue, engine: Queue, room: Room) -> bool:
+    """An item that displaces more engines than it needs GPUs keeps its room from them until it has caught up."""
+    own, other = item.kind, engine.kind
+    if item.members > 1 or own.length is Length.ENGINE or other.length is not Length.ENGINE:
+        return False
+    if own.account[0] != other.account[0] or own.account == other.account or not room.fits(own.demand):
+        return False
+    is_dear = room.count_displaced(other.demand, own.demand) > math.ceil(own.size / other.size)
+    return is_dear and snapshot.memory.ledger.lead_over(*rivals_of(other.account, own.account)) > 0
+
+
 class RoomSearch:
     """Finds the openings for a queue's first item. It is valid until the snapshot changes."""
 

@@ -170,8 +170,9 @@ class Queue:
     """For a job: the GPUs with which its account has its share of those that suit it, in jobs that came before it."""
     peers: Sequence[Account] = ()
     """For a confined engine: its submitter's other engines whose places all suit it, so that they can take turns."""
-    trained_part: float = 0.0
-    """For a loop's training: its part of the time of the GPUs that suit it, since the last one began."""
+    trained_ms: float = 0.0
+    suitable_ms: float = 0.0
+    """For a loop's training: the GPU time of the last one, and that of all GPUs that suit it since that one began."""
     cpu_rival: Account | None = None
     """For a CPU job that counts as GPU work: other CPU work for the same workers, which has had less."""
     only_worker: str | None = None

@@ -16,11 +16,11 @@ from ringraft.scheduling.kept import (
     stage_barred_by,
     would_crowd_engines,
 )
-from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room
+from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room, has_long_turn
 from ringraft.scheduling.queues import Kind, Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
 from ringraft.scheduling.room import Length, Occupant, Room
-from ringraft.scheduling.shares import Shares, account_beside, rivals_of
+from ringraft.scheduling.shares import account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
@@ -296,6 +296,8 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     if any(_hides_gpus(worker, queue) for worker in workers):
         message += " (an item whose GPU model is not known counts against each model of a mixed worker)"
     message += _about_preemption(snapshot, work_id, workers)
+    if why := _about_long_turn(snapshot, queue):
+        return f"{message}, and {why}"
     # The nearest rival is named: what other submitters hold does not matter while its owner's work goes first.
     submitter = queue.key.shape.submitter
     for other in sorted(_earlier_queues(snapshot, queue), key=lambda one: one.key.shape.submitter != submitter):
@@ -327,6 +329,21 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     if queue.kind.account[0] == CPU and any(account[0] == GPU for account in in_the_way):
         return f"{message}: work with GPUs goes first there, so wait for room beside that, or start another worker"
     return f"{message}: wait for running work to end, or start another worker"
+
+
+def _about_long_turn(snapshot: Snapshot, queue: Queue) -> str | None:
+    """Explain a turn that the item, or a rival of these engines, keeps whichever running item ends."""
+    pairs = [pair for one in _rival_queues(snapshot, queue) for pair in ((queue, one), (one, queue))]
+    for item, engine in (pair for pair in pairs if pair[1].kind.length is Length.ENGINE):
+        if all(_at_next_room(snapshot, queue, partial(_with_long_turn, snapshot, item, engine))):
+            own, rival = rivals_of(item.kind.account, engine.kind.account)
+            message = f"the items of {_name(own)} need the CPUs or memory of several engines, so they keep their places"
+            return f"{message} until they have caught up with {_name(rival)}: wait, or add a worker"
+    return None
+
+
+def _with_long_turn(snapshot: Snapshot, item: Queue, engine: Queue, room: Room | None, _: object) -> set[Queue]:
+    return {item} if room is not None and has_long_turn(snapshot, item, engine, room) else set()
 
 
 def _accounts_in_way(worker: Worker, queue: Queue) -> set[Account]:
@@ -649,7 +666,7 @@ def _earlier_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     """Yield the queues that would get a worker before this one, whichever running item ended now."""
     if _holds_of(queue, snapshot.holds) or not (rivals := list(_rival_queues(snapshot, queue))):
         return
-    choices = _at_next_room(snapshot, queue, partial(_going_before, snapshot.shares, queue, rivals))
+    choices = _at_next_room(snapshot, queue, partial(_going_before, snapshot, queue, rivals))
     yield from (other for other in rivals if all(other in earlier for earlier in choices))
 
 
@@ -706,9 +723,10 @@ def _at_next_room(
 
 
 def _going_before(
-    shares: Shares, queue: Queue, rivals: list[Queue], room: Room | None, staying: list[Occupant]
+    snapshot: Snapshot, queue: Queue, rivals: list[Queue], room: Room | None, staying: list[Occupant]
 ) -> set[Queue]:
     """Return the rivals that would get or reserve this room before the queue."""
+    shares = snapshot.shares
     fitting = [one for one in (queue, *rivals) if room is not None and room.fits(one.kind.demand)]
 
     def gets_turn_with(job: Queue, poorer: Queue, rival: Queue) -> bool:
@@ -716,6 +734,8 @@ def _going_before(
 
     def yields(job: Queue, rival: Queue) -> bool:
         if any(shares.would_overdraw(job, one) and gets_turn_with(job, one, rival) for one in fitting):
+            return True
+        if room is not None and has_long_turn(snapshot, rival, job, room):
             return True
         return bool(rival.key.source) and shares.would_overdraw(job, rival)
 

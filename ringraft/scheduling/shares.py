@@ -11,7 +11,7 @@ from __future__ import annotations
 import copy
 import math
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from statistics import fmean
@@ -215,14 +215,14 @@ class Shares:
         is_catching_up = leads_ms[behind] <= min(leads_ms.values()) and not heads[behind].is_loop_step
         if is_catching_up and plays_in_rounds(self._tables, heads[behind].key.source):
             satisfied.discard(behind)  # It gives up its room after each round, so it catches up only above its share.
-        unserved = (head for account, head in heads.items() if level == SUBMITTER and self.held[account] <= ROUNDING)
+        unserved = (head for account, head in heads.items() if self.held[account] <= ROUNDING)
         unserved_since_ms = min((head.since_log_ms for head in unserved if head in fitting), default=math.inf)
 
         def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], int, Account]:
             head = heads[account]
             is_due_step = self._waits_behind_own_play(head) and head.since_log_ms <= unserved_since_ms
             is_owed = is_due_step or (head.is_restricted and self.is_passed_over(head, account))
-            is_owed = is_owed and head.trained_part <= self.weights[account] / sum(self.weights[one] for one in heads)
+            is_owed = is_owed and self._trains_within_share(head, account, heads)
             return (
                 not (is_owed or self._is_owed_slot(head, account)),
                 account in satisfied,
@@ -342,6 +342,11 @@ class Shares:
     def _waits_behind_own_play(self, head: Queue) -> bool:
         return head.is_loop_step and self._playing[head.kind.account] > 0 and not self.is_running(head)
 
+    def _trains_within_share(self, step: Queue, own: Account, siblings: Iterable[Account], lost_ms: int = 0) -> bool:
+        """Return whether a loop's trainings, with the games that they stop, take only its part of their GPUs."""
+        part = self.weights[own] / sum(self.weights[one] for one in siblings)
+        return not step.trained_ms or step.trained_ms + step.size * lost_ms <= part * step.suitable_ms
+
     def _is_owed_slot(self, head: Queue, account: Account) -> bool:
         """Where slots are scarcer than CPUs, small jobs would take very long to catch up with one large job.
 
@@ -439,8 +444,13 @@ class Shares:
         """Return whether a loop's own work holds its share, and makes no room for its step within a warm-up."""
         if queue.key.copy_of:
             return queue.is_loop_step
-        has_waited = self._log_ms - queue.since_log_ms >= self.warm_up_ms(victim)
-        return self._waits_behind_own_play(queue) and (has_waited or self.engines[queue.kind.account] > 0)
+        rivals, warm_up_ms = rivals_of(account_beside(queue.kind.account, victim), victim), self.warm_up_ms(victim)
+        if queue.trained_ms and not self._trains_within_share(queue, rivals[0], rivals, warm_up_ms):
+            return False
+        has_waited = self._log_ms - queue.since_log_ms >= warm_up_ms
+        # A training may be bound to its worker. A match can take the place of its own engines.
+        is_bound = queue.kind.length is Length.TRAINING and self.engines[queue.kind.account] > 0
+        return self._waits_behind_own_play(queue) and (has_waited or is_bound)
 
     def priority_over(self, queue: Queue, victim: Account) -> int:
         """Return by how much the queue outranks an account's engines. Priority counts only within one variant."""

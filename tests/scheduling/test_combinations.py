@@ -1861,3 +1861,25 @@ def test_a_new_urgent_job_is_told_of_the_more_urgent_one_that_goes_first():
         [Machine(2, cpus=16)], [*low, job("bob", 2), job("bob", cpus=8, priority=90)], hours=1.001, preempt_margin=20
     )
     assert f"while {next(iter(run.waiting))} goes first" in why(run)
+
+
+def test_a_loops_trainings_and_matches_leave_another_loop_its_part_of_the_only_gpu_that_suits_it():
+    busy = Loop("busy", MINUTE_MS, training_ms=2 * MINUTE_MS, generation_ms=2 * MINUTE_MS, training_model="A100")
+    confined = Loop("confined", warm_up_ms=MINUTE_MS // 2, model="A100", from_ms=1)
+    history = played([ONE, Machine(2, "T4")], [], [busy, confined], hours=0.4, report_ms=MINUTE_MS // 2).history
+    lost_ms = sum(stop.lost_ms for stop in history.stops if stop.engine.work == confined)
+    assert history.gpu_ms[confined] - lost_ms > 0.45 * 0.4 * HOUR_MS
+    assert sum(lease.work_type == "training" for lease in history.starts) >= 3
+
+
+def test_jobs_and_engines_are_told_of_a_long_turn_while_it_lasts():
+    world = World([FOUR], [Jobs("alice", 10 * MINUTE_MS, cpus=8, from_ms=1)], [replace(ENGINES[0], play_cpus=2)])
+    run, reasons = Run(replace(world, span_ms=5 * HOUR_MS)), []
+
+    def watch():
+        if [lease.owner for lease in run.running["w1"]] == ["alice"] * 2:
+            of_loop = why_loop_waits(run.leader.scheduler.view(run.leader.tables, run.now_ms), "loop-game")
+            reasons.append((run.leader.why(next(iter(run.waiting))), of_loop))
+
+    run.play(watch)
+    assert all("until they have caught up with admin" in one and "first" not in one for one in reasons[0])
