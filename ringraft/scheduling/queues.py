@@ -141,6 +141,15 @@ def _kind(shape: ShapeKey, source: str, demand: Demand, gpus: float, is_engine: 
     return Kind(demand, account, size or 1, length, None if source else shape, footprint, as_cpu_work)
 
 
+class LastTraining(NamedTuple):
+    """What a loop's last training on GPUs has used."""
+
+    gpu_part: float
+    """Its part of the GPUs that suit it."""
+    took_ms: int
+    began_log_ms: int
+
+
 @dataclass(slots=True, eq=False)
 class Queue:
     key: QueueKey
@@ -170,9 +179,7 @@ class Queue:
     """For a job: the GPUs with which its account has its share of those that suit it, in jobs that came before it."""
     peers: Sequence[Account] = ()
     """For a confined engine: its submitter's other engines whose places all suit it, so that they can take turns."""
-    trained_ms: float = 0.0
-    suitable_ms: float = 0.0
-    """For a loop's training: the GPU time of the last one, and that of all GPUs that suit it since that one began."""
+    last_training: LastTraining | None = None
     cpu_rival: Account | None = None
     """For a CPU job that counts as GPU work: other CPU work for the same workers, which has had less."""
     only_worker: str | None = None

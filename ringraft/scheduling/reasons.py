@@ -307,7 +307,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
                 continue  # That step only takes the place of its own self-play, so no weight would help.
             until = f" for now, with {other.first_name(snapshot.tables)}" if other.first_id else " for now"
             if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
-                until = f" for {_span(wait_ms)} more, or until the engines are owed a long turn"
+                until = f" until the engines are owed a long turn, or for {_span(wait_ms)} at most"
             return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
     # Who goes first can change with each item that ends.
     in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
@@ -634,6 +634,11 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker])
             elif shares.harm_of_stop(queue, engine.account) is not None:
                 if (left_ms := search.first_run_left_ms(engine)) > 0:
                     yield f"an engine has just had its turn to start, and plays for {_span(left_ms)} first: wait"
+            elif shares.can_afford(queue, engine.account) and shares.pause_before_stop_ms(queue, engine.account) > 0:
+                own, rival = rivals_of(taker, engine.account)
+                span = _span(shares.pause_before_stop_ms(queue, engine.account))
+                message = f"its last training has used its part of those GPUs, so {_name(rival)} plays for {span}"
+                yield f"{message}{_advice(own)}"
             else:
                 own, rival = rivals_of(taker, engine.account)
                 excess_ms = _excess_ms(snapshot, queue, engine.account)

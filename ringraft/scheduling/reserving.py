@@ -56,7 +56,7 @@ class Reserver:
             openings += islice(filter(None, others), GANG_CHOICE * queue.members)
         elif here.stops:
             openings += self._ready_openings(RoomSearch(self._snapshot, queue))
-        openings.sort(key=lambda one: (one.is_behind, one.awaits, one.age_ms, _by_cost(one)))
+        openings.sort(key=lambda one: (one.is_behind, _follows_own(one, queue), one.awaits, one.age_ms, _by_cost(one)))
         return self._reservation(search, openings)
 
     def _members_for(self, gang: Queue) -> Iterator[Worker]:
@@ -110,7 +110,8 @@ class Reserver:
                 return 0, not (is_own and before.is_stopping), *_by_cost(opening), not is_own
             if is_own:
                 return (3 if opening.age_ms >= stay_ms else 1), opening.age_ms
-            return (2 if opening.age_ms < young_ms else 4), opening.awaits, opening.age_ms
+            is_better = opening.age_ms < young_ms and not _follows_own(opening, queue)
+            return (2 if is_better else 4), opening.awaits, opening.age_ms
 
         return self._reservation(search, sorted((*own, *new), key=preference))
 
@@ -287,6 +288,15 @@ def _counts_on_later_stops(opening: Opening, queue: Queue, moving: Reservation) 
     if queue.members > 1 or worker.name in moving.workers or worker.room.without(opening.stops).fits(queue.kind.demand):
         return False
     return any(held.stops and held.first_log_ms > moving.first_log_ms for _, held in worker.holds)
+
+
+def _follows_own(opening: Opening, gang: Queue) -> bool:
+    """Return whether only the end of a gang like it makes room. Its owner would hold no more for such a wait."""
+    if gang.members == 1 or not opening.awaits:
+        return False
+    worker = opening.worker
+    others = (one for one in worker.occupants if one.item is None or one.item.spec.shape != gang.key.shape)
+    return not worker.room.without(others).fits(gang.kind.demand)
 
 
 def _by_cost(opening: Opening) -> tuple[object, ...]:

@@ -222,7 +222,7 @@ class Shares:
             head = heads[account]
             is_due_step = self._waits_behind_own_play(head) and head.since_log_ms <= unserved_since_ms
             is_owed = is_due_step or (head.is_restricted and self.is_passed_over(head, account))
-            is_owed = is_owed and self._trains_within_share(head, account, heads)
+            is_owed = is_owed and self._pause_left_ms(head, account, heads) <= 0
             return (
                 not (is_owed or self._is_owed_slot(head, account)),
                 account in satisfied,
@@ -342,10 +342,17 @@ class Shares:
     def _waits_behind_own_play(self, head: Queue) -> bool:
         return head.is_loop_step and self._playing[head.kind.account] > 0 and not self.is_running(head)
 
-    def _trains_within_share(self, step: Queue, own: Account, siblings: Iterable[Account], lost_ms: int = 0) -> bool:
-        """Return whether a loop's trainings, with the games that they stop, take only its part of their GPUs."""
+    def _pause_left_ms(self, step: Queue, own: Account, siblings: Iterable[Account], lost_ms: int = 0) -> float:
+        """Return when a loop's trainings, with the games that they stop, are again within its part of their GPUs."""
+        if (last := step.last_training) is None:
+            return 0
         part = self.weights[own] / sum(self.weights[one] for one in siblings)
-        return not step.trained_ms or step.trained_ms + step.size * lost_ms <= part * step.suitable_ms
+        return last.began_log_ms + last.gpu_part * (last.took_ms + lost_ms) / part - self._log_ms
+
+    def pause_before_stop_ms(self, step: Queue, victim: Account) -> float:
+        """Return for how much longer a training that is beyond its loop's share must spare another's engines."""
+        rivals = rivals_of(account_beside(step.kind.account, victim), victim)
+        return self._pause_left_ms(step, rivals[0], rivals, self.warm_up_ms(victim))
 
     def _is_owed_slot(self, head: Queue, account: Account) -> bool:
         """Where slots are scarcer than CPUs, small jobs would take very long to catch up with one large job.
@@ -444,10 +451,9 @@ class Shares:
         """Return whether a loop's own work holds its share, and makes no room for its step within a warm-up."""
         if queue.key.copy_of:
             return queue.is_loop_step
-        rivals, warm_up_ms = rivals_of(account_beside(queue.kind.account, victim), victim), self.warm_up_ms(victim)
-        if queue.trained_ms and not self._trains_within_share(queue, rivals[0], rivals, warm_up_ms):
+        if self.pause_before_stop_ms(queue, victim) > 0:
             return False
-        has_waited = self._log_ms - queue.since_log_ms >= warm_up_ms
+        has_waited = self._log_ms - queue.since_log_ms >= self.warm_up_ms(victim)
         # A training may be bound to its worker. A match can take the place of its own engines.
         is_bound = queue.kind.length is Length.TRAINING and self.engines[queue.kind.account] > 0
         return self._waits_behind_own_play(queue) and (has_waited or is_bound)

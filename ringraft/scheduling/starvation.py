@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Final
 
 from ringraft.scheduling.capacity import WORKERS_MAX
-from ringraft.scheduling.queues import Queue
+from ringraft.scheduling.queues import LastTraining, Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import FIRST_PATIENCE_MS, is_late
 from ringraft.scheduling.usage import GPU, KIND, SUBMITTER, Account
@@ -32,12 +32,12 @@ PASSING_RUNS_MAX: Final = 2
 
 
 def mark_restricted(fleet: Fleet, queues: Collection[Queue], shapes: Iterable[ShapeKey]) -> None:
-    """Set the queues' fields from ``is_restricted`` to ``suitable_ms``. ``shapes`` are those that run or wait."""
+    """Set the queues' fields from ``is_restricted`` to ``last_training``. ``shapes`` are those that run or wait."""
     tables, capacity, log_ms = fleet.tables, fleet.kinds.capacity, fleet.log_ms
     for queue in queues:
         queue.is_restricted = queue.members > 1
         if queue.kind.length is Length.TRAINING and queue.kind.demand.has_gpu:
-            _note_last_training(fleet, queue)
+            queue.last_training = _last_training(fleet, queue)
     _mark_served(fleet, queues)
     marked = [
         one for one in queues if log_ms - one.since_log_ms > FIRST_PATIENCE_MS or one.kind.length is Length.ENGINE
@@ -114,13 +114,13 @@ def _is_peer(fleet: Fleet, engine: Queue, other: Queue) -> bool:
     return set(places(other.key.shape).workers) <= set(places(engine.key.shape).workers)
 
 
-def _note_last_training(fleet: Fleet, training: Queue) -> None:
+def _last_training(fleet: Fleet, training: Queue) -> LastTraining | None:
     tables, shape = fleet.tables, training.key.shape
     loop = tables.loops.get(training.key.source)
-    if loop is not None and (stage := tables.stages.get((loop.key, shape.work_type))) is not None:
-        last, gpus = stage.runs[-1], fleet.kinds.capacity.places(tables, shape).gpus
-        training.trained_ms = training.size * last.took_ms
-        training.suitable_ms = gpus * (last.took_ms + fleet.log_ms - last.ended_log_ms)
+    if loop is None or (stage := tables.stages.get((loop.key, shape.work_type))) is None:
+        return None
+    last, gpus = stage.runs[-1], fleet.kinds.capacity.places(tables, shape).gpus
+    return LastTraining(training.size / max(1, gpus), last.took_ms, last.ended_log_ms - last.took_ms)
 
 
 def _is_behind_own(fleet: Fleet, queue: Queue, queues: Iterable[Queue]) -> bool:

@@ -1866,9 +1866,14 @@ def test_a_new_urgent_job_is_told_of_the_more_urgent_one_that_goes_first():
 def test_a_loops_trainings_and_matches_leave_another_loop_its_part_of_the_only_gpu_that_suits_it():
     busy = Loop("busy", MINUTE_MS, training_ms=2 * MINUTE_MS, generation_ms=2 * MINUTE_MS, training_model="A100")
     confined = Loop("confined", warm_up_ms=MINUTE_MS // 2, model="A100", from_ms=1)
-    history = played([ONE, Machine(2, "T4")], [], [busy, confined], hours=0.4, report_ms=MINUTE_MS // 2).history
+    run, reasons = Run(World([ONE, Machine(2, "T4")], [], [busy, confined], 24 * MINUTE_MS, MINUTE_MS // 2)), set()
+    leader = run.leader
+    history = run.play(
+        lambda: reasons.add(why_loop_waits(leader.scheduler.view(leader.tables, run.now_ms), "loop-busy"))
+    )
+    assert any("its last training has used its part" in str(reason) for reason in reasons)
     lost_ms = sum(stop.lost_ms for stop in history.stops if stop.engine.work == confined)
-    assert history.gpu_ms[confined] - lost_ms > 0.45 * 0.4 * HOUR_MS
+    assert history.gpu_ms[confined] - lost_ms > 0.45 * run.world.span_ms
     assert sum(lease.work_type == "training" for lease in history.starts) >= 3
 
 

@@ -10,12 +10,13 @@ CASES = {
     "a worker is left over": ([1] * 5, Jobs("a", SHORT_MS, 1, 2), Jobs("b", LONG_MS, 1, 2)),
     "three gangs": ([2] * 3, Jobs("a", SHORT_MS, 2, 2), Jobs("b", LONG_MS, 2, 2), Jobs("c", LONG_MS, 2, 2)),
     "a job that only one member could run": ([4, 2], Jobs("a", SHORT_MS, 4), Jobs("b", LONG_MS, 2, 2)),
+    "its own last gang is the first to end": ([4, 2, 1], Jobs("a", SHORT_MS, 1, 2), Jobs("b", LONG_MS, 0.5)),
     "a gang that only some members could run": ([4, 2, 1], Jobs("a", SHORT_MS, 2, 2), Jobs("b", LONG_MS, 1, 3)),
 }
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_short_work_gets_its_time_beside_long_gangs(case):
+def test_short_work_gets_its_time_beside_long_work(case):
     sizes, *jobs = CASES[case]
     used_ms = played([Machine(size) for size in sizes], jobs, hours=30, report_ms=HOUR_MS).history.gpu_ms
     assert min(used_ms[one] for one in jobs) > 0.75 * max(used_ms.values())
