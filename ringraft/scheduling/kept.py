@@ -13,7 +13,7 @@ from ringraft.scheduling.backfill import blocking_holds, preemptible_jobs
 from ringraft.scheduling.capacity import demand_of
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Demand, Length, Occupant, Room
-from ringraft.scheduling.usage import CPU
+from ringraft.scheduling.usage import CPU, HOUR_MS
 from ringraft.scheduling.workers import JOB_FACTOR, Fleet, Stage, Worker
 from ringraft.state.matching import may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
@@ -89,13 +89,22 @@ def stage_barred_by(worker: Worker, job: Queue) -> Stage | None:
     fleet = worker.fleet
     if not (fleet.stages and fleet.shares.is_long_job(job) and (scarce := fleet.scarce_stages(job.members))):
         return None
-    wanted = (one for one in scarce if worker.name in one.paused_on or any(map(worker.suits, one.waiting)))
-    demand = worker.demand_of(job)
-    for stage in _barred_stages(worker, wanted, demand, worker.room.gpu_for(demand)):
+    for stage in scarce:
+        is_wanted = any(map(worker.suits, stage.waiting))
+        if not (is_wanted or worker.name in stage.paused_on) or not _would_bar(worker, job, stage):
+            continue
         if _has_last_room(worker, stage, job.members):
-            if must_follow_own_jobs(worker, job, stage) or _has_other_place(fleet, job):
+            if must_follow_own_jobs(worker, job, stage) or (is_wanted and _has_other_place(fleet, job)):
                 return stage
     return None
+
+
+def _would_bar(worker: Worker, job: Queue, stage: Stage) -> bool:
+    """On a mixed worker, the job may get a model that is of no use to the stage."""
+    demand = worker.demand_of(job).on_model(worker.model_for(job))
+    if worker.gets_other_gpus(demand, stage.demand):
+        demand = demand.without_gpus()
+    return bool(_barred_stages(worker, [stage], demand, worker.room.gpu_for(demand)))
 
 
 def _has_last_room(worker: Worker, stage: Stage, members: int = 1) -> bool:
@@ -105,18 +114,30 @@ def _has_last_room(worker: Worker, stage: Stage, members: int = 1) -> bool:
 
 
 def must_follow_own_jobs(worker: Worker, job: Queue, stage: Stage) -> bool:
-    """A further job gets the last room of a training or a match only within its share, and never that of self-play.
+    """Return whether a further job, which would run beside the jobs here, must leave a stage its last room.
 
-    While self-play waits, the shares decide instead, once the owner's jobs are known to end within hours.
-    This is only about a job that would run beside the jobs there, and not in the place of one.
+    It always leaves that of self-play. It leaves that of a training or a match if it would exceed its share, but no
+    GPU idles for those until such jobs have run for an hour. While self-play waits, the shares decide instead once the
+    jobs are known to end within hours.
     """
     fleet, shares = worker.fleet, worker.fleet.shares
     if not worker.room_beside_jobs().fits(worker.demand_of(job)) or preemptible_jobs(worker, job):
         return False
     if not shares.is_further_job(job) or not (stage.paused_on or shares.may_take_days(job)):
         return False
-    gpus = fleet.kinds.capacity.places(fleet.tables, job.key.shape).gpus
-    return stage.demand.work_type == SELFPLAY or shares.would_exceed_share(job, gpus, stage.account)
+    if stage.demand.work_type == SELFPLAY:
+        return True
+    if _would_idle_gpu(worker, job, stage) and shares.expected_item_ms(job, unknown_ms=0) < HOUR_MS:
+        return False
+    return shares.would_exceed_share(job, fleet.kinds.capacity.places(fleet.tables, job.key.shape).gpus, stage.account)
+
+
+def _would_idle_gpu(worker: Worker, job: Queue, stage: Stage) -> bool:
+    """Return whether the loop has no use now for a GPU that is kept from the job."""
+    demand, room = worker.demand_of(job), worker.room
+    wanted = [queue.kind.demand for queue in stage.waiting if worker.suits(queue)]
+    is_free = room.fits(demand) and room.shared_gpu_for(demand) is None
+    return demand.has_gpu and (is_free or not wanted) and not any(map(room.fits, wanted))
 
 
 def _has_other_place(fleet: Fleet, job: Queue) -> bool:

@@ -136,8 +136,8 @@ class Shares:
     def warm_up_ms(self, account: Account) -> int:
         return self._usage[account].warm_up_ms or UNKNOWN_WARM_UP_MS
 
-    def expected_item_ms(self, queue: Queue) -> int:
-        return self._ledger.expected_item_ms(queue.kind.account)
+    def expected_item_ms(self, queue: Queue, unknown_ms: int = HOUR_MS) -> int:
+        return self._ledger.expected_item_ms(queue.kind.account, unknown_ms)
 
     def is_long_job(self, queue: Queue) -> bool:
         return queue.kind.length is Length.JOB and self.expected_item_ms(queue) >= HOUR_MS

@@ -165,13 +165,13 @@ class Ledger:
             usage.started += count * size
             usage.forget_old_items(self.holdings.held.get(level, 0), size)
 
-    def expected_item_ms(self, account: Account) -> int:
+    def expected_item_ms(self, account: Account, unknown_ms: int = HOUR_MS) -> int:
         """Return the account's run time for each item that has ended, and at least the age of its youngest.
 
-        Until one has ended, that is all of its run time, and at least an hour.
+        Until one has ended, that is all of its run time, and at least ``unknown_ms``.
         """
         usage, held = self.accounts[account], self.holdings.held.get(account, 0)
-        mean_ms = self._mean_item_ms(account) or round(max(usage.held_ms, HOUR_MS))
+        mean_ms = self._mean_item_ms(account) or round(max(usage.held_ms, unknown_ms))
         return max(self._log_ms - max(usage.started_log_ms, self._since_log_ms) if held else 0, mean_ms)
 
     def _mean_item_ms(self, account: Account) -> int:

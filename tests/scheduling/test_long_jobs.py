@@ -174,11 +174,10 @@ def test_further_jobs_leave_self_play_its_last_slot_although_its_owners_jobs_hol
     assert starts_of(run, jobs[1]) and max(one.end_ms for one in run.history.starts if one.is_engine) == 3 * HOUR_MS
 
 
-@pytest.mark.parametrize("from_minute", [25, 47])
-def test_a_sweep_that_arrives_while_self_play_pauses_leaves_the_room_for_the_next_training(from_minute):
-    loop = Loop("game", training_gpus=2, training_ms=15 * MINUTE_MS, generation_ms=HOUR_MS, has_end=True)
-    run = played([Machine(1), Machine(2)], [replace(SWEEP, from_ms=from_minute * MINUTE_MS)], [loop])
-    assert starts_of(run, run.world.jobs[0]) == 1 and count_trainings(run) >= 3
+def test_a_sweep_that_arrives_during_a_training_leaves_self_play_its_last_room():
+    loop = replace(ENGINES[0], play_gpus=2, training_ms=HOUR_MS, generation_ms=2 * HOUR_MS, max_lag=0)
+    run = played([FOUR], [replace(SWEEP, from_ms=90 * MINUTE_MS)], [loop], hours=6)
+    assert starts_of(run, run.world.jobs[0]) == 2 and count_trainings(run) >= 2
 
 
 def test_a_further_gang_leaves_a_loop_the_room_for_its_training():
