@@ -13,7 +13,7 @@ from functools import cached_property, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ringraft.scheduling.backfill import blocking_holds, fits_beside_holds, would_miss_room
+from ringraft.scheduling.backfill import blocking_holds, fits_beside_holds, preemptible_jobs, would_miss_room
 from ringraft.scheduling.kept import count_barred_stages, has_model_of_stage, is_kept_from, would_crowd_engines
 from ringraft.scheduling.queues import Queue, leases_over_quota
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
@@ -132,15 +132,22 @@ class RoomSearch:
     def preemptor_for(self, worker: Worker) -> Queue | None:
         """Return a queue that would take the room which the job could otherwise get there."""
         opening = self._find_opening(worker) if self._preemptors else None
-        return None if opening is None else self._preemptor_in(worker, opening.room)
+        return None if opening is None else self._preemptor_after(opening)
 
-    def _preemptor_in(self, worker: Worker, room: Room) -> Queue | None:
+    def _preemptor_after(self, opening: Opening) -> Queue | None:
+        occupants, gone = opening.worker.future(self.reservation)[1], (*opening.stops, *opening.ending)
+        return self._preemptor_in(opening.worker, opening.room, [one for one in occupants if one not in gone])
+
+    def _preemptor_in(self, worker: Worker, room: Room, occupants: Sequence[Occupant]) -> Queue | None:
         """Return a queue that would at once take this room from the job. So the job neither starts nor reserves."""
         demand, earlier = self.queue.kind.demand, worker.holds_before(self.reservation)
         reserved_behind = [hold.queue for hold in worker.holds if not hold.reservation.awaits and hold not in earlier]
         for urgent in self._preemptors:
             cleared = room if room.fits(urgent.kind.demand) else self._room_by_stops(urgent, worker)
-            if cleared and worker.suits(urgent) and cleared.would_delay(demand, urgent.kind.demand):
+            # The job's own stops can make a preemption worthwhile, on a GPU that it shares with other such jobs.
+            cleared = cleared or room.without(one for one in preemptible_jobs(worker, urgent) if one in occupants)
+            is_taken = cleared.fits(urgent.kind.demand) and cleared.would_delay(demand, urgent.kind.demand)
+            if is_taken and worker.suits(urgent):
                 if urgent in reserved_behind:
                     return urgent
                 if urgent.count > 0 and not is_kept_from(worker, urgent) and self._has_other_members(urgent, worker):
@@ -171,7 +178,7 @@ class RoomSearch:
         """Return whether the item could start there now, if it had its leases."""
         if not has_free_room(worker, self.queue, self.reservation):
             return False
-        return not self._preemptors or self._preemptor_in(worker, worker.room_after_uploads()) is None
+        return not self._preemptors or self._preemptor_in(worker, worker.room_after_uploads(), worker.running) is None
 
     def may_stop(self, worker: Worker, occupant: Occupant) -> bool:
         return self._cost(worker, occupant, None) is not None
@@ -219,7 +226,7 @@ class RoomSearch:
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
         opening = self._find_opening(worker)
-        return None if opening and self._preemptors and self._preemptor_in(worker, opening.room) else opening
+        return None if opening and self._preemptors and self._preemptor_after(opening) else opening
 
     def _find_opening(self, worker: Worker) -> Opening | None:
         own = self.reservation if self.reservation and worker.name in self.reservation.workers else None

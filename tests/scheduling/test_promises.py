@@ -147,7 +147,7 @@ def test_the_promises_hold_where_features_meet(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [9079, 12011, 42011, 61014, 61019, 62003, 62054, 62057, 77026, 78065, 83022])
+@pytest.mark.parametrize("seed", [9079, 12011, 42011, 61014, 61019, 62003, 62054, 62057, 77026, 78065, 83022, 202019])
 def test_the_promises_hold_with_engines_of_other_sizes(seed):
     assert Checker(with_engine_sizes(draw_combined(seed), seed), seed).check() == {}
 
