@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
@@ -88,8 +89,8 @@ class Reserver:
         search, absent = RoomSearch(snapshot, queue, before), self._absent_from(queue, before)
         own = [one for name in before.workers if name not in absent and (one := search.on(snapshot.fleet[name]))]
 
-        # Nobody knows when a job ends. So a reservation moves to a worker whose jobs all began long after it was made.
-        # Each stay is longer than all earlier ones together, so one of them outlasts the jobs.
+        # Nobody knows when a job ends. So a reservation moves to a worker whose jobs all began long after it was made,
+        # unless its own should end sooner. Each stay is longer than all earlier ones together, so one is enough.
         stay_ms = snapshot.log_ms - before.since_log_ms
         young_ms = stay_ms // 4 if stay_ms > max(STAY_MS_MIN, before.since_log_ms - before.first_log_ms) else 0
         others = [] if self._claimer is None else [self._claimer]
@@ -97,11 +98,16 @@ class Reserver:
             others = snapshot.candidates_for(queue, self._asking)
         elif search_number is not None and any(one.awaits for one in own):
             others = [one for one in self._next_candidates(queue, search_number) if search.is_promising(one, young_ms)]
+        if queue.members > 1 and before.awaits and self._claimer and self._claimer.name not in before.workers:
+            free = (one for one in snapshot.candidates_for(queue) if one.fits_now(queue.kind.demand))
+            others = list(dict.fromkeys((*others, *islice(free, GANG_CHOICE * queue.members))))
         others = [worker for worker in others if worker.name not in before.workers]
         self.searched += len(others)
         new = [one for worker in others if worker.name not in self.absent and (one := search.on(worker))]
         new = [one for one in new if not one.awaits or all(hold.reservation.awaits for hold in one.worker.holds)]
         if len(own) == queue.members:
+            own_left_ms = max(map(self._left_ms, own))
+            new = [one for one in new if self._left_ms(one) <= own_left_ms]
             new = [one for one in new if not self.earlier_on(one.worker, queue, before)]
 
         def preference(opening: Opening) -> tuple[object, ...]:
@@ -114,6 +120,14 @@ class Reserver:
             return (2 if is_better else 4), opening.awaits, opening.age_ms
 
         return self._reservation(search, sorted((*own, *new), key=preference))
+
+    def _left_ms(self, opening: Opening) -> float:
+        """Guess the wait for the jobs in the way. One that is overdue should take as long again as it is overdue."""
+        if opening.is_behind:
+            return math.inf
+        jobs = (one for one in opening.ending if one.length is Length.JOB)
+        mean_ms = self._snapshot.memory.ledger.mean_item_ms
+        return max((abs(mean_ms(one.account) - one.age_ms) for one in jobs), default=0)
 
     def _next_candidates(self, queue: Queue, search_number: int) -> list[Worker]:
         names = self._snapshot.candidate_names(queue, self._asking)

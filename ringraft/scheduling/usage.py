@@ -109,7 +109,7 @@ class Ledger:
                 usage.largest,
                 usage.warm_up_ms,
                 tuple((one[-1], round(lead_ms)) for one, lead_ms in usage.earlier_leads_ms.items()),
-                self.expected_item_ms(account) if self._mean_item_ms(account) else 0,
+                self.expected_item_ms(account) if self.mean_item_ms(account) else 0,
             )
             for account, usage in ranked[:RECORDED_MAX]
         )
@@ -171,10 +171,10 @@ class Ledger:
         Until one has ended, that is all of its run time, and at least ``unknown_ms``.
         """
         usage, held = self.accounts[account], self.holdings.held.get(account, 0)
-        mean_ms = self._mean_item_ms(account) or round(max(usage.held_ms, unknown_ms))
+        mean_ms = self.mean_item_ms(account) or round(max(usage.held_ms, unknown_ms))
         return max(self._log_ms - max(usage.started_log_ms, self._since_log_ms) if held else 0, mean_ms)
 
-    def _mean_item_ms(self, account: Account) -> int:
+    def mean_item_ms(self, account: Account) -> int:
         """Return 0 if none has ended."""
         usage = self.accounts[account]
         ended = round(usage.started - self.holdings.held.get(account, 0), 6)
@@ -182,7 +182,7 @@ class Ledger:
 
     def may_take_days(self, account: Account) -> bool:
         """Return whether none of the account's items has ended yet, or they take ``LONG_JOB_MS`` or more."""
-        return not self._mean_item_ms(account) or self.expected_item_ms(account) >= LONG_JOB_MS
+        return not self.mean_item_ms(account) or self.expected_item_ms(account) >= LONG_JOB_MS
 
     def note_stop(self, taker: Account, victim: Account, lost_ms: float) -> None:
         """Count what a stop loses as the usage of the work that takes the place, and not as that of its victim."""

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Machine
-from tests.scheduling.test_combinations import ONE, played
+from tests.scheduling.test_combinations import ONE, has_started, job, long_job, played
 
 SHORT_MS, LONG_MS = 25 * MINUTE_MS, 2 * HOUR_MS
 CASES = {
@@ -32,3 +32,35 @@ def test_no_gpu_is_kept_for_a_gang_that_gets_the_place_of_the_gang_that_it_waits
     jobs = [Jobs("a", SHORT_MS, 1, 2, weight=30), Jobs("b", LONG_MS)]
     run = played([Machine(4), ONE], jobs, hours=10)
     assert sum(run.history.gpu_ms.values()) > 0.95 * run.world.gpus * run.world.span_ms
+
+
+@pytest.mark.parametrize(
+    ("sizes", "backlog", "large"),
+    [([2] * 3, (1, 1), (2, 1)), ([2] * 3, (1, 1), (2, 2)), ([1] * 5, (0.5, 1), (1, 3)), ([1] * 5, (1, 2), (1, 2))],
+)
+def test_a_newcomer_starts_once_the_jobs_that_ran_at_its_arrival_have_ended(sizes, backlog, large):
+    newcomer = Jobs("b", HOUR_MS, *large, count=1, from_ms=130 * MINUTE_MS)
+    starts = played([Machine(size) for size in sizes], [Jobs("a", HOUR_MS, *backlog), newcomer]).history.starts
+    last_end_ms = max(lease.end_ms for lease in starts if lease.start_ms <= newcomer.from_ms)
+    assert next(lease.start_ms for lease in starts if lease.work == newcomer) <= last_end_ms
+
+
+def test_a_reservation_leaves_a_job_that_does_not_end():
+    jobs = [long_job("a"), Jobs("a", HOUR_MS, from_ms=1), job("b", 2, from_ms=2)]
+    assert has_started(played([Machine(2)] * 2, jobs, hours=8))
+
+
+SHAPES = [(1, 1), (2, 1), (1, 2), (2, 2), (1, 3)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sizes", [(2, 2, 2), (4, 2, 1), (2,) * 5], ids=str)
+@pytest.mark.parametrize("short", SHAPES, ids=str)
+@pytest.mark.parametrize("long", SHAPES, ids=str)
+def test_short_work_of_any_shape_gets_its_time_beside_long_work(sizes, short, long):
+    """The one that gets less must have had at least what it would if both took the whole fleet in turns."""
+    fleet, jobs = [Machine(size) for size in sizes], [Jobs("a", SHORT_MS, *short), Jobs("b", LONG_MS, *long)]
+    alone = [played(fleet, [one], hours=0.1).history.gpu_ms[one] / (0.1 * HOUR_MS) for one in jobs]
+    used_ms = played(fleet, jobs, hours=30, report_ms=HOUR_MS).history.gpu_ms
+    least, most = sorted(used_ms[one] / (30 * HOUR_MS) for one in jobs)
+    assert least > 0.75 * most or least > 0.85 / sum(1 / gpus for gpus in alone)
