@@ -514,12 +514,13 @@ def _who_can_pass(snapshot: Snapshot, hold: Hold) -> str:
 
 
 def _rival_that_passes(snapshot: Snapshot, hold: Hold) -> Queue | None:
-    """A reservation for one GPU does not hold against work below its share, if its owner's jobs hold theirs."""
+    """A reservation does not hold against work of its size or more that is below its share, if its owner is not."""
     job, worker = hold.queue, snapshot.fleet[hold.reservation.workers[0]]
-    rivals = list(filter(worker.suits, _rival_queues(snapshot, job))) if job.kind.footprint == 1 else []
+    suited = filter(worker.suits, _rival_queues(snapshot, job))
+    rivals = [one for one in suited if one.kind.footprint >= job.kind.footprint]
 
     def poorer(*_: object) -> set[Queue]:
-        return {one for one in rivals if snapshot.shares.would_overdraw(job, one, is_reserved=True)}
+        return {one for one in rivals if snapshot.shares.would_overdraw(job, one, job.size, is_reserved=True)}
 
     choices = _at_next_room(snapshot, job, poorer) if rivals else []
     return next((one for one in rivals if any(one in passing for passing in choices)), None)
@@ -672,6 +673,9 @@ def _earlier_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     if _holds_of(queue, snapshot.holds) or not (rivals := list(_rival_queues(snapshot, queue))):
         return
     choices = _at_next_room(snapshot, queue, partial(_going_before, snapshot, queue, rivals))
+    # A rival that only some of these workers could run leaves the item its turn on the others.
+    busy = [one for one in snapshot.workers_for(queue) if _accounts_in_way(one, queue)]
+    rivals = [other for other in rivals if sum(not one.suits(other) for one in busy) < queue.members]
     yield from (other for other in rivals if all(other in earlier for earlier in choices))
 
 
@@ -713,7 +717,8 @@ def _at_next_room(
     """Return a choice for each kind of running work in the queue's way, as if one such item had just ended."""
     workers, demand = snapshot.workers_for(queue), queue.kind.demand
     choices: dict[Kind, set[Queue]] = {}
-    for worker in () if any(worker.room.fits(demand) for worker in workers) else workers:
+    full = [worker for worker in workers if not worker.room.fits(demand)]
+    for worker in full if len(workers) - len(full) < queue.members else ():
         for one in worker.running:
             if one.item is None or one.length is Length.ENGINE or len(choices) >= ENDINGS_MAX:
                 continue
@@ -739,6 +744,8 @@ def _going_before(
 
     def yields(job: Queue, rival: Queue) -> bool:
         if any(shares.would_overdraw(job, one) and gets_turn_with(job, one, rival) for one in fitting):
+            return True
+        if job not in fitting and rival in fitting and shares.would_overdraw(job, rival, rival.size):
             return True
         if room is not None and has_long_turn(snapshot, rival, job, room):
             return True

@@ -64,3 +64,17 @@ def test_short_work_of_any_shape_gets_its_time_beside_long_work(sizes, short, lo
     used_ms = played(fleet, jobs, hours=30, report_ms=HOUR_MS).history.gpu_ms
     least, most = sorted(used_ms[one] / (30 * HOUR_MS) for one in jobs)
     assert least > 0.75 * most or least > 0.85 / sum(1 / gpus for gpus in alone)
+
+
+def test_a_job_is_not_told_that_work_for_another_worker_goes_first():
+    jobs = [long_job("b", model="T4"), Jobs("a", HOUR_MS, from_ms=1), Jobs("c", HOUR_MS, model="T4", from_ms=1)]
+    run = played([Machine(2), Machine(1, "T4")], jobs, hours=0.5)
+    first = next(work_id for work_id, one in run.waiting.items() if one.owner == "a")
+    assert "first" not in run.leader.why(first)
+
+
+def test_a_reserved_job_is_told_that_a_gang_with_less_can_get_its_room():
+    fleet = [Machine(2, "A100,T4"), Machine(2, "T4"), Machine(4, "T4"), Machine(2, "T4")]
+    run = played(fleet, [Jobs("a", 40 * MINUTE_MS, 1, 2, "T4"), Jobs("b", LONG_MS, 2, model="T4")], hours=1.2)
+    [reservation] = run.leader.tables.logged_reservations
+    assert "work that is below its share can go first" in run.leader.why(reservation.item)
