@@ -51,7 +51,8 @@ def _followers(snapshot: Snapshot) -> Iterator[Item]:
 def _last_awaited(snapshot: Snapshot, follower: Item) -> Item | None:
     """Return the dependency that has ended last, if that was a moment ago and all their programs are over."""
     contacts, last, last_age_ms = snapshot.memory.contacts, None, UPLOAD_WAIT_MS
-    for item in filter(None, map(snapshot.tables.items.get, reversed(follower.spec.dependencies))):
+    awaited = follower.spec.dependencies or [(follower.spec.parent or "").lower()]  # A plan's first step has none.
+    for item in filter(None, map(snapshot.tables.items.get, reversed(awaited))):
         if item.has_exited and item.exited_token in contacts.exits:
             age_ms = snapshot.log_ms - contacts.exits[item.exited_token].log_ms
         elif item.end is not None:

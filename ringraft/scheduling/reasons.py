@@ -228,6 +228,9 @@ def _why_kept(
         ):
             hold = blocking_holds(worker, queue)[0]
             return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
+        stopping = (hold for hold in worker.holds if hold.reservation.stops and hold.queue is not queue)
+        if queue.is_loop_step and (first := next(stopping, None)) and worker.would_delay(first.queue, queue):
+            return about_reservation(snapshot, first, f"{first.reservation.item}, whose turn it is")
         if why := _why_last_room(snapshot, search, worker):
             return why
     return None
@@ -242,8 +245,9 @@ def _why_last_room(snapshot: Snapshot, search: RoomSearch, worker: Worker) -> st
         outcome = "so it waits for its turn elsewhere: wait"
         if must_follow_own_jobs(worker, job, stage):
             outcome = "which no further job gets that may run for long: wait for its submitter's jobs to end"
-    elif (stage := worker.stage_spared_by(job)) and room.fits(job.kind.demand) and not room.fits(worker.demand_of(job)):
-        outcome = "so this fraction waits for its turn on a GPU that has jobs: wait"
+    elif (held := worker.held_to(job)) and room.fits(job.kind.demand) and not room.fits(held[0]):
+        stage, where = held[1], "another model of GPU" if held[0].shared_gpu is None else "a GPU that has jobs"
+        outcome = f"so it waits for its turn on {where}: wait"
     else:
         return None
     message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type} of {stage.loop_id}"

@@ -215,13 +215,14 @@ class Shares:
         is_catching_up = leads_ms[behind] <= min(leads_ms.values()) and not heads[behind].is_loop_step
         if is_catching_up and plays_in_rounds(self._tables, heads[behind].key.source):
             satisfied.discard(behind)  # It gives up its room after each round, so it catches up only above its share.
-        unserved = (head for account, head in heads.items() if self.held[account] <= ROUNDING)
-        unserved_since_ms = min((head.since_log_ms for head in unserved if head in fitting), default=math.inf)
+        unserved = [head for account, head in heads.items() if self.held[account] <= ROUNDING and not head.lacks_leases]
 
         def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], int, Account]:
             head = heads[account]
-            is_due_step = self._waits_behind_own_play(head) and head.since_log_ms <= unserved_since_ms
-            is_owed = is_due_step or (head.is_restricted and self.is_passed_over(head, account))
+            is_owed = self._waits_behind_own_play(head) or (head.is_restricted and self.is_passed_over(head, account))
+            if is_owed and head.is_loop_step:
+                as_ready = (one for one in unserved if one in fitting or head not in fitting)
+                is_owed = all(head.since_log_ms <= one.since_log_ms for one in as_ready)
             is_owed = is_owed and self._pause_left_ms(head, account, heads) <= 0
             return (
                 not (is_owed or self._is_owed_slot(head, account)),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -538,44 +538,63 @@ class Worker:
 
         If it is empty, the worker chooses.
         """
-        demand, capabilities = queue.kind.demand, self.capabilities
-
-        def is_rarer(other: Demand) -> bool:
-            return may_take_rarer_gpu(demand.requirements, other.requirements, capabilities, COMMAND_VERSION)
-
+        demand = queue.kind.demand
         stages = (stage.demand for stage in self.fleet.large_stages if queue.is_single_job)
-        spared = [*filter(is_rarer, (other.kind.demand for other, _ in self.holds))] or [*filter(is_rarer, stages)]
-        if not spared or queue.key.shape.gang_size or queue.key.copy_of or self._tables.version < SCHEDULER_SINCE:
+        held = (other.kind.demand for other, _ in self.holds)
+        spared = self._rarer_than(demand, held) or self._rarer_than(demand, stages)
+        if (
+            not spared
+            or not self._takes_model_for(queue)
+            or self.room.shared_gpu_for(self.demand_of(queue)) is not None
+        ):
             return ""
-        release = 0 if self.node is None else release_of(self.node.version) or 0
-        if release < FIRST_THAT_TAKES_NAMED_GPUS or self.room.shared_gpu_for(self.demand_of(queue)) is not None:
-            return ""
-        for name in self.room.load.free_models(demand.requirements, capabilities, COMMAND_VERSION):
+        return self._model_beside(self.room, self.demand_of(queue), spared)
+
+    def _rarer_than(self, demand: Demand, others: Iterable[Demand]) -> list[Demand]:
+        may_take = partial(may_take_rarer_gpu, demand.requirements)
+        return [one for one in others if may_take(one.requirements, self.capabilities, COMMAND_VERSION)]
+
+    def _takes_model_for(self, queue: Queue) -> bool:
+        if queue.key.shape.gang_size or queue.key.copy_of or self._tables.version < SCHEDULER_SINCE:
+            return False
+        return self.node is not None and (release_of(self.node.version) or 0) >= FIRST_THAT_TAKES_NAMED_GPUS
+
+    def _model_beside(self, room: Room, demand: Demand, spared: Collection[Demand]) -> str:
+        """Return a model that is free for an item in this room, and of no use to the spared work."""
+        for name in room.load.free_models(demand.requirements, self.capabilities, COMMAND_VERSION):
             if all(self.has_other_gpus(demand.on_model(name), other) for other in spared):
                 return name
         return ""
 
     def demand_of(self, queue: Queue) -> Demand:
-        """A long job for a fraction must join other jobs, if a further GPU is the last room for a large stage."""
-        demand = queue.kind.demand
-        if not self.fleet.large_stages or self.stage_spared_by(queue) is None:
-            return demand
-        return demand._replace(shared_gpu=self._room_beside_running_jobs().shared_gpu_for(demand))
+        """Return what an item takes here. A long job is held to the GPUs that leave a large stage its last room."""
+        if not (self.fleet.large_stages and queue.is_single_job) or (held := self.held_to(queue)) is None:
+            return queue.kind.demand
+        return held[0]
 
-    def stage_spared_by(self, job: Queue) -> Stage | None:
-        """Return the stage whose last room a fraction leaves only on a GPU that has jobs."""
+    def held_to(self, job: Queue) -> tuple[Demand, Stage] | None:
+        """Return a job's demand for the GPU that it must join or the model that it must take, and for which stage."""
         fleet, demand = self.fleet, job.kind.demand
-        if not need_of(demand.requirements).fraction or job.members > 1 or self._tables.version < SCHEDULER_SINCE:
+        is_fraction = need_of(demand.requirements).fraction > 0
+        if not (is_fraction or self._rarer_than(demand, (stage.demand for stage in fleet.large_stages))):
             return None
-        room = self._room_beside_running_jobs()
-        if not (fleet.shares.is_long_job(job) and room.fits(demand)) or room.shared_gpu_for(demand) is None:
+        if not job.is_single_job or self._tables.version < SCHEDULER_SINCE or not fleet.shares.is_long_job(job):
             return None
-        for stage in (one for one in fleet.large_stages if any(map(self.suits, one.waiting))):
-            if room.fits(stage.demand) and room.would_delay(demand, stage.demand, NO_SHARED_GPU):
-                roomy = (name for name in stage.workers if fleet[name]._room_beside_running_jobs().fits(stage.demand))
-                if list(islice(roomy, 2)) == [self.name]:
-                    return stage
-        return None
+        room, new_gpu = self._room_beside_running_jobs(), NO_SHARED_GPU if is_fraction else None
+        stages = [one for one in fleet.large_stages if room.fits(one.demand) and any(map(self.suits, one.waiting))]
+        stages = [one for one in stages if room.would_delay(demand, one.demand, new_gpu) and self._is_only_room(one)]
+        if not stages or not room.fits(demand):
+            return None
+        if is_fraction:
+            shared_gpu = room.shared_gpu_for(demand)
+            return None if shared_gpu is None else (demand._replace(shared_gpu=shared_gpu), stages[0])
+        models = (self._model_beside(one, demand, [stage.demand for stage in stages]) for one in (self.room, room))
+        model = next(filter(None, models), "") if self._takes_model_for(job) else ""
+        return (demand.on_model(model), stages[0]) if model else None
+
+    def _is_only_room(self, stage: Stage) -> bool:
+        roomy = (name for name in stage.workers if self.fleet[name]._room_beside_running_jobs().fits(stage.demand))
+        return list(islice(roomy, 2)) == [self.name]
 
     def _room_beside_running_jobs(self) -> Room:
         return self.room.without(one for one in self.occupants if one.length < Length.JOB)
@@ -591,4 +610,4 @@ def plays_to_end(tables: Tables, item: Item) -> bool:
 
 
 def _add(room: Room, kind: Kind, demand: Demand) -> Occupant:
-    return Occupant(kind.demand, room.add(demand), kind.account, kind.length, size=kind.size)
+    return Occupant(demand._replace(shared_gpu=None), room.add(demand), kind.account, kind.length, size=kind.size)

@@ -59,3 +59,9 @@ def test_the_gpu_waits_for_the_next_step_of_a_plan_but_not_for_long():
 )
 def test_nothing_is_kept_for_a_job_that_would_lose_no_turn(items):
     assert claim(after_exit(*items)[0])
+
+
+def test_the_gpu_of_an_item_that_starts_a_plan_waits_for_the_first_step():
+    leader, token = after_exit()
+    leader.do(ops.Complete("first", token, then=NewItem("plan", b"\x80", "step", class_key="hex8_2p")))
+    assert not claim(leader)

@@ -6,6 +6,7 @@ import pytest
 
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine
 from ringraft.problems.work import waiting_loops
+from ringraft.scheduling.reasons import why_loop_waits
 from tests.scheduling.test_combinations import ENGINES, FOUR, job, long_job, played, why
 
 SWEEP = Jobs("alice", 9 * DAY_MS, from_ms=15 * MINUTE_MS)
@@ -185,3 +186,35 @@ def test_a_further_gang_leaves_a_loop_the_room_for_its_training():
     loop = replace(ENGINES[0], play_gpus=0.5, play_cpus=4, generation_ms=3 * HOUR_MS)
     run = played([Machine(4, slots=5, cpus=32), Machine(8, cpus=16)], jobs, [loop], hours=6)
     assert starts_of(run, jobs[1]) == 1 and count_trainings(run) >= 3
+
+
+MIXED, TRAINS_LATE = Machine(4, "T4,T4,T4,A100"), replace(TRAINS_ON_A100, generation_ms=4 * HOUR_MS)
+
+
+def test_a_job_for_any_gpu_does_not_take_the_trainings_when_that_comes_free_before_its_stop():
+    jobs = [Jobs("bob", 15 * MINUTE_MS, model="A100", count=1), replace(SWEEP, count=1, from_ms=11 * MINUTE_MS)]
+    run = played([MIXED], jobs, [replace(TRAINS_LATE, from_ms=1)], exit_ms=8 * MINUTE_MS)
+    assert starts_of(run, jobs[1]) == 1 and count_trainings(run)
+
+
+def test_a_sweep_at_its_share_of_a_mixed_worker_is_told_of_the_share():
+    run = played([Machine(6, "T4,T4,T4,T4,T4,A100")], [SWEEP], [TRAINS_LATE], hours=0.6)
+    assert starts_of(run, SWEEP) == 3 and "sets the weights" in why(run) and "last room" not in why(run)
+
+
+def test_a_large_training_follows_an_earlier_job_of_a_submitter_without_a_gpu():
+    jobs = [Jobs("alice", 2 * HOUR_MS, count=1), job("bob", 4, priority=50, from_ms=20 * MINUTE_MS)]
+    run = played([FOUR], jobs, [replace(TRAINS_ON_A100, training_gpus=4, from_ms=1)], hours=4)
+    assert [lease.owner for lease in run.history.starts if lease.gpus == 4][:2] == ["bob", "admin"]
+
+
+def test_a_training_names_the_job_for_which_its_engines_are_being_stopped():
+    loop = replace(TRAINS_ON_A100, training_gpus=2, generation_ms=HOUR_MS)
+    run = played(
+        [Machine(2), Machine(2, "T4")],
+        [job("bob", 2, model="A100", from_ms=55 * MINUTE_MS)],
+        [loop],
+        hours=1.1,
+        exit_ms=15 * MINUTE_MS,
+    )
+    assert "reserved for job-" in why_loop_waits(run.leader.scheduler.view(run.leader.tables, run.now_ms), "loop-game")
