@@ -22,6 +22,7 @@ def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = No
             return False
     for hold in (hold for hold in worker.holds_before(own) if not hold.reservation.awaits):
         room, _ = worker.future(own, apart_from=hold)
+        demand = worker.demand_of(queue).on_model(worker.model_for(queue))
         if not room.fits(demand) or room.would_delay(demand, worker.demand_of(hold.queue), worker.room.gpu_for(demand)):
             return False
         if own is not None and _would_overtake(worker, Hold(queue, own), hold):

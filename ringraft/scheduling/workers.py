@@ -540,7 +540,7 @@ class Worker:
         """
         demand = queue.kind.demand
         stages = (stage.demand for stage in self.fleet.large_stages if queue.is_single_job)
-        held = (other.kind.demand for other, _ in self.holds)
+        held = (self.demand_of(other) for other, _ in self.holds)
         spared = self._rarer_than(demand, held) or self._rarer_than(demand, stages)
         if (
             not spared

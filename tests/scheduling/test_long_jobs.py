@@ -195,6 +195,8 @@ def test_a_job_for_any_gpu_does_not_take_the_trainings_when_that_comes_free_befo
     jobs = [Jobs("bob", 15 * MINUTE_MS, model="A100", count=1), replace(SWEEP, count=1, from_ms=11 * MINUTE_MS)]
     run = played([MIXED], jobs, [replace(TRAINS_LATE, from_ms=1)], exit_ms=8 * MINUTE_MS)
     assert starts_of(run, jobs[1]) == 1 and count_trainings(run)
+    first, second = [lease for lease in run.history.starts if lease.cards == (3,)][:2]
+    assert second.is_engine and second.start_ms == first.end_ms
 
 
 def test_a_sweep_at_its_share_of_a_mixed_worker_is_told_of_the_share():
