@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Final
 
 from ringraft.scheduling import setups
-from ringraft.scheduling.capacity import demand_of
+from ringraft.scheduling.capacity import WORKERS_MAX, demand_of
 from ringraft.scheduling.kept import room_for_loops
 from ringraft.scheduling.preemption import RoomSearch
 from ringraft.scheduling.queues import Queue, plays_in_rounds
@@ -120,7 +120,7 @@ def note_stages(snapshot: Snapshot) -> None:
             places, account = capacity.places(tables, shape), snapshot.kinds.of(shape, loop_id).account
             is_large = gpus_of(demand.requirements) > 1 or any(map(demand.exceeds, stages)) or places.gpus < most_gpus
             trainer = dataset.trainer if dataset is not None and demand.work_type == TRAINING else None
-            if places.workers:
+            if 0 < len(places.workers) < WORKERS_MAX:  # A longer list is cut, so it cannot show a last room.
                 stage = Stage(loop_id, account, demand, places.workers, is_large, trainer, waiting, paused_on)
                 fleet.stages.append(stage)
     fleet.large_stages = [stage for stage in fleet.stages if stage.is_large]
