@@ -116,7 +116,13 @@ def _only_replaces_engines(worker: Worker, demand: Demand, reserved: Demand) -> 
     if not after.fits(demand):
         return False
     after.add(demand.without_gpus() if worker.gets_other_gpus(demand, reserved) else demand)
-    ends = [one for one in occupants if one.length is not Length.ENGINE and before.without([one]).fits(reserved)]
+    others = [one for one in occupants if one.length is not Length.ENGINE]
+    if not (ends := [one for one in others if before.without([one]).fits(reserved)]):
+        # The reserved item needs an engine's place too, so one must be left.
+        before = room.without(one for one in occupants if one.length is Length.ENGINE)
+        after = before.without()
+        after.add(demand)
+        ends = [] if before.fits(reserved) else [one for one in others if before.without([one]).fits(reserved)]
     return bool(ends) and all(after.without([one]).fits(reserved) for one in ends)
 
 

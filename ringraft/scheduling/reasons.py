@@ -777,7 +777,9 @@ def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:
         workers, holds = snapshot.workers_for(queue), _holds_of(queue, snapshot.holds)
         stopping = [hold for hold in holds if hold.reservation.stops or snapshot.revoked_before(hold)]
         waits = [hold.reservation.awaits or (Length.SHORT if hold in stopping else 0) for hold in holds]
-        if not stopping:
+        if any(map(snapshot.revoked_before, holds)):
+            waits = [Length.JOB]  # A preempted job can take long to save.
+        elif not stopping:
             waits += [one.awaits for one in map(RoomSearch(snapshot, queue).on, workers) if one is not None]
         own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
         if workers and min(waits, default=Length.JOB) > (own_length if running_types else 0):

@@ -220,3 +220,17 @@ def test_a_training_names_the_job_for_which_its_engines_are_being_stopped():
         exit_ms=15 * MINUTE_MS,
     )
     assert "reserved for job-" in why_loop_waits(run.leader.scheduler.view(run.leader.tables, run.now_ms), "loop-game")
+
+
+def test_jobs_stop_engines_beside_a_reserved_job_that_waits_for_cpus():
+    jobs = [long_job("alice", 0, cpus=15), long_job("bob", cpus=4, from_ms=1), job("carol", priority=50)]
+    run = played([FOUR], jobs, [replace(ENGINES[0], from_ms=2)], hours=1.5)
+    assert starts_of(run, jobs[2]) == 1 and run.leader.reserved_workers()
+
+
+def test_a_training_names_the_preempted_job_that_still_saves():
+    jobs = [long_job("alice", priority=20, has_checkpoints=True)]
+    loop = replace(TRAINS_ON_A100, training_gpus=2, generation_ms=HOUR_MS, from_ms=1)
+    run = played([Machine(2)], jobs, [loop], hours=1.25, preempt_margin=20, exit_ms=10 * MINUTE_MS)
+    reason = why_loop_waits(run.leader.scheduler.view(run.leader.tables, run.now_ms), "loop-game")
+    assert f"it waits for {next(iter(run.history.added))} to exit" in reason
