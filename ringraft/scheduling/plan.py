@@ -202,7 +202,9 @@ class _Planner:
                 passed += stoppers
             else:
                 rivals = (one for one in queues if one in hopeful and one.kind.length is not Length.ENGINE)
-                queue = snapshot.shares.first([one for one in rivals if one in stoppers or one.is_restricted], hopeful)
+                is_engine = queue.kind.length is Length.ENGINE
+                rivals = (one for one in rivals if one in stoppers or (is_engine and one.is_restricted))
+                queue = snapshot.shares.first(list(rivals), hopeful)
             if claimer is not None and self._yields_to_gate(queue):
                 return
             if self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed):
@@ -220,11 +222,17 @@ class _Planner:
                 passed.append(queue)
         return queue
 
-    def _stoppers_of(self, engine: Queue, queues: Iterable[Queue]) -> list[Queue]:
-        """Return the queues that would stop the engine on the claiming worker as soon as it had started."""
-        snapshot, claimer = self._snapshot, self._claimer
-        if engine.kind.length is not Length.ENGINE or claimer is None:
+    def _stoppers_of(self, queue: Queue, queues: Iterable[Queue]) -> list[Queue]:
+        """Return the queues that would stop the item on the claiming worker as soon as that was full."""
+        if self._claimer is None:
             return []
+        if queue.kind.length is Length.ENGINE:
+            return self._stoppers_of_engine(queue, queues, self._claimer)
+        urgent = RoomSearch(self._snapshot, queue).preemptors
+        return [one for one in urgent if one.count > 0 and one.members == 1 and self._fits_claim(one)]
+
+    def _stoppers_of_engine(self, engine: Queue, queues: Iterable[Queue], claimer: Worker) -> list[Queue]:
+        snapshot = self._snapshot
         if engine.is_restricted and snapshot.shares.is_passed_over(engine, engine.kind.account[:SUBMITTER]):
             return []  # It goes first against the shares, and is safe during its first run.
         # A reservation that waits could move here, or lapse once the engine runs. So it counts as waiting work.

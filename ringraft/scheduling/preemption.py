@@ -131,7 +131,7 @@ class RoomSearch:
 
     def preemptor_for(self, worker: Worker) -> Queue | None:
         """Return a queue that would take the room which the job could otherwise get there."""
-        opening = self._find_opening(worker) if self._preemptors else None
+        opening = self._find_opening(worker) if self.preemptors else None
         return None if opening is None else self._preemptor_after(opening)
 
     def _preemptor_after(self, opening: Opening) -> Queue | None:
@@ -142,7 +142,7 @@ class RoomSearch:
         """Return a queue that would at once take this room from the job. So the job neither starts nor reserves."""
         demand, earlier = self.queue.kind.demand, worker.holds_before(self.reservation)
         reserved_behind = [hold.queue for hold in worker.holds if not hold.reservation.awaits and hold not in earlier]
-        for urgent in self._preemptors:
+        for urgent in self.preemptors:
             cleared = room if room.fits(urgent.kind.demand) else self._room_by_stops(urgent, worker)
             # The job's own stops can make a preemption worthwhile, on a GPU that it shares with other such jobs.
             cleared = cleared or room.without(one for one in preemptible_jobs(worker, urgent) if one in occupants)
@@ -166,7 +166,8 @@ class RoomSearch:
         return sum(one is not None and not one.awaits for one in openings) >= gang.members - 1
 
     @cached_property
-    def _preemptors(self) -> list[Queue]:
+    def preemptors(self) -> list[Queue]:
+        """The queues that could preempt the item as soon as it had started."""
         snapshot, own = self._snapshot, self.queue
         if not snapshot.tables.limits.preempt_margin or (self.reservation and self.reservation.is_stopping):
             return []
@@ -178,7 +179,7 @@ class RoomSearch:
         """Return whether the item could start there now, if it had its leases."""
         if not has_free_room(worker, self.queue, self.reservation):
             return False
-        return not self._preemptors or self._preemptor_in(worker, worker.room_after_uploads(), worker.running) is None
+        return not self.preemptors or self._preemptor_in(worker, worker.room_after_uploads(), worker.running) is None
 
     def may_stop(self, worker: Worker, occupant: Occupant) -> bool:
         return self._cost(worker, occupant, None) is not None
@@ -226,7 +227,7 @@ class RoomSearch:
     def on(self, worker: Worker) -> Opening | None:
         """Return None if the item cannot get room there."""
         opening = self._find_opening(worker)
-        return None if opening and self._preemptors and self._preemptor_after(opening) else opening
+        return None if opening and self.preemptors and self._preemptor_after(opening) else opening
 
     def _find_opening(self, worker: Worker) -> Opening | None:
         own = self.reservation if self.reservation and worker.name in self.reservation.workers else None
@@ -381,8 +382,10 @@ class RoomSearch:
 
     def lease_stops(self, stops: Sequence[Occupant]) -> list[Occupant] | None:
         """Return the submitter's engines that must give up their leases besides these stops; None if too few may."""
-        submitter = self.queue.key.shape.submitter
-        lacking = self.lacking_leases and self.lacking_leases - sum(one.account[1] == submitter for one in stops)
+        if not self.lacking_leases:
+            return []
+        submitter, decided = self.queue.key.shape.submitter, self._snapshot.quotas.decided_stops()
+        lacking = self.lacking_leases - sum(one.account[1] == submitter and one.token not in decided for one in stops)
         if lacking <= 0:
             return []
         costs = {one: cost for one, cost in self._lease_costs.items() if one not in stops}

@@ -114,7 +114,8 @@ class Quotas:
         if first is not queue and not self._shares.is_running(first):
             is_peer = first.priority == queue.priority or is_play
             is_alike = first.is_single_job and first.kind.account[1:] == queue.kind.account[1:]
-            is_older = is_alike and first.place < queue.place
+            # An older job keeps a lease that is free, or one that it could take from an engine itself.
+            is_older = is_alike and first.place < queue.place and (first.may_take_leases or not first.lacks_leases)
             is_due = is_late(first, self._fleet.log_ms) or (is_older and self._fits_without_engines(first))
             if first.priority > queue.priority or (is_peer and is_due) or self._would_take_back(first, queue):
                 earlier.append(first)
@@ -157,7 +158,7 @@ class Quotas:
 
     def playing_engines(self, submitter: str) -> Iterator[tuple[Worker, Occupant]]:
         """Yield the submitter's engines that no reservation stops, on the workers whose engines have reported."""
-        stops = self._decided_stops()
+        stops = self.decided_stops()
         for name in dict.fromkeys(report.node_id for report in self._fleet.contacts.engines.values()):
             for one in (worker := self._fleet[name]).running:
                 if one.length is Length.ENGINE and one.account[1] == submitter and one.token not in stops:
@@ -172,13 +173,14 @@ class Quotas:
     def _about_to_start(self, submitter: str) -> list[Queue]:
         return [one for one, held in self._holds if one.key.shape.submitter == submitter and not held.awaits]
 
-    def _decided_stops(self) -> set[int]:
+    def decided_stops(self) -> set[int]:
+        """Return the tokens of the leases that already count as free."""
         told = {token for token, report in self._fleet.contacts.engines.items() if report.stops_for}
         return told.union(*(hold.reservation.stops for hold in self._holds))
 
     def _count_stopping(self, submitter: str) -> int:
         held = (name for _, reservation in self._holds if reservation.stops for name in reservation.workers)
-        return sum(item.spec.submitter == submitter for item in self._fleet.items_with(self._decided_stops(), held))
+        return sum(item.spec.submitter == submitter for item in self._fleet.items_with(self.decided_stops(), held))
 
     def _count_uploads(self, submitter: str) -> int:
         if submitter not in self._uploads:

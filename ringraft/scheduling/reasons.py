@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain, islice
+from typing import NamedTuple
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.backfill import blocking_holds
@@ -37,6 +38,14 @@ ENDINGS_MAX = 4
 WEIGHT_COMMANDS = {SUBMITTER: "ringraft work shares", KIND: "ringraft work weights"}
 
 
+class End(NamedTuple):
+    """A worker's room once one of its items has ended."""
+
+    room: Room
+    ended: Occupant
+    staying: list[Occupant]
+
+
 def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     """Return the scheduler's part of the answer to why an item waits."""
     queue = snapshot.queues.get(QueueKey(item.spec.shape, source_of(item.spec))) if item.is_ready else None
@@ -50,6 +59,9 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     rejections = {worker.name: code for worker in suitable if (code := _rejection(snapshot, queue, worker))}
     if not queue.lacks_leases and _lease_holder(snapshot, queue) is not None:
         rejections = {worker.name: RESERVED for worker in suitable} | rejections
+    if reserved := {name for _, held in snapshot.holds if held.item == item.spec.work_id for name in held.workers}:
+        rejections = {worker.name: BUSY for worker in suitable if worker.name not in reserved} | rejections
+    rejections |= dict.fromkeys(snapshot.memory.contacts.absent, BUSY)
     if any(worker.room.slots > 0 and worker.name in rejections for worker in suitable):
         # A free slot that it does not get needs a reason, also if the other workers lack only a slot.
         rejections = {worker.name: BUSY for worker in suitable if worker.room.slots <= 0} | rejections
@@ -190,10 +202,14 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return f"{message}; ringraft work shares sets the leases"
     if (why := _why_kept(snapshot, search, slow, openings)) is None:
         return _why_no_room(snapshot, queue, work_id, openings)
+    return why + _about_other_ends(snapshot, queue, openings)
+
+
+def _about_other_ends(snapshot: Snapshot, queue: Queue, openings: Iterable[Opening]) -> str:
     others = [one.worker.name for one in openings if one.awaits and not one.worker.holds]
-    if len(others) >= queue.members:
-        why += f"; it can also get its turn when work ends on {_names(snapshot, others)}"
-    return why
+    if len(others) < queue.members:
+        return ""
+    return f"; it can also get its turn when work ends on {_names(snapshot, others)}"
 
 
 def _exiting_in_way(opening: Opening, queue: Queue) -> list[str]:
@@ -284,7 +300,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         if exiting and not worker.holds and worker.room.without(exiting).fits(demand):
             return f"{_about_revoked(item.spec.work_id for item in exiting.values())}, and then for its turn"
     if why := next(_engine_reasons(snapshot, queue, workers), None):
-        return why
+        return why + _about_other_ends(snapshot, queue, openings)
     if full := [worker.name for worker in workers if _lacks_slot_for_gpu(queue, worker)]:
         message = f"GPUs are free on {_names(snapshot, full)}, but all slots there are in use"
         return f"{message}: wait for items to end, or raise worker.slots"
@@ -346,8 +362,8 @@ def _about_long_turn(snapshot: Snapshot, queue: Queue) -> str | None:
     return None
 
 
-def _with_long_turn(snapshot: Snapshot, item: Queue, engine: Queue, room: Room | None, _: object) -> set[Queue]:
-    return {item} if room is not None and has_long_turn(snapshot, item, engine, room) else set()
+def _with_long_turn(snapshot: Snapshot, item: Queue, engine: Queue, end: End | None) -> set[Queue]:
+    return {item} if end is not None and has_long_turn(snapshot, item, engine, end.room) else set()
 
 
 def _accounts_in_way(worker: Worker, queue: Queue) -> set[Account]:
@@ -439,40 +455,41 @@ def _about_preemption(snapshot: Snapshot, work_id: str, workers: Iterable[Worker
 def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     queue, reservation = hold
     message = f"{_names(snapshot, reservation.workers)} {'are' if queue.members > 1 else 'is'} reserved for {whom}"
+    it = "it" if whom == "it" else "that item"
     if not reservation.awaits and (revoked := snapshot.revoked_before(hold)):
-        return f"{message}: {_about_revoked(revoked)}"
+        return f"{message}: {_about_revoked(revoked, it)}"
     if victims := snapshot.victims_of(reservation):
         names = listed(sorted({victim.spec.work_id for victim in victims}))
         if all(_was_told_to_stop(snapshot, victim) for victim in victims):
-            return f"{message}: it waits for {names} to exit, which can take the stage's grace_s"
+            return f"{message}: {it} waits for {names} to exit, which can take the stage's grace_s"
         if slow := _slow_victims(snapshot, hold):
-            message += f": it takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
+            message += f": {it} takes the place of {names}, but an engine plays {listed(slow)} to its last game first"
             return f"{message}: wait, or start another worker; items with fewer games shorten such waits"
         if unstarted := _unstarted_engines(snapshot, victims):
-            return f"{message}: it takes the place of {names}, but {_about_unstarted(unstarted)}"
+            return f"{message}: {it} takes the place of {names}, but {_about_unstarted(unstarted)}"
         if reservation.is_stopping:
-            return f"{message}: the stops have begun, and it waits for {names} to stop at the next report or renewal"
+            return f"{message}: the stops have begun, and {it} waits for {names} to stop at the next report or renewal"
         if rival_name := _who_can_pass(snapshot, hold):
             message += f", unless {rival_name} gets room there first"
-        return f"{message}: it takes the place of {names} at the next report or renewal"
+        return f"{message}: {it} takes the place of {names} at the next report or renewal"
     for name in reservation.workers if reservation.awaits else ():
         for earlier in blocking_holds(snapshot.fleet[name], queue, reservation):
             return f"{message}, but first {about_reservation(snapshot, earlier, earlier.reservation.item)}"
     if queue.is_returning and reservation.awaits <= Length.SHORT:
-        return f"{message}: it starts again when it has saved, or after its backoff"
+        return f"{message}: {it} starts again when it has saved, or after its backoff"
     if not reservation.awaits:
         workers = [snapshot.fleet[name] for name in reservation.workers]
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
         if exiting := sorted(item.spec.work_id for item in items if snapshot.fleet.is_exiting(item)):
-            return f"{message}: it waits for {listed(exiting)} to exit, which can take the stage's grace_s"
+            return f"{message}: {it} waits for {listed(exiting)} to exit, which can take the stage's grace_s"
         is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
         if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
-            return f"{message}: it waits for an exit or an upload that still counts against its quota or limit"
+            return f"{message}: {it} waits for an exit or an upload that still counts against its quota or limit"
         if silent := [one.name for one in workers if queue.members > 1 and is_silent(one, queue)]:
-            return f"{message}: it waits for a claim of {_names(snapshot, silent)}, at most for its gang.timeout_s"
-        return f"{message}, and it starts at the next claim"
+            return f"{message}: {it} waits for a claim of {_names(snapshot, silent)}, at most for its gang.timeout_s"
+        return f"{message}, and {it} starts at the next claim"
     if _is_about_to_preempt(snapshot, queue, reservation.item):
-        return f"{message}: {ABOUT_TO_PREEMPT}"
+        return f"{message}: {it}{ABOUT_TO_PREEMPT.removeprefix('it')}"
     awaited = awaited_ids(snapshot, hold)
     if unstarted := _unstarted_engines(snapshot, map(snapshot.tables.item, awaited)):
         return f"{message}, but {_about_unstarted(unstarted)}"
@@ -523,7 +540,7 @@ def _rival_that_passes(snapshot: Snapshot, hold: Hold) -> Queue | None:
     suited = filter(worker.suits, _rival_queues(snapshot, job))
     rivals = [one for one in suited if one.kind.footprint >= job.kind.footprint]
 
-    def poorer(*_: object) -> set[Queue]:
+    def poorer(_: End | None) -> set[Queue]:
         return {one for one in rivals if snapshot.shares.would_overdraw(job, one, job.size, is_reserved=True)}
 
     choices = _at_next_room(snapshot, job, poorer) if rivals else []
@@ -540,8 +557,8 @@ def _about_unstarted(work_ids: list[str]) -> str:
     return f"{message}: wait, or start another worker"
 
 
-def _about_revoked(work_ids: Iterable[str]) -> str:
-    return f"it waits for {listed(sorted(set(work_ids)))} to exit, which can take its grace_s"
+def _about_revoked(work_ids: Iterable[str], who: str = "it") -> str:
+    return f"{who} waits for {listed(sorted(set(work_ids)))} to exit, which can take its grace_s"
 
 
 def _how_many(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> str:
@@ -715,33 +732,44 @@ def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
     return worker.room.slots <= 0 or not worker.has_other_gpus(queue.kind.demand, other.kind.demand)
 
 
-def _at_next_room(
-    snapshot: Snapshot, queue: Queue, choose: Callable[[Room | None, list[Occupant]], set[Queue]]
-) -> list[set[Queue]]:
-    """Return a choice for each kind of running work in the queue's way, as if one such item had just ended."""
-    workers, demand = snapshot.workers_for(queue), queue.kind.demand
-    choices: dict[Kind, set[Queue]] = {}
+def _at_next_room(snapshot: Snapshot, queue: Queue, choose: Callable[[End | None], set[Queue]]) -> list[set[Queue]]:
+    """Return two choices for each kind of running work in the queue's way: if one such item ends now, or late."""
+    workers, demand, ledger = snapshot.workers_for(queue), queue.kind.demand, snapshot.memory.ledger
+    kinds, choices = set[Kind](), []
     full = [worker for worker in workers if not worker.room.fits(demand)]
     for worker in full if len(workers) - len(full) < queue.members else ():
         for one in worker.running:
-            if one.item is None or one.length is Length.ENGINE or len(choices) >= ENDINGS_MAX:
+            if one.item is None or one.length is Length.ENGINE or len(kinds) >= ENDINGS_MAX:
                 continue
             spec = one.item.spec
             kind, leases = snapshot.kinds.of(spec.shape, source_of(spec)), spec.shape.gang_size or 1
-            if kind in choices:
+            if kind in kinds:
                 continue
             if (room := worker.room.without([one])).fits(demand) or (demand.has_gpu and one.demand.has_gpu):
-                with snapshot.shares.adding(kind, -leases):
-                    choices[kind] = choose(room, [other for other in worker.running if other is not one])
-    return list(choices.values()) or [choose(None, [])]
+                kinds.add(kind)
+                end = End(room, one, [other for other in worker.running if other is not one])
+                late_ms = max(one.age_ms, ledger.mean_item_ms(one.account) - one.age_ms)
+                for wait_ms in (0, late_ms):
+                    with snapshot.shares.adding(kind, -leases), ledger.looking_ahead(wait_ms):
+                        choices.append(choose(end))
+    return choices or [choose(None)]
 
 
-def _going_before(
-    snapshot: Snapshot, queue: Queue, rivals: list[Queue], room: Room | None, staying: list[Occupant]
-) -> set[Queue]:
+def _could_start_at(snapshot: Snapshot, queue: Queue, end: End) -> bool:
+    """A gang also needs room on other workers, which it may get by stops or by the same end."""
+    if not end.room.fits(queue.kind.demand) or queue.members == 1:
+        return end.room.fits(queue.kind.demand)
+    openings = filter(None, map(RoomSearch(snapshot, queue).on, snapshot.workers_for(queue)))
+    others = (one for one in openings if end.ended not in one.worker.running)
+    return sum(all(ending.item is end.ended.item for ending in one.ending) for one in others) >= queue.members - 1
+
+
+def _going_before(snapshot: Snapshot, queue: Queue, rivals: list[Queue], end: End | None) -> set[Queue]:
     """Return the rivals that would get or reserve this room before the queue."""
+    room, freed = (None, ()) if end is None else (end.room, end.ended.account)
+    rivals = [one for one in rivals if snapshot.quotas.left(one) > 0 or one.kind.account == freed]
     shares = snapshot.shares
-    fitting = [one for one in (queue, *rivals) if room is not None and room.fits(one.kind.demand)]
+    fitting = [one for one in (queue, *rivals) if end is not None and _could_start_at(snapshot, one, end)]
 
     def gets_turn_with(job: Queue, poorer: Queue, rival: Queue) -> bool:
         return rival in fitting and rivals_of(job.kind.account, poorer.kind.account)[1] in levels_of(rival.kind.account)
@@ -760,9 +788,9 @@ def _going_before(
         waiting.remove(first)
         if not yields(first, queue):
             earlier.add(first)
-    if room is None or queue not in fitting:
+    if end is None or queue not in fitting:
         return earlier
-    would_delay = partial(room.would_delay_at_any_end, queue.kind.demand, occupants=staying)
+    would_delay = partial(end.room.would_delay_at_any_end, queue.kind.demand, occupants=end.staying)
     return {one for one in earlier if one in fitting or would_delay(one.kind.demand)}
 
 
@@ -826,8 +854,8 @@ def _compare(snapshot: Snapshot, own: Account, rival: Account) -> str:
     held = snapshot.shares.held
     reserving = {hold.queue.kind.account[: len(own)] for hold in snapshot.holds}
     verb = "holds or has reserved" if reserving & {own, rival} else "holds"
-    message = f"{_name(own)} {verb} {round(held[own], 2):g} of the {own[0].upper()}s"
-    message += f" and {_name(rival)} {round(held[rival], 2):g}"
+    mine, theirs = (abs(round(held[one], 2)) for one in (own, rival))  # Sums of fractions can leave -0.
+    message = f"{_name(own)} {verb} {mine:g} of the {own[0].upper()}s and {_name(rival)} {theirs:g}"
     if any(hold.reservation.stops for hold in snapshot.holds):
         message += " after the stops that are decided"
     if snapshot.memory.ledger.lead_over(own, rival) > 0:

@@ -220,7 +220,7 @@ class Shares:
         def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], int, Account]:
             head = heads[account]
             is_owed = self._waits_behind_own_play(head) or (head.is_restricted and self.is_passed_over(head, account))
-            if is_owed and head.is_loop_step:
+            if is_owed:
                 as_ready = (one for one in unserved if one in fitting or head not in fitting)
                 is_owed = all(head.since_log_ms <= one.since_log_ms for one in as_ready)
             is_owed = is_owed and self._pause_left_ms(head, account, heads) <= 0

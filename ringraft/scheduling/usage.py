@@ -10,7 +10,8 @@ Amounts are in GPUs or CPUs, and usage is an amount times milliseconds.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -218,6 +219,18 @@ class Ledger:
             earlier_ms[other] -= max(0.0, self.lead_over(own, other) - debt_ms)
             if earlier_ms[other] < 1:
                 del earlier_ms[other]
+
+    @contextmanager
+    def looking_ahead(self, time_ms: int) -> Iterator[None]:
+        """Try out the leads after this time, if everybody keeps what it holds."""
+        before = {account: usage.lead_ms for account, usage in self.accounts.items()}
+        for account in before:
+            self.accounts[account].lead_ms += self._used_ms(account, time_ms)
+        try:
+            yield
+        finally:
+            for account, lead_ms in before.items():
+                self.accounts[account].lead_ms = lead_ms
 
     def note_work(self, accounts: Iterable[Account]) -> None:
         """Take the accounts that have work now. Newcomers among them are owed nothing, from their first pass on."""

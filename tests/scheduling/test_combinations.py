@@ -897,7 +897,7 @@ def test_long_jobs_stop_engines_where_they_leave_room_for_a_large_training():
 def test_the_reason_of_a_barred_job_says_that_the_reserved_one_is_about_to_preempt():
     jobs = [long_job("bob", priority=30, has_checkpoints=True), job("eve", 2)]
     run = played([TWO], [*jobs, job("ann", priority=30, from_ms=HOUR_MS + 1)], hours=1.001, preempt_margin=20)
-    assert "whose turn it is: it preempts less urgent work" in why(run)
+    assert "whose turn it is: that item preempts less urgent work" in why(run)
 
 
 def test_a_job_that_was_not_ready_when_a_loops_only_engine_started_stops_it_at_once():

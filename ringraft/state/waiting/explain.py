@@ -9,6 +9,7 @@ from itertools import islice
 from ringraft.responses.cluster import OutOfService
 from ringraft.responses.work import CapableWorker, Why
 from ringraft.state.legacy.reservations import reserved_workers
+from ringraft.state.matching import need_of
 from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
@@ -181,7 +182,7 @@ def why(
         node for node in tables.nodes.values() if node.is_worker and rejections.get(node.node_id) in (None, *TEMPORARY)
     ]
     serving = [node for node in fitting if rejections.get(node.node_id) not in (DOWN, DRAINING)]
-    position = _position(tables, one, serving or fitting) if one.is_ready else None
+    position = _position(tables, one, serving or fitting, is_scheduled=standing is not None) if one.is_ready else None
     reasons = list(_reasons(tables, one, rejections, unhealthy, standing))
     estimate_s, is_full = None, standing is not None and standing.is_full
     if one.is_ready:
@@ -203,7 +204,7 @@ def why(
     if one.wake_log_ms is not None:
         spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"
         if one.grant is not None and one.grant.verdict == PREEMPTED:
-            spent = "it was preempted, and its programs have time to save"
+            spent = "it was preempted, and programs that are still saving put the next attempt off"
         elif one.grant is not None and one.grant.verdict == "timeout":
             spent += ", and a program that is still saving puts the next one off"
         elif one.spec.shape.gang_size and not one.attempt and standing is None:
@@ -565,22 +566,25 @@ def _is_too_large(tables: Tables, gang: ShapeKey) -> bool:
     return len(workers) < gang.gang_size or (quota is not None and quota < gang.gang_size)
 
 
-def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
+def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord], *, is_scheduled: bool) -> int | None:
     """The number of ready items of the same work type, variant and submitter that go first.
 
     Returns None above ``POSITION_SCAN_MAX``.
 
     Only items that one of the ``fitting`` workers can run are counted. If ``fitting`` is empty or checking would
-    exceed ``PAIR_CHECKS_MAX``, all items are counted.
+    exceed ``PAIR_CHECKS_MAX``, all items are counted. The scheduler gives out GPUs before CPUs.
     """
     own = sort_key(one)
     shapes = tables.indexes.classes[class_of_shape(one.spec.shape)].shapes
     do_ask = 0 < len(fitting) * len(shapes) <= PAIR_CHECKS_MAX
+    goes_before_cpu_work = is_scheduled and need_of(one.spec.new.requirements).gpus > 0
     ahead = 0
     for key, shape in shapes.items():
         if do_ask and not can_take(tables, key, fitting):
             continue
         if key.gang_size and key != one.spec.shape and _is_too_large(tables, key):
+            continue
+        if goes_before_cpu_work and not need_of(tables.requirements_of(key)).gpus:
             continue
         for place, _ in shape.ready:
             if place >= own:
