@@ -21,8 +21,6 @@ def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = No
         if own is None or own.awaits or any(one.token in own.stops for one in worker.running):
             return False
     for hold in (hold for hold in worker.holds_before(own) if not hold.reservation.awaits):
-        if hold.reservation.stops and not hold.reservation.is_stopping and queue.outranks_own(hold.queue):
-            continue
         room, _ = worker.future(own, apart_from=hold)
         demand = worker.demand_of(queue).on_model(worker.model_for(queue))
         if not room.fits(demand) or room.would_delay(demand, worker.demand_of(hold.queue), worker.room.gpu_for(demand)):

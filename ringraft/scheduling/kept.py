@@ -7,6 +7,7 @@ A loop has no item in the queue for its later stages, and a job that took their 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from functools import partial
 from itertools import islice
 
 from ringraft.scheduling.backfill import blocking_holds, preemptible_jobs
@@ -94,7 +95,9 @@ def stage_barred_by(worker: Worker, job: Queue) -> Stage | None:
         if not (is_wanted or worker.name in stage.paused_on) or not _would_bar(worker, job, stage):
             continue
         if _has_last_room(worker, stage, job.members):
-            if must_follow_own_jobs(worker, job, stage) or (is_wanted and _has_other_place(fleet, job)):
+            if must_follow_own_jobs(worker, job, stage):
+                return stage
+            if is_wanted and _has_other_place(fleet, job, must_be_open=_would_idle_gpu(worker, job, stage)):
                 return stage
     return None
 
@@ -140,18 +143,30 @@ def _would_idle_gpu(worker: Worker, job: Queue, stage: Stage) -> bool:
     return demand.has_gpu and (is_free or not wanted) and not any(map(room.fits, wanted))
 
 
-def _has_other_place(fleet: Fleet, job: Queue) -> bool:
-    """Return whether a job can wait for its workers where no job is in its way, and it takes no last room."""
+def _has_other_place(fleet: Fleet, job: Queue, *, must_be_open: bool) -> bool:
+    """Return whether a job can wait for its workers where no job is in its way, and it takes no last room.
+
+    If they ``must_be_open``, no engine that the shares protect may be in its way either.
+    """
     demand, places = job.kind.demand, fleet.kinds.capacity.places(fleet.tables, job.key.shape)
 
     def is_harmless(worker: Worker) -> bool:
         barred = _barred_stages(worker, fleet.scarce_stages(job.members), demand)
         if any(_has_last_room(worker, stage, job.members) for stage in barred):
             return False
+        if must_be_open and not _room_within_share(worker, job).fits(demand):
+            return False
         return not _is_held_against(worker, job) and not would_crowd_engines(worker, job)
 
     roomy = (one for one in map(fleet.__getitem__, places.workers) if one.room_beside_jobs().fits(demand))
     return len(list(islice(filter(is_harmless, roomy), job.members))) == job.members
+
+
+def _room_within_share(worker: Worker, job: Queue) -> Room:
+    room, occupants = worker.future()
+    may_stop = partial(worker.fleet.shares.harm_of_stop, job)
+    ending = (one for one in occupants if one.length < Length.JOB)
+    return room.without(one for one in ending if one.length is not Length.ENGINE or may_stop(one.account) is not None)
 
 
 def _is_held_against(worker: Worker, queue: Queue) -> bool:

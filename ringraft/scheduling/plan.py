@@ -98,7 +98,8 @@ class _Planner:
             may_search = (self._claimer is None or (is_due and is_concerned)) and queue not in settled
             search_number = snapshot.memory.rounds // groups if may_search else None
             if (after := self._reserver.renewed(queue, before, search_number=search_number)) is not None:
-                snapshot.hold(queue, after)
+                renewed = Hold(queue, after)
+                snapshot.hold(*(renewed if before.stops else self._reserver.in_own_order(renewed)))
                 if before.awaits and (after.workers == before.workers or self._reserver.searched >= SEARCHED_MAX):
                     settled.add(queue)
 
@@ -160,7 +161,7 @@ class _Planner:
     def _is_outranked(self, hold: Hold) -> bool:
         """Return whether a more urgent item of the same owner starts instead."""
         own = hold.queue
-        if hold.reservation.is_stopping or own.key.source:
+        if hold.reservation.stops or hold.reservation.is_stopping or own.key.source:
             return False
         siblings = (queue for queue in self._snapshot.queues.values() if queue.kind.account == own.kind.account)
         for queue in sorted(siblings, key=lambda one: one.place):
@@ -296,6 +297,7 @@ class _Planner:
         if any(self._protect(passed, queue, self._snapshot.fleet[name]) for name in reservation.workers):
             return False
         earlier = [hold for hold in self._snapshot.holds if hold.reservation.stops and hold.queue.members == 1]
+        asked, (queue, reservation) = queue, self._reserver.in_own_order(Hold(queue, reservation))
         self._snapshot.hold(queue, reservation)
         for hold in earlier if reservation.stops else ():
             [name], first = hold.reservation.workers, self._snapshot.fleet[reservation.workers[0]]
@@ -303,7 +305,7 @@ class _Planner:
                 self._spare_victims_of(hold, self._snapshot.fleet[name])
             elif hold.queue is queue and first.has_room_beside_holds(queue):
                 self._spare_victims_of(hold, first)
-        return True
+        return queue is asked
 
     def _spare_victims_of(self, hold: Hold, worker: Worker) -> None:
         """A later stop on that worker may leave room for this item too."""

@@ -413,7 +413,8 @@ class RoomSearch:
         is_due, costs = has_begun or (queue.may_take_leases and not snapshot.shares.is_running(queue)), {}
         own = (one for one in snapshot.shares.weights if len(one) == SOURCE and one[1] == submitter)
         playing = [one for one in own if snapshot.shares.engines[one] > 0]
-        if not any(is_due or self.harm_to(account) is not None for account in playing):
+        has_stops = self.reservation is not None and bool(self.reservation.stops)
+        if not any(is_due or has_stops or self.harm_to(account) is not None for account in playing):
             return {}
         for worker, engine in snapshot.quotas.playing_engines(submitter):
             if (cost := self._cost(worker, engine, None)) is not None:
@@ -444,6 +445,8 @@ class RoomSearch:
             saved_ms = occupant.age_ms if item.checkpoint is None else snapshot.wall_ms - item.checkpoint.wall_ms
             harm = Harm.DECIDED if is_decided else max(Harm)
             return Cost(harm, item.priority, lost_ms=occupant.size * max(1, min(occupant.age_ms, saved_ms)))
+        if snapshot.kinds.of(item.spec.shape, source_of(item.spec)) == self.queue.kind:
+            return None  # The same engine would start again.
         if not is_decided and self.would_be_preempted_by(item):
             return None
         if occupant.demand.has_gpu and snapshot.kinds.has_place_beside_gpus(self.queue, worker.name):

@@ -164,10 +164,14 @@ class Quotas:
                 if one.length is Length.ENGINE and one.account[1] == submitter and one.token not in stops:
                     yield worker, one
 
+    def keeping_loops(self, queue: Queue) -> list[str]:
+        """Return its submitter's other loops that keep a place between two stages, and so a lease too."""
+        own = (loop_id for loop_id, owner in self._fleet.kept_leases.items() if owner == queue.key.shape.submitter)
+        return [loop_id for loop_id in own if loop_id != queue.key.source]
+
     def _free(self, queue: Queue) -> int:
-        """A loop that keeps its place between two stages keeps a lease too."""
         tables, submitter = self._tables, queue.key.shape.submitter
-        kept = sum(owner == submitter and loop != queue.key.source for loop, owner in self._fleet.kept_leases.items())
+        kept = len(self.keeping_loops(queue))
         return leases_left(tables, submitter) - self._taken[submitter] - count_copies(tables, submitter) - kept
 
     def _about_to_start(self, submitter: str) -> list[Queue]:

@@ -57,7 +57,7 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     suitable = snapshot.workers_for(queue)
     queue.only_worker = only_worker
     rejections = {worker.name: code for worker in suitable if (code := _rejection(snapshot, queue, worker))}
-    if not queue.lacks_leases and _lease_holder(snapshot, queue) is not None:
+    if not queue.lacks_leases and _lease_holder(snapshot, queue):
         rejections = {worker.name: RESERVED for worker in suitable} | rejections
     if reserved := {name for _, held in snapshot.holds if held.item == item.spec.work_id for name in held.workers}:
         rejections = {worker.name: BUSY for worker in suitable if worker.name not in reserved} | rejections
@@ -131,12 +131,14 @@ def _lacks_slot_for_gpu(queue: Queue, worker: Worker) -> bool:
     return queue.kind.demand.has_gpu and worker.room.slots <= 0 and worker.room.has_resources(queue.kind.demand)
 
 
-def _lease_holder(snapshot: Snapshot, queue: Queue) -> Queue | None:
-    """Return another queue for which the leases are kept that this one would need."""
+def _lease_holder(snapshot: Snapshot, queue: Queue) -> str:
+    """Name the work for which the leases are kept that the queue would need; empty if there is none."""
     is_reserved = bool(_holds_of(queue, snapshot.holds))
     if snapshot.quotas.left(queue, is_reserved=is_reserved) >= queue.members:
-        return None
-    return next(iter(snapshot.quotas.earlier_than(queue, is_reserved=is_reserved)), None)
+        return ""
+    items = (one.first_name(snapshot.tables) for one in snapshot.quotas.earlier_than(queue, is_reserved=is_reserved))
+    stages = (f"the next stage of {loop_id}" for loop_id in snapshot.quotas.keeping_loops(queue))
+    return next(chain(items, stages), "")
 
 
 def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
@@ -197,8 +199,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return f"the next room on {names} goes to {taker.first_name(snapshot.tables)}, which goes first"
     if lacks_quota and not gets_leases:
         message = f"no room is made for it beyond the quota of {_name(queue.kind.account[:SUBMITTER])}"
-        if (holder := _lease_holder(snapshot, queue)) is not None:
-            message += f", whose next lease is kept for {holder.first_name(snapshot.tables)}"
+        if holder := _lease_holder(snapshot, queue):
+            message += f", whose next lease is kept for {holder}"
         return f"{message}; ringraft work shares sets the leases"
     if (why := _why_kept(snapshot, search, slow, openings)) is None:
         return _why_no_room(snapshot, queue, work_id, openings)
@@ -524,7 +526,8 @@ def _who_can_pass(snapshot: Snapshot, hold: Hold) -> str:
     queue, reservation = hold
     workers = [snapshot.fleet[name] for name in reservation.workers]
     for rival in _rival_queues(snapshot, queue):
-        is_urgent = rival.outranks_own(queue) or RoomSearch(snapshot, rival, has_waited=True).would_preempt(queue)
+        is_urgent = rival.outranks_own(queue) and not reservation.stops
+        is_urgent = is_urgent or RoomSearch(snapshot, rival, has_waited=True).would_preempt(queue)
         if is_urgent and any(worker.suits(rival) and worker.would_delay(rival, queue) for worker in workers):
             return f"the more urgent {rival.first_name(snapshot.tables)}"
     for worker in workers:

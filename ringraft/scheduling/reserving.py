@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
+from heapq import nsmallest
 from itertools import islice
 from typing import Final
 
@@ -13,7 +14,7 @@ from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import SUBMITTER
-from ringraft.scheduling.workers import Worker
+from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import SEQS_PER_ENTRY, Reservation
 
@@ -23,6 +24,8 @@ COMPARED_MAX: Final = 12
 """A review compares a waiting reservation with this many other workers. Later reviews go on with the next."""
 GANG_CHOICE: Final = 4
 """A gang first compares this many of the emptiest workers for each member. Later passes find better ones."""
+OWN_QUEUES_MAX: Final = 4
+"""The earlier queues of an account that are offered a later one's stops."""
 SPREADS_MAX: Final = 8
 """The searches for a set of stops that leaves the loops more even."""
 RESERVATIONS_MAX: Final = 256
@@ -120,6 +123,21 @@ class Reserver:
             return (2 if is_better else 4), opening.awaits, opening.age_ms
 
         return self._reservation(search, sorted((*own, *new), key=preference))
+
+    def in_own_order(self, hold: Hold) -> Hold:
+        """Give a job's new stops to its owner's first job for which they make room."""
+        own, reservation = hold
+        if not reservation.stops or reservation.is_stopping or own.kind.length is not Length.JOB:
+            return hold
+        alike = (one for one in self._snapshot.queues.values() if one.kind.account == own.kind.account)
+        earlier = (one for one in alike if one.count > 0 and one.kind.length is Length.JOB and one.rank < own.rank)
+        for queue in nsmallest(OWN_QUEUES_MAX, earlier, key=lambda one: one.rank):
+            search = RoomSearch(self._snapshot, queue, reservation._replace(queue=queue.key))
+            openings = filter(None, (search.on(self._snapshot.fleet[name]) for name in reservation.workers))
+            taken = self._reservation(search, sorted((one for one in openings if not one.awaits), key=_by_cost))
+            if taken is not None and not taken.awaits and set(taken.stops) <= set(reservation.stops):
+                return Hold(queue, taken)
+        return hold
 
     def _left_ms(self, opening: Opening) -> float:
         """Guess the wait for the jobs in the way. One that is overdue should take as long again as it is overdue."""

@@ -222,7 +222,9 @@ class Shares:
             is_owed = self._waits_behind_own_play(head) or (head.is_restricted and self.is_passed_over(head, account))
             if is_owed:
                 as_ready = (one for one in unserved if one in fitting or head not in fitting)
-                is_owed = all(head.since_log_ms <= one.since_log_ms for one in as_ready)
+                # An account that holds nothing itself uses up no share elsewhere.
+                since_ms = head.since_log_ms if self.held[account] > ROUNDING else math.inf
+                is_owed = all(one is head or since_ms <= one.since_log_ms for one in as_ready)
             is_owed = is_owed and self._pause_left_ms(head, account, heads) <= 0
             return (
                 not (is_owed or self._is_owed_slot(head, account)),

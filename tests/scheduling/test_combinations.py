@@ -1611,7 +1611,7 @@ def test_jobs_for_any_gpu_get_the_model_that_is_not_reserved(model, gpus):
 
 def test_no_engine_fills_the_short_backoff_of_a_gang_that_has_lost_a_worker():
     run = played([TWO] * 3, [long_job("alice", members=2, from_ms=1)], ENGINES, hours=1)
-    leader, (lost, left) = run.leader, (lease for lease in run.history.starts if lease.is_gang)
+    leader, (lost, left) = run.leader, (lease for lease in run.history.starts if lease.members > 1)
     leader.do(ops.DrainNode(lost.worker))
     leader.do(ops.Fail(lost.work_id, lost.token, "crashed", True))
     leader.do(ops.Renew(left.worker, (ops.LeaseRef(left.work_id, left.token, has_exited=True),)))

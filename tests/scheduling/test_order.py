@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from chaos.sim.scheduling.run import Run, requirements
-from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Machine, World
+from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from tests.scheduling.test_combinations import (
@@ -42,10 +42,42 @@ def test_a_job_that_needs_more_than_its_owners_others_passes_nobody_who_has_wait
     assert first_start_ms(run, newcomer) < first_start_ms(run, large)
 
 
-def test_an_urgent_job_takes_the_free_gpu_of_its_owners_reservation_until_the_stops_begin():
-    large, urgent = job("carol", 2, priority=50, from_ms=MINUTE_MS), job("carol", from_ms=MINUTE_MS + 1000)
-    run = played([Machine(2, cpus=16)], [large, urgent], [replace(ENGINES[0], play_cpus=12)], hours=0.5)
-    assert has_started(run) and not run.history.stops
+def test_the_stops_for_a_reserved_gang_go_to_its_owners_more_urgent_job():
+    first, gang = job("alice", members=2, from_ms=0), job("alice", 2, members=2, priority=50, from_ms=1)
+    urgent = job("alice", 2, from_ms=30 * MINUTE_MS)
+    run = played([TWO, TWO], [first, gang, urgent], [replace(ENGINES[0], from_ms=2)], hours=12)
+    assert first_start_ms(run, urgent) < first_start_ms(run, gang)
+
+
+def test_at_a_quota_an_engines_lease_goes_to_the_older_of_two_jobs():
+    older, later = job("admin", 0.5, count=2, priority=50), job("admin", priority=50, from_ms=HOUR_MS + 15 * MINUTE_MS)
+    run = played([FOUR], [older, later], ENGINES, quota("", 2), hours=9)
+    assert [lease.work for lease in run.history.starts if lease.work in (older, later)] == [older, older, later]
+
+
+def test_a_submitter_that_holds_nothing_goes_before_nobody_who_has_had_less():
+    first, second = job("alice", 2, from_ms=2), job("alice", priority=50, from_ms=1)
+    jobs = [job("eve", from_ms=0), second, first, job("bob", from_ms=90 * MINUTE_MS)]
+    run = played([TWO], jobs, (), ops.SetNodeLimits((("*", "job", 1),)))
+    assert [lease.owner for lease in run.history.starts] == ["eve", "alice", "bob", "alice"]
+
+
+def test_no_gpu_idles_for_a_training_while_a_job_may_not_stop_the_engines_in_its_other_place():
+    loop = replace(ENGINES[0], model="T4", training_gpus=4)
+    jobs = [job("carol", model="H100", from_ms=1), job("carol", count=8, from_ms=MINUTE_MS)]
+    run = played([Machine(2, "H100,T4"), FOUR, Machine(4, "A100,T4")], jobs, [loop], hours=0.2)
+    assert sum(lease.owner == "carol" for lease in run.history.starts) == 7
+
+
+def test_a_job_is_told_of_the_lease_that_a_loop_keeps_between_two_stages():
+    loop = Loop("game", generation_ms=20 * MINUTE_MS, has_end=True)
+    world = World(
+        [FOUR], [replace(long_job("admin", from_ms=1), count=2)], [loop], 2 * HOUR_MS, commands=[quota("", 2)]
+    )
+    run, reasons = Run(world), set()
+    run.play(lambda: reasons.update(map(run.leader.why, list(run.waiting)[-1:])))
+    assert any("next lease is kept for the next stage of loop-game" in one for one in reasons)
+    assert not any("it is next" in one for one in reasons)
 
 
 def test_a_preempted_job_does_not_resume_in_room_that_urgent_jobs_are_about_to_fill():

@@ -183,7 +183,7 @@ class Checker:
 
     def _vain_stops(self) -> Iterator[str]:
         world = self._world
-        has_room_for_cpus = any(not machine.slots or machine.slots > machine.gpus for machine in world.machines)
+        places_for_cpus = sum(not machine.slots or machine.slots > machine.gpus for machine in world.machines)
         is_scarce = LOOPS_OWNER in world.quotas or world.limits or any(jobs.cpus for jobs in world.jobs)
         is_scarce = is_scarce or any(loop.play_cpus for loop in world.loops)
         played_ms = sum(self.run.history.gpu_ms[loop] for loop in world.loops)
@@ -199,7 +199,7 @@ class Checker:
                 yield f"{when}, {stop.why}, which did not start there"
             elif taker.is_engine and taker.work == stop.engine.work:
                 yield f"{when}, an engine was stopped for one like it"
-            elif not taker.gpus and has_room_for_cpus and not is_scarce:
+            elif not taker.gpus and places_for_cpus >= taker.members and not is_scarce:
                 yield f"{when}, an engine was stopped for work without a GPU"
 
     # -- at any moment -----------------------------------------------------------------------------------------

@@ -79,8 +79,8 @@ class Lease:
         return {"selfplay": self.work.play_cpus, "training": self.work.training_cpus}.get(self.work_type, 0)
 
     @property
-    def is_gang(self) -> bool:
-        return isinstance(self.work, Jobs) and self.work.members > 1
+    def members(self) -> int:
+        return self.work.members if isinstance(self.work, Jobs) else 1
 
     @property
     def is_engine(self) -> bool:
@@ -409,7 +409,7 @@ class Run:
     def _exit(self, lease: Lease) -> None:
         if lease not in self.running.get(lease.worker, ()):
             return
-        if lease.is_gang:
+        if lease.members > 1:
             self._complete(lease)
             self._revoke(lease.work_id)
             return
