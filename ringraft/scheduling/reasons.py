@@ -620,9 +620,11 @@ def _in_the_way(search: RoomSearch, worker: Worker, shortest: Length, awaits: in
     return [one.item.spec.work_id for one in in_the_way if one.item is not None]
 
 
-def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: Iterable[Worker]) -> Iterator[str]:
+def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> Iterator[str]:
     """Yield why no engine is stopped for the queue, for each engine whose stop could make room."""
     shares, search = snapshot.shares, RoomSearch(snapshot, queue, has_waited=True)
+    if queue.members > 1 and sum(_fits_after_stops(search, worker) for worker in workers) < queue.members:
+        return
     for worker in workers:
         engines = [one for one in worker.running if one.length is Length.ENGINE]
         cannot_reserve = bool(queue.key.source) and search.on(worker) is None

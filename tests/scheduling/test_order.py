@@ -44,8 +44,8 @@ def test_a_job_that_needs_more_than_its_owners_others_passes_nobody_who_has_wait
 
 def test_the_stops_for_a_reserved_gang_go_to_its_owners_more_urgent_job():
     first, gang = job("alice", members=2, from_ms=0), job("alice", 2, members=2, priority=50, from_ms=1)
-    urgent = job("alice", 2, from_ms=30 * MINUTE_MS)
-    run = played([TWO, TWO], [first, gang, urgent], [replace(ENGINES[0], from_ms=2)], hours=12)
+    small, urgent = job("alice", priority=10, from_ms=1), job("alice", 2, from_ms=30 * MINUTE_MS)
+    run = played([TWO, TWO], [first, gang, small, urgent], [replace(ENGINES[0], from_ms=2)], hours=12)
     assert first_start_ms(run, urgent) < first_start_ms(run, gang)
 
 
@@ -128,3 +128,8 @@ def test_a_worker_that_has_left_a_reservation_unclaimed_is_not_called_free():
     leader.keep_up()
     leader.scheduler.memory.contacts.absent.add("w1")
     assert "are in service and claim work" in leader.why("waiting")
+
+
+def test_a_gang_is_not_told_of_the_engines_turn_while_jobs_are_in_its_way():
+    gangs = Jobs("alice", 9 * HOUR_MS, members=2, cpus=2, count=2, from_ms=1)
+    assert "fewer than 2 of the suitable workers" in why(played([ONE, ONE, Machine(4)], [gangs], ENGINES, hours=1))
