@@ -9,6 +9,7 @@ The second submitter always has jobs of 2 hours. An engine needs 10 minutes for 
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import time
 from collections.abc import Callable, Iterator
@@ -20,6 +21,7 @@ from rich.progress import track
 
 from chaos.sim.scheduling.run import Run
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
+from ringraft.node.gc import NEVER, YOUNG, YOUNG_COLLECTIONS
 from ringraft.state import commands as ops
 
 FIRST: Final[dict[str, Jobs | Loop]] = {
@@ -61,6 +63,7 @@ def measure_passes(workers: int) -> Iterator[dict[str, Any]]:
     run = Run(World((Machine(MACHINE_GPUS, slots=MACHINE_GPUS),) * workers, (sweep, *large), loops, span_ms=2))
     run.play()
     leader = run.leader
+    gc.set_threshold(YOUNG, YOUNG_COLLECTIONS, NEVER)  # As on a node, which makes no full collection during a pass.
     jobs = (lease for lease in run.history.starts if lease.work is sweep)
 
     def claim() -> None:
