@@ -397,8 +397,11 @@ class RoomSearch:
 
     @cached_property
     def _may_wait_for_lease(self) -> bool:
-        if self.reservation is not None and self.reservation.is_stopping:
-            return True  # Its own stops may free the leases.
+        if (own := self.reservation) is not None:
+            if own.is_stopping:
+                return True  # Its own stops may free the leases.
+            if own.awaits and self._snapshot.memory.backfilled[own.first_log_ms, own.workers[0]]:
+                return True  # An engine that fills its wait may have the lease.
         return self.queue.may_take_leases and not self._snapshot.shares.is_running(self.queue)
 
     @cached_property
