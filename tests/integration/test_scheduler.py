@@ -184,6 +184,17 @@ def test_an_engine_of_a_round_gives_way_within_its_item_and_the_rest_is_played(g
 
 
 @pytest.mark.long
+def test_the_other_engine_of_a_round_plays_the_rest_without_a_restart(go):  # noqa: F811
+    machine(go, "w1", 2)
+    play(go, 2, "generations=1", "num_games=200", "games_per_item=100", "judge_games=2", "final_games=2")
+    eventually(lambda: len(go.events("file")) >= 4)
+    job(go, "job", "--gpus", "1")
+    runs(go, "job")
+    eventually(lambda: go.events("train"))
+    assert len(go.events("start")) == 2 and 200 <= go.games() < 240
+
+
+@pytest.mark.long
 def test_a_sweep_without_gpus_stops_no_engine(go):  # noqa: F811
     machine(go, "w1", 2)
     machine(go, "w2", 0, slots=1)

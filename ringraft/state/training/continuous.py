@@ -120,6 +120,10 @@ def _count(value: object) -> int:
     return value if type(value) is int and value > 0 else 0
 
 
+def planned_games(item: Item) -> int:
+    return int(unpacked_map(item.spec.new.config).get("num_games", 0))
+
+
 def games_counted(tables: TrainingTables, item: Item) -> int | None:
     """Return the games of a completed self-play item that need not have its ``num_games``. None for any other item.
 

@@ -9,31 +9,26 @@ from __future__ import annotations
 
 from ringraft.state.commands import Cancel
 from ringraft.state.model import COMPLETED, PENDING, Purpose
-from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
-from ringraft.state.training.continuous import games_counted
+from ringraft.state.training.continuous import games_counted, planned_games
 
 
 def cancel_surplus(tables: Tables, filled: Item, games: int) -> list[Cancel]:
     """Return the commands for a round whose running item ``filled`` has got so many games."""
     loop = loops.loop_of(tables, filled)
     step = None if loop is None else tables.items.get(loop.step)
-    if step is None or filled.spec.id not in step.spec.dependencies or games <= _planned_games(filled):
+    if step is None or filled.spec.id not in step.spec.dependencies or games <= planned_games(filled):
         return []
     items = [item for item in loops.awaited_by(tables, step) if loops.purpose_of(item) is Purpose.PLAY]
-    surplus = sum(_expected_games(tables, item, games) - _planned_games(item) for item in items)
+    surplus = sum(_expected_games(tables, item, games) - planned_games(item) for item in items)
     commands = []
     for item in sorted(items, key=lambda item: -item.spec.seq):
-        if item.state is PENDING and _planned_games(item) <= surplus:
-            surplus -= _planned_games(item)
+        if item.state is PENDING and planned_games(item) <= surplus:
+            surplus -= planned_games(item)
             commands.append(Cancel(item.spec.work_id))
     return commands
-
-
-def _planned_games(item: Item) -> int:
-    return int(unpacked_map(item.spec.new.config).get("num_games", 0))
 
 
 def _expected_games(tables: Tables, item: Item, games_if_running: int) -> int:
@@ -41,5 +36,5 @@ def _expected_games(tables: Tables, item: Item, games_if_running: int) -> int:
         return games_if_running
     if item.state is COMPLETED:
         games = games_counted(tables, item)
-        return _planned_games(item) if games is None else games
-    return 0 if item.is_final else _planned_games(item)
+        return planned_games(item) if games is None else games
+    return 0 if item.is_final else planned_games(item)

@@ -57,7 +57,8 @@ class Succession:
                     return Answer()
                 await asyncio.sleep(jittered_s(RETRY_S))
             else:
-                return Answer(answer["item"], answer["why"] if answer["action"] == "stop" else None)
+                stop = answer["why"] if answer["action"] == "stop" else None
+                return Answer(answer["item"], stop, answer.get("games", 0))
 
     def hand_over(self, successor: dict[str, Any], engine: Engine | None) -> None:
         self._slot.hand_over(self._lease["token"], successor, engine, self._asked_s)
