@@ -68,7 +68,7 @@ def _next_round_barred_by(worker: Worker, job: Queue) -> str | None:
         if JOB_FACTOR * fleet.shares.expected_item_ms(job) <= fleet.log_ms - last.wanted_log_ms:
             continue
         idled_gpus = fleet.kinds.capacity.displaced_gpus(fleet.tables, job.key.shape, frozenset([last.shape]))
-        if idled_gpus and not fleet.shares.is_running(job):
+        if idled_gpus and not (fleet.shares.is_running(job) or job.is_behind_own):
             continue
         for play in filter(room.fits, [demand_of(fleet.tables, last.shape)] * last.places[worker.name]):
             room.add(play)

@@ -110,6 +110,10 @@ class Kinds:
             self._known[shape, source] = kind
         return kind
 
+    def in_place_of(self, step: Queue, play: Queue) -> Kind:
+        """Return the kind of a loop's waiting stage without GPUs, if it must take a place of that loop's self-play."""
+        return _kind(step.key.shape, step.key.source, step.kind.demand, play.kind.size, False)
+
     def has_place_beside_gpus(self, gang: Queue, name: str) -> bool:
         """Return whether a member of a gang that counts as GPU work would leave no GPU idle on this worker."""
         if gang.members == 1 or gang.kind.as_cpu_work is None or name not in self._tables.nodes:

@@ -305,6 +305,8 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         return why + _about_other_ends(snapshot, queue, openings)
     if full := [worker.name for worker in workers if _lacks_slot_for_gpu(queue, worker)]:
         message = f"GPUs are free on {_names(snapshot, full)}, but all slots there are in use"
+        if why := _about_turns(snapshot, queue, workers):
+            return f"{message} (worker.slots), and {why}"
         return f"{message}: wait for items to end, or raise worker.slots"
     names = _names(snapshot, (worker.name for worker in workers))
     message = f"every suitable worker that is up ({names}) has too few free resources for it"
@@ -318,8 +320,26 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     if any(_hides_gpus(worker, queue) for worker in workers):
         message += " (an item whose GPU model is not known counts against each model of a mixed worker)"
     message += _about_preemption(snapshot, work_id, workers)
-    if why := _about_long_turn(snapshot, queue):
+    if all(worker.room.limits.get(demand.work_type, 1) <= 0 for worker in workers):
+        message += f" (the limit for {demand.work_type} is reached too: see ringraft work limits)"
+    if why := _about_turns(snapshot, queue, workers):
         return f"{message}, and {why}"
+    if awaited:
+        return f"{message}: wait for that to end, cancel it, or start another worker"
+    if hold := next((hold for worker in workers for hold in worker.holds), None):
+        return f"{message}, and {about_reservation(snapshot, hold, f'{hold.reservation.item}, whose turn it is')}"
+    in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
+    if not in_the_way and all(worker.running for worker in workers):
+        return f"{message} beside the engines, which it may not stop now: wait, or start another worker"
+    if queue.kind.account[0] == CPU and any(account[0] == GPU for account in in_the_way):
+        return f"{message}: work with GPUs goes first there, so wait for room beside that, or start another worker"
+    return f"{message}: wait for running work to end, or start another worker"
+
+
+def _about_turns(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str | None:
+    """Name the rival that gets the next room, or that the item takes turns with."""
+    if why := _about_long_turn(snapshot, queue):
+        return why
     # The nearest rival is named: what other submitters hold does not matter while its owner's work goes first.
     submitter = queue.key.shape.submitter
     for other in sorted(_earlier_queues(snapshot, queue), key=lambda one: one.key.shape.submitter != submitter):
@@ -330,7 +350,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
             until = f" for now, with {other.first_name(snapshot.tables)}" if other.first_id else " for now"
             if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
                 until = f" until the engines are owed a long turn, or for {_span(wait_ms)} at most"
-            return f"{message}, and {_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
+            return f"{_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
     # Who goes first can change with each item that ends.
     in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
     for other in sorted(_rival_queues(snapshot, queue), key=lambda one: one.kind.account not in in_the_way):
@@ -341,16 +361,8 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
             is_contested = is_contested and any(worker.would_delay(other, queue) for worker in workers)
             if is_contested and not shares.priority_over(queue, other.kind.account):
                 comparison = _compare(snapshot, own, rival)
-                return f"{message}, and it takes turns with {_name(rival)} as items end: {comparison}"
-    if awaited:
-        return f"{message}: wait for that to end, cancel it, or start another worker"
-    if hold := next((hold for worker in workers for hold in worker.holds), None):
-        return f"{message}, and {about_reservation(snapshot, hold, f'{hold.reservation.item}, whose turn it is')}"
-    if not in_the_way and all(worker.running for worker in workers):
-        return f"{message} beside the engines, which it may not stop now: wait, or start another worker"
-    if queue.kind.account[0] == CPU and any(account[0] == GPU for account in in_the_way):
-        return f"{message}: work with GPUs goes first there, so wait for room beside that, or start another worker"
-    return f"{message}: wait for running work to end, or start another worker"
+                return f"it takes turns with {_name(rival)} as items end: {comparison}"
+    return None
 
 
 def _about_long_turn(snapshot: Snapshot, queue: Queue) -> str | None:
@@ -615,7 +627,8 @@ def _in_the_way(search: RoomSearch, worker: Worker, shortest: Length, awaits: in
     if room.fits(demand) and (queue.members > 1 or queue.lacks_leases or worker.room.fits(demand)):
         return []
     longest = [one for one in worker.running if one.length == awaits and one not in gone and search.competes(one)]
-    with_gpu = [one for one in longest if one.demand.has_gpu and not worker.has_other_gpus(one.demand, demand)]
+    with_gpu = [one for one in longest if demand.has_gpu and one.demand.has_gpu]
+    with_gpu = [one for one in with_gpu if not worker.has_other_gpus(one.demand, demand)]
     in_the_way = room.in_way_of(demand, with_gpu if with_gpu and room.without(with_gpu).fits(demand) else longest)
     return [one.item.spec.work_id for one in in_the_way if one.item is not None]
 
@@ -813,12 +826,19 @@ def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:
         if any(map(snapshot.revoked_before, holds)):
             waits = [Length.JOB]  # A preempted job can take long to save.
         elif not stopping:
-            waits += [one.awaits for one in map(RoomSearch(snapshot, queue).on, workers) if one is not None]
+            searches = (RoomSearch(snapshot, queue, held) for held in (None, *(hold.reservation for hold in holds)))
+            openings = filter(None, (search.on(worker) for search in searches for worker in workers))
+            waits = [Length.JOB if _awaits_others(one, queue) else one.awaits for one in openings] or waits
         own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
         if workers and min(waits, default=Length.JOB) > (own_length if running_types else 0):
             wanted = _wanted_worker(snapshot, snapshot.tables.items.get(queue.first_id))
             return f"its {work_type} waits for {wanted}: {why_waits(snapshot, queue)}"
     return None
+
+
+def _awaits_others(opening: Opening, queue: Queue) -> bool:
+    in_the_way = opening.worker.room.in_way_of(queue.kind.demand, opening.ending)
+    return bool(in_the_way) and all(one.account[-1] != queue.key.source for one in in_the_way)
 
 
 def _wanted_worker(snapshot: Snapshot, item: Item | None) -> str:

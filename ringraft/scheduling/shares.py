@@ -349,7 +349,8 @@ class Shares:
         """Return when a loop's trainings, with the games that they stop, are again within its part of their GPUs."""
         if (last := step.last_training) is None:
             return 0
-        part = self.weights[own] / sum(self.weights[one] for one in siblings)
+        # Beside engines on CPUs, the loop may have no account of theirs.
+        part = self.weights.get(own, 1) / sum(self.weights.get(one, 1) for one in siblings)
         return last.began_log_ms + last.gpu_part * (last.took_ms + lost_ms) / part - self._log_ms
 
     def pause_before_stop_ms(self, step: Queue, victim: Account) -> float:
@@ -396,7 +397,7 @@ class Shares:
         if queue.is_throttled or queue.cpu_rival or self.runs_beside_gpus(queue):
             return None
         if queue.kind.account[0] == CPU and victim[0] == GPU:
-            return Harm.NONE if taker == victim and queue.is_loop_step and waited_ms > PATIENCE_MS else None
+            return None
         if taker == victim:
             return Harm.NONE if queue.is_loop_step else None
         own, other = rivals_of(taker, victim)

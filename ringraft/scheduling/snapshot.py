@@ -115,6 +115,9 @@ class Snapshot:
         for key, queue in self.queues.items():
             is_served = self.shares.is_running(queue)
             queue.since_log_ms = log_ms if is_served else memory.waiting_since_ms.get(key, log_ms)
+        for queue in self.queues.values():
+            if (play := self._play_in_way_of(queue)) is not None:
+                queue.kind = self.kinds.in_place_of(queue, play)
         self.quotas = Quotas(self.fleet, self.shares, self.holds, self._leases_taken)
         self.quotas.mark(self.queues.values(), self._leases)
         mark_restricted(self.fleet, self.queues.values(), shapes)
@@ -171,6 +174,28 @@ class Snapshot:
                 elif kind.as_cpu_work is not None and (is_down or is_drained(self.tables, name)):
                     yield kind.as_cpu_work  # Its queue has no further place beside the GPUs there.
 
+    def _play_in_way_of(self, step: Queue) -> Queue | None:
+        """Return a loop's self-play on GPUs, if its first stage without them has no place beside that.
+
+        Other work without GPUs may have those places. It counts unless it should end within what a stop would lose.
+        """
+        if not step.is_loop_step or step.kind.account[0] != CPU or self.shares.is_running(step):
+            return None
+        own = (one for one in self.queues.values() if one.key.source == step.key.source and not one.is_loop_step)
+        if (play := next((one for one in own if one.kind.demand.has_gpu), None)) is None:
+            return None
+        patience_ms = 0 if is_late(step, self.log_ms) else self.shares.warm_up_ms(play.kind.account)
+        for worker in (one for one in self.workers_for(step) if one.node is not None):
+            count, _ = self.memory.capacity.fill_worker(self.tables, worker.name, play.key.shape)
+            others = (one for one in worker.running if not one.demand.has_gpu and one.account[-1] != step.key.source)
+            staying = [one for one in others if self.memory.ledger.expected_item_ms(one.account) > patience_ms]
+            room = worker.room.without(one for one in worker.occupants if one not in staying)
+            for _ in range(count * worker.suits(play)):
+                room.add(play.kind.demand)
+            if room.fits(step.kind.demand):
+                return None
+        return play
+
     def _find_cpu_rival(self, job: Queue) -> Account | None:
         if job.kind.as_cpu_work is None or is_late(job, self.log_ms):
             return None
@@ -203,13 +228,19 @@ class Snapshot:
                     idle -= kind.size
 
     def _unusable_gpus(self, worker: Worker) -> float:
-        """Return a worker's free GPUs, apart from those on which waiting work could start now."""
+        """Return the free GPUs that waiting work could use there if no work without GPUs ran, and cannot use now."""
         free = gpu_count(worker.capabilities) - sum(gpus_of(item.spec.new.requirements) for item in worker.items)
-        if free <= ROUNDING or worker.room.slots <= 0:
-            return free
+        if free <= ROUNDING:
+            return 0
         waiting = (one.kind.demand for one in islice(self.queues.values(), SIBLINGS_MAX) if worker.suits(one))
-        usable = (worker.room.without().fill(one) * gpus_of(one.requirements) for one in waiting if one.has_gpu)
-        return free - max(usable, default=0)
+        if not (demands := [one for one in waiting if one.has_gpu]):
+            return free
+        cleared = worker.room.without(one for one in worker.running if not one.demand.has_gpu)
+        rooms = cleared, worker.room
+        wanted, usable = (
+            max(room.without().fill(one) * gpus_of(one.requirements) for one in demands) for room in rooms
+        )
+        return wanted - usable
 
     def workers_for(self, queue: Queue) -> list[Worker]:
         return [worker for worker in self.candidates_for(queue) if worker.suits(queue)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
@@ -79,6 +80,9 @@ POSITION_SCAN_MAX = 10_000
 
 UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
 """The reasons that mean that a worker has no executor for an item."""
+
+MORE_WORKERS = re.compile("start another( worker)?|add a worker")
+"""Advice that is of no use to an item with a ``target_node``."""
 
 UnhealthyWorkers = Mapping[str, str]
 """Lower-case id -> problem, for each worker that has stopped claiming. One that shuts down has an empty problem."""
@@ -217,6 +221,8 @@ def why(
         if standing is not None and standing.is_contested:
             detail = "it is next among its submitter's work of this kind"
         reasons.append(("Ready", f"{detail}; {standing.why}" if standing is not None and is_full else detail))
+    if one.spec.shape.target_node and not (one.spec.retries and one.spec.retries.kept_for):
+        reasons = [(code, MORE_WORKERS.sub("add it again with another target_node", why)) for code, why in reasons]
     return {
         "work_id": one.spec.work_id,
         "state": one.state.value,
