@@ -219,6 +219,10 @@ class Queue:
         return is_loop(self.key.source) and self.key.shape.work_type != SELFPLAY
 
     @property
+    def is_cpu_step(self) -> bool:
+        return self.is_loop_step and self.kind.account[0] == CPU
+
+    @property
     def rank(self) -> tuple[int, int]:
         """A sort key among the queues of one source."""
         if self.key.copy_of:

@@ -71,7 +71,7 @@ class Quotas:
     def _outranks_play(self, queue: Queue, queues: Collection[Queue]) -> bool:
         own = (one for one in queues if one.key.shape.submitter == queue.key.shape.submitter)
         is_urgent = all(queue.priority > one.priority for one in own if one.kind.length is Length.ENGINE)
-        return is_urgent or is_late(queue, self._fleet.log_ms)
+        return is_urgent or queue.is_cpu_step or is_late(queue, self._fleet.log_ms)
 
     def _quota_of(self, queue: Queue) -> int | None:
         return share_of(self._tables, queue.key.shape.submitter, "leases") if self._tables.shares else None
@@ -117,6 +117,7 @@ class Quotas:
             # An older job keeps a lease that is free, or one that it could take from an engine itself.
             is_older = is_alike and first.place < queue.place and (first.may_take_leases or not first.lacks_leases)
             is_due = is_late(first, self._fleet.log_ms) or (is_older and self._fits_without_engines(first))
+            is_due = is_due or (first.is_cpu_step and is_play)  # It has no share of the GPUs to win a lease with.
             if first.priority > queue.priority or (is_peer and is_due) or self._would_take_back(first, queue):
                 earlier.append(first)
         if queue.key.source and queue.kind.length <= Length.SHORT:

@@ -177,21 +177,20 @@ class Snapshot:
     def _play_in_way_of(self, step: Queue) -> Queue | None:
         """Return a loop's self-play on GPUs, if its first stage without them has no place beside that.
 
-        Other work without GPUs may have those places. It counts unless it should end within what a stop would lose.
+        Other work may have those places. It counts unless it should end within what a stop would lose.
         """
-        if not step.is_loop_step or step.kind.account[0] != CPU or self.shares.is_running(step):
+        if not step.is_cpu_step or self.shares.is_running(step):
             return None
         own = (one for one in self.queues.values() if one.key.source == step.key.source and not one.is_loop_step)
         if (play := next((one for one in own if one.kind.demand.has_gpu), None)) is None:
             return None
         patience_ms = 0 if is_late(step, self.log_ms) else self.shares.warm_up_ms(play.kind.account)
-        for worker in (one for one in self.workers_for(step) if one.node is not None):
-            count, _ = self.memory.capacity.fill_worker(self.tables, worker.name, play.key.shape)
-            others = (one for one in worker.running if not one.demand.has_gpu and one.account[-1] != step.key.source)
+        for worker in self.workers_for(step):
+            others = (one for one in worker.running if one.account[-1] != step.key.source)
             staying = [one for one in others if self.memory.ledger.expected_item_ms(one.account) > patience_ms]
             room = worker.room.without(one for one in worker.occupants if one not in staying)
-            for _ in range(count * worker.suits(play)):
-                room.add(play.kind.demand)
+            if worker.suits(play):
+                room.fill(play.kind.demand)
             if room.fits(step.kind.demand):
                 return None
         return play

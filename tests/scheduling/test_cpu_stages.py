@@ -7,7 +7,7 @@ import pytest
 from chaos.sim.scheduling.run import Run
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.scheduling.reasons import why_loop_waits
-from tests.scheduling.test_combinations import job, long_job, played, why
+from tests.scheduling.test_combinations import job, long_job, played, quota, why
 
 LOOP = Loop("game", warm_up_ms=5 * MINUTE_MS, generation_ms=HOUR_MS, match_gpus=0)
 CPU_JOB = long_job("bob", 0, from_ms=1)
@@ -23,6 +23,21 @@ def count(run, work_type):
 def test_a_stage_takes_a_place_of_its_self_play_while_a_long_job_has_the_spare_slot(loop):
     run = played([Machine(4, slots=5)], [CPU_JOB], [loop], hours=3, report_ms=MINUTE_MS)
     assert count(run, "evaluation") >= 2
+
+
+def test_a_match_takes_a_place_of_its_self_play_while_a_gpu_job_has_the_other_workers_cpus():
+    jobs = [long_job("bob", model="H100", cpus=4)]
+    run = played(
+        [Machine(1, "H100", cpus=4), Machine(2, slots=2)], jobs, [replace(LOOP, warm_up_ms=0, from_ms=1)], hours=1.2
+    )
+    assert count(run, "evaluation") >= 2
+
+
+def test_at_a_quota_a_loops_matches_get_a_lease_before_another_loops_engines():
+    in_rounds = Loop("rounds", 3 * MINUTE_MS, generation_ms=9 * MINUTE_MS, has_end=True, match_gpus=0)
+    loops = [in_rounds, replace(LOOP, generation_ms=0, from_ms=1)]
+    run = played([Machine(4, cpus=8)], [], loops, quota("", 2), hours=1.5, report_ms=MINUTE_MS)
+    assert count(run, "evaluation") >= 4
 
 
 def test_a_match_stops_no_engine_while_short_jobs_have_the_spare_slots():
