@@ -26,10 +26,9 @@ def test_a_stage_takes_a_place_of_its_self_play_while_a_long_job_has_the_spare_s
 
 
 def test_a_match_takes_a_place_of_its_self_play_while_a_gpu_job_has_the_other_workers_cpus():
-    jobs = [long_job("bob", model="H100", cpus=4)]
-    run = played(
-        [Machine(1, "H100", cpus=4), Machine(2, slots=2)], jobs, [replace(LOOP, warm_up_ms=0, from_ms=1)], hours=1.2
-    )
+    jobs = [long_job("eve", 2, model="H100", cpus=8), CPU_JOB]
+    loop = replace(LOOP, warm_up_ms=0, generation_ms=20 * MINUTE_MS, model="A100", from_ms=1)
+    run = played([Machine(2, "H100", cpus=8), Machine(2, slots=3, cpus=8)], jobs, [loop], hours=1)
     assert count(run, "evaluation") >= 2
 
 
