@@ -510,6 +510,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     message += ", and wait" if queue.members > 1 else ", and waits"
     if awaited:
         names = _how_many(snapshot, hold, awaited) + listed(awaited)
+        if _is_backfilled(snapshot, hold):
+            names += ", and then of the shorter work that fills that wait"
         may_get_turn = queue.kind.length is Length.JOB and not queue.lacks_leases
         if may_get_turn and snapshot.fleet[reservation.workers[0]].waits_beside_engines(queue):
             names += ", or until the shares let it stop engines"
@@ -526,6 +528,16 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if starting := {held.item for one in workers for _, held in one.holds if not held.awaits}:
         return f"{message} for {listed(sorted(starting))} to start there and to end: wait, or start another worker"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _is_backfilled(snapshot: Snapshot, hold: Hold) -> bool:
+    """Return whether games, matches or trainings would be in a reservation's way if the awaited work ended now."""
+    queue, reservation = hold
+    for worker in map(snapshot.fleet.__getitem__, reservation.workers):
+        backfill = [one for one in worker.running if Length.ENGINE < one.length < reservation.awaits]
+        if not worker.room.without(one for one in worker.running if one not in backfill).fits(queue.kind.demand):
+            return bool(backfill)
+    return False
 
 
 def _was_told_to_stop(snapshot: Snapshot, item: Item) -> bool:

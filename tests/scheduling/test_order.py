@@ -133,3 +133,8 @@ def test_a_worker_that_has_left_a_reservation_unclaimed_is_not_called_free():
 def test_a_gang_is_not_told_of_the_engines_turn_while_jobs_are_in_its_way():
     gangs = Jobs("alice", 9 * HOUR_MS, members=2, cpus=2, count=2, from_ms=1)
     assert "fewer than 2 of the suitable workers" in why(played([ONE, ONE, Machine(4)], [gangs], ENGINES, hours=1))
+
+
+def test_a_reserved_job_is_told_that_it_also_waits_for_the_backfill():
+    run = played([TWO], [long_job("alice"), job("bob", 2)], [Loop("game", from_ms=1)], hours=2)
+    assert "and then of the shorter work that fills that wait" in why(run)
