@@ -199,10 +199,10 @@ def would_crowd_engines(worker: Worker, queue: Queue, stops: Collection[Occupant
     """Return whether a job without GPUs would keep an engine's room beyond the end of the larger items there."""
     if queue.kind.account[0] != CPU or not worker.fleet.play_queues:
         return False
-    preempted = (one for one in stops if one.demand.has_gpu and one.length is Length.JOB)
-    if not worker.room.without(preempted).fits(queue.kind.demand):
+    freed = (one for one in stops if one.demand.has_gpu == (one.length is Length.JOB))  # GPU jobs, or CPU engines.
+    if not worker.room.without(freed).fits(queue.kind.demand):
         return False
-    beside = [one for one in worker.occupants if one.account[0] == CPU]
+    beside = [one for one in worker.occupants if one.account[0] == CPU and one.length is not Length.ENGINE]
     return is_only_for_engines(worker, queue, beside) and not _may_backfill_slot(worker, queue)
 
 

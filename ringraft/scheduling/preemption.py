@@ -536,7 +536,9 @@ class RoomSearch:
         size, playing = queue.kind.size, snapshot.shares.engines[engine.account] * engine.size
         is_last_place = max(playing / queue.members, size) <= math.ceil(engine.size) + ROUNDING
         is_further_job = queue.is_single_job and snapshot.shares.is_running(queue)
-        is_needed = is_last_place or (is_further_job and (self.harm_to(engine.account) or 0) >= Harm.BELOW_SHARE)
+        # What jobs without GPUs count for can change with the engine's very start.
+        is_doubtful = not queue.kind.demand.has_gpu or (self.harm_to(engine.account) or 0) >= Harm.BELOW_SHARE
+        is_needed = is_last_place or (is_further_job and is_doubtful)
         return engine.size > size or (is_needed and not is_backfill)
 
     def _is_catching_up(self, engine: Occupant) -> bool:

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.sim.scheduling.promises import Checker, Promise
 from chaos.sim.scheduling.run import Run
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.scheduling.reasons import why_loop_waits
@@ -81,3 +82,24 @@ def test_self_play_without_a_slot_is_told_of_its_turn():
     run = played([Machine(1, slots=1)], [Jobs("bob", HOUR_MS, 0)], [Loop("game", from_ms=1)], hours=0.5)
     reason = why_loop_waits(run.leader.scheduler.view(run.leader.tables, run.now_ms), "loop-game")
     assert "all slots there are in use" in reason and "takes turns with bob" in reason
+
+
+@pytest.mark.parametrize(
+    ("machines", "jobs", "loops"),
+    [
+        (
+            [Machine(1, "H100", slots=1, cpus=16), Machine(2, slots=2, cpus=16)],
+            [Jobs("carol", 20 * MINUTE_MS, 2), Jobs("dave", 30 * MINUTE_MS, 0)],
+            [replace(LOOP, play_gpus=0.5)],
+        ),
+        (
+            [Machine(2, cpus=8), Machine(0, slots=2, cpus=8)],
+            [Jobs("alice", 30 * MINUTE_MS, 0, cpus=4, from_ms=1), Jobs("bob", 5 * MINUTE_MS, 0, from_ms=1)],
+            [LOOP, replace(LOOP, name="cpus", training_gpus=2, play_gpus=0, play_cpus=2)],
+        ),
+    ],
+    ids=["on GPUs", "on CPUs"],
+)
+def test_no_engine_starts_only_to_stop_for_a_cpu_job(machines, jobs, loops):
+    checker = Checker(World(machines, jobs, loops, 9 * HOUR_MS))
+    assert "at once" not in checker.check().get(Promise.STOPS, "")
