@@ -210,6 +210,11 @@ class Queue:
         return priority_at(self.place)
 
     @property
+    def next_priority(self) -> int:
+        """That of its first item without a reservation."""
+        return priority_at(self.peek(self.served + self.awaiting)[0])
+
+    @property
     def is_single_job(self) -> bool:
         return self.members == 1 and self.kind.length is Length.JOB
 

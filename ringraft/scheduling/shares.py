@@ -466,7 +466,8 @@ class Shares:
         """Return by how much the queue outranks an account's engines. Priority counts only within one variant."""
         if queue.kind.account[1:KIND] != victim[1:KIND]:
             return 0
-        priority = self._play_priorities.get(_ranked_as(account_beside(queue.kind.account, victim)), queue.priority)
+        own = _ranked_as(account_beside(queue.kind.account, victim))
+        priority = self._play_priorities.get(own, queue.priority) if queue.key.source else queue.next_priority
         return priority - self._play_priority(victim, priority)
 
     def lead_allowed_ms(self, queue: Queue, victim: Account, *, is_reserved: bool = False, lost: float = 0) -> float:
@@ -542,7 +543,7 @@ def _ranked_as(source: Account) -> Account:
 def _with_top_priority(heads: Mapping[Account, Queue]) -> dict[Account, Queue]:
     """Within one work type and variant, priority decides. Loops rank alike, and queued items go before campaigns."""
     of_loops = max((head.priority for head in heads.values() if is_loop(head.key.source)), default=0)
-    priorities = {account: of_loops if is_loop(account[-1]) else head.priority for account, head in heads.items()}
+    priorities = {account: of_loops if is_loop(account[-1]) else head.next_priority for account, head in heads.items()}
     highest = max(priorities.values())
     top = {account: head for account, head in heads.items() if priorities[account] == highest}
     if any(not head.key.campaign and not is_loop(head.key.source) for head in top.values()):

@@ -11,6 +11,7 @@ from tests.scheduling.test_combinations import (
     FOUR,
     ONE,
     TWO,
+    campaign,
     has_started,
     job,
     long_job,
@@ -138,3 +139,11 @@ def test_a_gang_is_not_told_of_the_engines_turn_while_jobs_are_in_its_way():
 def test_a_reserved_job_is_told_that_it_also_waits_for_the_backfill():
     run = played([TWO], [long_job("alice"), job("bob", 2)], [Loop("game", from_ms=1)], hours=2)
     assert "and then of the shorter work that fills that wait" in why(run)
+
+
+def test_queued_self_play_does_not_pass_a_campaign_with_the_priority_of_the_item_before_it():
+    play = NewItem("selfplay", b"\x80", class_key="game_2p", requirements=requirements(1))
+    adds = [ops.Add(replace(play, work_id=f"p{one}", priority=one, group=f"g{one}")) for one in (20, 95)]
+    later = [(1, campaign(80)), *((HOUR_MS, add) for add in adds)]
+    started = {lease.work_id for lease in played([FOUR], [], ENGINES, later_commands=later).history.starts}
+    assert "p95" in started and "p20" not in started
