@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import islice, tee
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity, demand_of
 from ringraft.scheduling.room import Demand, Length, Occupant, gpus_of
 from ringraft.scheduling.usage import CPU, GPU, Account
-from ringraft.state.matching import WHOLE_GPU, need_of
+from ringraft.state.matching import WHOLE_GPU, need_of, need_other_gpus
 from ringraft.state.queue.scheduling.policy import is_allowed, is_quarantined, share_of
 from ringraft.state.queue.storage.indexes import SEQ_BITS, priority_at, sort_key
 from ringraft.state.records import ACTIVE, CAMPAIGN_SOURCE, CampaignRecord, Item, QueueKey, ShapeKey, source_of
@@ -85,9 +85,10 @@ class Kinds:
     GPUs and CPUs are shared apart. Work that can run only by leaving GPUs idle counts as holding those.
     """
 
-    def __init__(self, tables: Tables, capacity: Capacity, shapes: Iterable[ShapeKey]) -> None:
-        self._tables, self.capacity = tables, capacity
-        with_gpu = (shape for shape in dict.fromkeys(shapes) if need_of(tables.requirements_of(shape)).gpus)
+    def __init__(self, tables: Tables, capacity: Capacity, counts: Mapping[ShapeKey, float]) -> None:
+        """``counts`` are those of the items that run or wait."""
+        self._tables, self.capacity, self._counts = tables, capacity, counts
+        with_gpu = (shape for shape in counts if need_of(tables.requirements_of(shape)).gpus)
         self.gpu_shapes = frozenset(islice(with_gpu, GPU_SHAPES_MAX))
         self._known: dict[tuple[ShapeKey, str], Kind] = {}
 
@@ -106,7 +107,7 @@ class Kinds:
             kind = _kind(shape, source, demand, gpus, is_engine)
             if need_of(demand.requirements).fraction:
                 fraction_min = self.capacity.places(tables, shape).fraction_min
-                kind = kind._replace(size=max(kind.size, fraction_min, self._with_unusable_rest(demand)))
+                kind = kind._replace(size=max(kind.size, fraction_min, self._with_unusable_rest(shape)))
             self._known[shape, source] = kind
         return kind
 
@@ -120,11 +121,20 @@ class Kinds:
             return False
         return not self.capacity.displaced_on(self._tables, name, gang.key.shape, self.gpu_shapes)
 
-    def _with_unusable_rest(self, demand: Demand) -> float:
-        """Return a fraction with its part of what such items leave of a GPU, unless other sizes can share that GPU."""
-        own = need_of(demand.requirements).fraction
-        others = {need_of(self._tables.requirements_of(shape)).fraction for shape in self.gpu_shapes} - {0, own}
-        return own / WHOLE_GPU if any(own + other <= WHOLE_GPU for other in others) else 1 / (WHOLE_GPU // own)
+    def _with_unusable_rest(self, shape: ShapeKey) -> float:
+        """Return a fraction with its part of what such items leave of their GPUs, and other sizes do not fill."""
+        own = need_of(self._tables.requirements_of(shape)).fraction
+        items = max(1, min(self._counts.get(shape, 0), self.capacity.places(self._tables, shape).items, WORKERS_MAX))
+        sizes = {one: need_of(self._tables.requirements_of(one)).fraction for one in self.gpu_shapes}
+        fitting = (one for one, size in sizes.items() if size not in (0, own) and own + size <= WHOLE_GPU)
+        filled = sum(self._counts[one] * sizes[one] for one in fitting if self._can_share_gpu(shape, one))
+        return max(own / WHOLE_GPU, 1 / (WHOLE_GPU // own) - filled / WHOLE_GPU / items)
+
+    def _can_share_gpu(self, one: ShapeKey, other: ShapeKey) -> bool:
+        tables = self._tables
+        names = set(self.capacity.places(tables, one).workers).intersection(self.capacity.places(tables, other).workers)
+        are_apart = partial(need_other_gpus, tables.requirements_of(one), tables.requirements_of(other))
+        return not all(are_apart(tables.nodes[name].capabilities, tables.version) for name in names)
 
 
 @lru_cache(maxsize=8192)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import insort
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
@@ -98,7 +98,11 @@ class Snapshot:
         self._leases_taken = Counter[str]()
 
         memory.capacity.begin_pass(tables, memory.contacts.slots, memory.contacts.absent | memory.contacts.closed)
-        shapes = [*(shape for shape, _ in tables.indexes.running), *(key.shape for key in self.queues)]
+        shapes = defaultdict[ShapeKey, float](float)
+        for (shape, _), running in tables.indexes.running.items():
+            shapes[shape] += running
+        for key, queue in self.queues.items():
+            shapes[key.shape] += queue.count
         self.kinds = Kinds(tables, memory.capacity, shapes)
         self.fleet = Fleet(tables, memory.contacts, revoked, self.kinds, log_ms)
         self.fleet.is_item_ending = is_item_ending

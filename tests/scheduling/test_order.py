@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.state import commands as ops
@@ -147,3 +149,10 @@ def test_queued_self_play_does_not_pass_a_campaign_with_the_priority_of_the_item
     later = [(1, campaign(80)), *((HOUR_MS, add) for add in adds)]
     started = {lease.work_id for lease in played([FOUR], [], ENGINES, later_commands=later).history.starts}
     assert "p95" in started and "p20" not in started
+
+
+@pytest.mark.parametrize("model", ["H100", "A100"], ids=["of another model", "that fills one"])
+def test_one_small_fraction_does_not_make_all_large_ones_cheap(model):
+    large, whole = Jobs("alice", HOUR_MS, 0.6, model="A100"), Jobs("bob", HOUR_MS, model="A100")
+    run = played([Machine(8), Machine(1, "H100")], [large, whole, long_job("carol", 0.4, model=model)], hours=24)
+    assert run.history.gpu_ms[whole] > 0.45 * 8 * run.world.span_ms
