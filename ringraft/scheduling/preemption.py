@@ -461,7 +461,10 @@ class RoomSearch:
         engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
         is_backfill = self._is_backfill(worker, occupant, backfill_since_ms)
         if is_backfill and self.competes(occupant) and not self._is_further_engine_like(occupant):
-            if self._is_larger_than(occupant) or (backfill_since_ms, worker.name) in snapshot.memory.backfilled:
+            # An engine that has not passed the reservation has had a turn of its own.
+            is_safe = not backfill_since_ms and self.first_run_left_ms(occupant) > 0
+            has_passed = (backfill_since_ms, worker.name) in snapshot.memory.backfilled
+            if has_passed or (self._is_larger_than(occupant) and not is_safe):
                 return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if not is_decided and self._has_counted_on(worker, occupant):
             return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)

@@ -102,7 +102,9 @@ class Kinds:
                 if gpus and shape.work_type in GAME_TYPES:
                     gpus = min(gpus, self.capacity.gpus_per_place(tables, shape))
             elif len(self.gpu_shapes) > 1 and not source and demand.has_cpus_or_memory:
-                gpus = max(gpus, self.capacity.displaced_gpus(tables, shape, self.gpu_shapes))
+                displaced = self.capacity.displaced_gpus(tables, shape, self.gpu_shapes)
+                # Several on one worker keep the same GPUs from other work.
+                gpus = max(gpus, min(displaced, self.capacity.gpus_per_place(tables, shape)))
             is_engine = plays_continuously(tables, shape.work_type, shape.variant)
             kind = _kind(shape, source, demand, gpus, is_engine)
             if need_of(demand.requirements).fraction:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import nsmallest
 from itertools import islice
@@ -13,7 +14,7 @@ from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import SUBMITTER
+from ringraft.scheduling.usage import SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import SEQS_PER_ENTRY, Reservation
@@ -231,6 +232,14 @@ class Reserver:
             chosen, excess = others, remaining
         return chosen
 
+    def _least_left(self, openings: Sequence[Opening]) -> float:
+        """Return what the loop that has least for its weights would hold after these stops, of those that they hit."""
+        shares, lost = self._snapshot.shares, defaultdict[Account, float](float)
+        for stop in (stop for one in openings for stop in one.stops):
+            lost[stop.account] += stop.size
+        weights = {account: math.prod(shares.weights[level] for level in levels_of(account)) for account in lost}
+        return min(((shares.held[one] - size) / weights[one] for one, size in lost.items()), default=math.inf)
+
     def _has_reserved_enough(self, search: RoomSearch, chosen: Sequence[Opening]) -> bool:
         """A queue's further workers idle for as long as their jobs last, so they stay within the quota and the share.
 
@@ -265,7 +274,8 @@ class Reserver:
         if len(chosen) < queue.members or queue.count <= queue.doubtful or len(snapshot.holds) >= RESERVATIONS_MAX:
             return None
         chosen = with_places_beside_gpus(snapshot, search, self._with_engines_for_jobs(search, chosen))
-        chosen = self._spread_over_loops(search, chosen)
+        if (spread := self._spread_over_loops(search, chosen)) is not chosen:
+            chosen = spread if self._least_left(spread) > self._least_left(chosen) + ROUNDING else chosen
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
         victims = [one for opening in chosen for one in opening.stops]
         if (for_leases := search.lease_stops(victims)) is None:

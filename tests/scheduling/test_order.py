@@ -156,3 +156,20 @@ def test_one_small_fraction_does_not_make_all_large_ones_cheap(model):
     large, whole = Jobs("alice", HOUR_MS, 0.6, model="A100"), Jobs("bob", HOUR_MS, model="A100")
     run = played([Machine(8), Machine(1, "H100")], [large, whole, long_job("carol", 0.4, model=model)], hours=24)
     assert run.history.gpu_ms[whole] > 0.45 * 8 * run.world.span_ms
+
+
+@pytest.mark.parametrize(("gpus", "quick_gpus"), [(1, 0.5), (1, 0.25), (2, 1)])
+def test_several_cheap_stops_go_before_one_dear_stop_that_takes_as_many_gpus(gpus, quick_gpus):
+    slow = Loop("slow", warm_up_ms=40 * MINUTE_MS, play_gpus=gpus, model="A100")
+    quick = Loop("quick", warm_up_ms=MINUTE_MS, play_gpus=quick_gpus, model="H100")
+    machines = [Machine(2, slots=9), Machine(2, "H100", slots=9)]
+    run = played(machines, [job("alice", gpus)], [slow, quick], hours=1.5, report_ms=MINUTE_MS)
+    assert {stop.engine.work for stop in run.history.stops} == {quick}
+
+
+def test_jobs_count_for_no_more_gpus_than_the_fleet_has():
+    machines = [Machine(4, cpus=8), Machine(4, cpus=8), Machine(2, cpus=8)]
+    jobs = [replace(long_job("bob", cpus=4, members=2), count=3), job("alice", 2, cpus=6)]
+    run = played(machines, jobs, hours=1.1)
+    view = run.leader.scheduler.view(run.leader.tables, run.now_ms)
+    assert view.holdings(()).held["gpu", "bob"] <= 10 + 1e-6
