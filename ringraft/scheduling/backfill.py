@@ -65,7 +65,8 @@ def _may_pass(worker: Worker, queue: Queue, hold: Hold) -> bool:
         return False
     if queue.outranks_own(large) or queue.is_step_before(large) or _outranks_awaited_job(worker, queue, hold):
         return True
-    if large.kind.footprint == 1 and worker.fleet.shares.would_overdraw(large, queue, large.size, is_reserved=True):
+    is_small = worker.footprint_of(large) == 1
+    if is_small and worker.fleet.shares.would_overdraw(large, queue, large.size, is_reserved=True):
         return True
     if _is_about_to_return(worker, hold) and worker.room.would_delay(queue.kind.demand, large.kind.demand):
         return False

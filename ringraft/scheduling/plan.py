@@ -135,7 +135,9 @@ class _Planner:
     def _has_got_share(self, job: Queue) -> bool:
         """Return whether a job gives up its reservation to a rival with less. A smaller one would waste the wait."""
         waiting = (one for one in self._snapshot.queues.values() if one.count > 0 or one.awaiting)
-        large = (one for one in islice(waiting, QUEUES_MAX) if one.kind.footprint >= job.kind.footprint)
+        assert self._claimer is not None
+        footprint_of = self._claimer.footprint_of
+        large = (one for one in islice(waiting, QUEUES_MAX) if footprint_of(one) >= footprint_of(job))
         poorer = [one for one in large if self._snapshot.shares.would_overdraw(job, one)]
         behind = (hold for hold in self._snapshot.holds if hold.queue in poorer)
         return any(map(self._fits_claim, poorer)) or any(self._fits_claim(*hold) for hold in behind)
@@ -323,6 +325,8 @@ class _Planner:
                     continue
                 if later.outranks_own(queue) or self._snapshot.shares.gets_only_free_room(queue, later):
                     continue
+                if self._is_ahead_and_larger_on(worker, queue, later):
+                    continue
                 is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
                 if not (is_own or queue.key.source) and has_passed(worker, queue):
                     continue  # Its owner has given the turn to that job.
@@ -337,6 +341,14 @@ class _Planner:
                     passed[:] = *earlier, *rest
                     return True
         return False
+
+    def _is_ahead_and_larger_on(self, worker: Worker, job: Queue, rival: Queue) -> bool:
+        """A job has its turn for its usual size. Where it would count for more, it must also have had less."""
+        own, other, snapshot = job.kind.account, rival.kind.account, self._snapshot
+        if own == other or own[0] != other[0]:
+            return False
+        is_larger = worker.footprint_of(job) > job.kind.footprint
+        return is_larger and snapshot.memory.ledger.lead_over(*rivals_of(own, other)) > 0
 
     def _waits_for_long_turn(self, engine: Queue, worker: Worker) -> bool:
         smaller = (one for one in self._snapshot.fleet.engine_queues if one.size < engine.size and worker.suits(one))

@@ -90,6 +90,7 @@ class Kinds:
         self._tables, self.capacity, self._counts = tables, capacity, counts
         with_gpu = (shape for shape in counts if need_of(tables.requirements_of(shape)).gpus)
         self.gpu_shapes = frozenset(islice(with_gpu, GPU_SHAPES_MAX))
+        self._sizes: dict[tuple[str, ShapeKey], float] = {}
         self._known: dict[tuple[ShapeKey, str], Kind] = {}
 
     def of(self, shape: ShapeKey, source: str) -> Kind:
@@ -101,7 +102,7 @@ class Kinds:
                 gpus = self.capacity.displaced_gpus(tables, shape, self.gpu_shapes)
                 if gpus and shape.work_type in GAME_TYPES:
                     gpus = min(gpus, self.capacity.gpus_per_place(tables, shape))
-            elif len(self.gpu_shapes) > 1 and not source and demand.has_cpus_or_memory:
+            elif self.can_displace(shape, source):
                 displaced = self.capacity.displaced_gpus(tables, shape, self.gpu_shapes)
                 # Several on one worker keep the same GPUs from other work.
                 gpus = max(gpus, min(displaced, self.capacity.gpus_per_place(tables, shape)))
@@ -112,6 +113,21 @@ class Kinds:
                 kind = kind._replace(size=max(kind.size, fraction_min, self._with_unusable_rest(shape)))
             self._known[shape, source] = kind
         return kind
+
+    def can_displace(self, shape: ShapeKey, source: str) -> bool:
+        """Return whether an item with GPUs can keep further ones from other work, by its CPUs or memory."""
+        if len(self.gpu_shapes) <= 1 or source or shape not in self.gpu_shapes:
+            return False
+        return demand_of(self._tables, shape).has_cpus_or_memory
+
+    def size_on(self, name: str, shape: ShapeKey, source: str) -> float:
+        """Return what an item counts for on this worker. ``Kind.size`` is an estimate for any worker."""
+        kind = self.of(shape, source)
+        if kind.length is not Length.JOB or not self.can_displace(shape, source) or name not in self._tables.nodes:
+            return kind.size
+        if (name, shape) not in self._sizes:
+            self._sizes[name, shape] = self.capacity.displaced_on(self._tables, name, shape, self.gpu_shapes)
+        return max(self._sizes[name, shape], min(kind.size, 1))
 
     def in_place_of(self, step: Queue, play: Queue) -> Kind:
         """Return the kind of a loop's waiting stage without GPUs, if it must take a place of that loop's self-play."""

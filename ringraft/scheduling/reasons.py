@@ -191,7 +191,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             return f"{message}{f' beside {listed(awaited)}' if awaited else ''}: wait, or start another worker"
         names = _names(snapshot, (one.worker.name for one in ready))
         taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
-        if taker is queue and work_id in ("", queue.first_id):
+        if taker is queue and work_id.lower() in ("", queue.first_id):
             exiting = [_exiting_in_way(one, queue) for one in ready]
             if exiting.count([]) < queue.members:
                 return _about_revoked(chain.from_iterable(exiting))
@@ -704,6 +704,9 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> 
                     cause = f"{_name(own)} has had its share, counting any games that were lost for it"
                     if snapshot.memory.ledger.lead_over(own, rival) < 0:
                         cause = f"with this item, {_name(own)} would hold more for its weight"
+                    if queue.is_single_job and shares.is_running(queue):
+                        takes = _span(shares.expected_item_ms(queue))
+                        cause += f"; a job beyond a share first waits for as much GPU time as it should take ({takes})"
                     message = f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped"
                     yield f"{message}: {cause}{_advice(own)}"
 

@@ -77,7 +77,7 @@ class Scheduler:
         chosen = plan(snapshot, claiming=name)
         self._adopt(snapshot, chosen)
         if chosen.starts:
-            self._note_starts((name, *(member.name for member in chosen.members)), chosen, log_ms)
+            self._note_starts(snapshot, (name, *(member.name for member in chosen.members)), chosen)
         if tables.version < SCHEDULER_SINCE:
             return upgrade.with_hints(claim, snapshot, chosen)
         to_copy = (tables.items[queue.key.copy_of] for queue in chosen.starts if queue.key.copy_of)
@@ -136,12 +136,15 @@ class Scheduler:
         else:
             contacts.unlisted.add(name)
 
-    def _note_starts(self, workers: tuple[str, ...], chosen: Plan, log_ms: int) -> None:
-        memory, starts = self.memory, chosen.starts
+    def _note_starts(self, snapshot: Snapshot, workers: tuple[str, ...], chosen: Plan) -> None:
+        memory, starts, log_ms = self.memory, chosen.starts, snapshot.log_ms
         memory.proposals.append(Proposal(workers, Counter(queue.key for queue in starts), log_ms, chosen.shared_gpu))
         for queue, count in Counter(starts).items():
             for kind in queue.kind.charged:
-                memory.ledger.note_start(kind.account, queue.members * kind.size, kind.footprint, count)
+                size = queue.members * kind.size
+                if snapshot.kinds.can_displace(queue.key.shape, queue.key.source):
+                    size = sum(snapshot.kinds.size_on(name, queue.key.shape, queue.key.source) for name in workers)
+                memory.ledger.note_start(kind.account, size, kind.footprint, count)
             memory.waiting_since_ms.pop(queue.key, None)
             memory.trainer_unready_since_ms.pop(queue.key, None)
         for name in workers:

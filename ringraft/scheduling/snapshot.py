@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import insort
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
@@ -155,11 +156,22 @@ class Snapshot:
                     self.fleet.starting[name] += [(kind, kind.demand._replace(shared_gpu=proposal.shared_gpu))] * count
                 if key in self.queues:
                     self.queues[key].skip(count)
+        if any(self.kinds.can_displace(shape, source) for shape, source in tables.indexes.running):
+            leases.update(self._size_corrections())
         if any(kind.as_cpu_work for kind in leases):
             for kind in self._cpu_jobs_that_idle_no_gpu():
                 leases.update({kind: -1, kind.charged[-1]: 1})
             leases = +leases
         return leases
+
+    def _size_corrections(self) -> Iterator[Kind]:
+        """Yield the difference for each job that keeps more or fewer GPUs on its own worker than its kind's size."""
+        for worker in map(self.fleet.__getitem__, islice(self.tables.indexes.leases, WORKERS_MAX)):
+            for item in worker.items if worker.node is not None and worker.node.is_up else ():
+                shape, source = item.spec.shape, source_of(item.spec)
+                kind, size = self.kinds.of(shape, source), self.kinds.size_on(worker.name, shape, source)
+                if size != kind.size:
+                    yield kind._replace(size=size - kind.size, footprint=max(kind.footprint, math.ceil(size)))
 
     def _lost_places(self) -> Iterator[Kind]:
         """Yield what is about to end: paused engines, GPU work on workers that are down, and games on drained ones.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -451,6 +452,11 @@ class Worker:
         room, occupants = self.future()
         arriving = [one for one in occupants if one not in self.running and one not in self._started]
         return len(arriving) == len(self.holds) and room.fits(self.demand_of(queue))
+
+    def footprint_of(self, queue: Queue) -> int:
+        """Return an item's footprint, with the GPUs that a single job's CPUs or memory would idle here."""
+        size = self.fleet.kinds.size_on(self.name, queue.key.shape, queue.key.source) if queue.is_single_job else 0
+        return max(queue.kind.footprint, math.ceil(size))
 
     def has_other_gpus(self, one: Demand, other: Demand) -> bool:
         return need_other_gpus(one.requirements, other.requirements, self.capabilities, COMMAND_VERSION)

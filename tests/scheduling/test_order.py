@@ -173,3 +173,13 @@ def test_jobs_count_for_no_more_gpus_than_the_fleet_has():
     run = played(machines, jobs, hours=1.1)
     view = run.leader.scheduler.view(run.leader.tables, run.now_ms)
     assert view.holdings(()).held["gpu", "bob"] <= 10 + 1e-6
+
+
+@pytest.mark.parametrize("members", [1, 2])
+def test_a_job_with_all_cpus_counts_for_the_machine_that_it_runs_on(members):
+    small, large = Jobs("alice", HOUR_MS, cpus=2), Jobs("bob", HOUR_MS, members=members, cpus=16)
+    run = played([Machine(8, cpus=16), Machine(1, cpus=16)], [small, large], hours=48, report_ms=HOUR_MS)
+    kept = (lease for lease in run.history.starts if lease.work == large)
+    kept_ms = sum(run.machines[lease.worker].gpus * (lease.end_ms - lease.start_ms) for lease in kept)
+    assert 0.45 < run.history.gpu_ms[small] / (run.history.gpu_ms[small] + kept_ms) < 0.55
+    assert run.history.gpu_ms[small] > 3 * run.world.span_ms
