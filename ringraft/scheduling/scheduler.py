@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
@@ -144,7 +145,7 @@ class Scheduler:
                 size = queue.members * kind.size
                 if snapshot.kinds.can_displace(queue.key.shape, queue.key.source):
                     size = sum(snapshot.kinds.size_on(name, queue.key.shape, queue.key.source) for name in workers)
-                memory.ledger.note_start(kind.account, size, kind.footprint, count)
+                memory.ledger.note_start(kind.account, size, max(kind.footprint, math.ceil(size)), count)
             memory.waiting_since_ms.pop(queue.key, None)
             memory.trainer_unready_since_ms.pop(queue.key, None)
         for name in workers:

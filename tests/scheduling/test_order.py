@@ -175,10 +175,11 @@ def test_jobs_count_for_no_more_gpus_than_the_fleet_has():
     assert view.holdings(()).held["gpu", "bob"] <= 10 + 1e-6
 
 
-@pytest.mark.parametrize("members", [1, 2])
-def test_a_job_with_all_cpus_counts_for_the_machine_that_it_runs_on(members):
-    small, large = Jobs("alice", HOUR_MS, cpus=2), Jobs("bob", HOUR_MS, members=members, cpus=16)
-    run = played([Machine(8, cpus=16), Machine(1, cpus=16)], [small, large], hours=48, report_ms=HOUR_MS)
+@pytest.mark.parametrize(("members", "run_ms"), [(1, HOUR_MS), (2, HOUR_MS), (1, 10_000)])
+def test_a_job_with_all_cpus_counts_for_the_machine_that_it_runs_on(members, run_ms):
+    small, large = Jobs("alice", run_ms, cpus=2), Jobs("bob", run_ms, members=members, cpus=16)
+    times = {"hours": 48 * run_ms / HOUR_MS, "report_ms": run_ms}
+    run = played([Machine(8, cpus=16), Machine(1, cpus=16)], [small, large], **times)
     kept = (lease for lease in run.history.starts if lease.work == large)
     kept_ms = sum(run.machines[lease.worker].gpus * (lease.end_ms - lease.start_ms) for lease in kept)
     assert 0.45 < run.history.gpu_ms[small] / (run.history.gpu_ms[small] + kept_ms) < 0.55
