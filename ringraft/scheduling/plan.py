@@ -32,7 +32,7 @@ from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import KIND, SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.model import Purpose
-from ringraft.state.records import Reservation, source_of
+from ringraft.state.records import Reservation
 from ringraft.state.training.campaign_workers import is_gate_step_due
 from ringraft.state.training.loops import purpose_of
 
@@ -263,13 +263,7 @@ class _Planner:
             # An item whose lease comes with the end of an upload reserves its room.
             is_about_to_fit = self._snapshot.quotas.left(queue) < 1 and not self._snapshot.quotas.lacking(queue)
             return self._has_room(queue) if is_about_to_fit else self._fits_claim(queue)
-        return not self._is_over and RoomSearch(self._snapshot, queue).may_stop_any and not self._is_giving_way(queue)
-
-    def _is_giving_way(self, engine: Queue) -> bool:
-        """While its engines are being stopped, a loop stops no others. It could count on the room that they leave."""
-        holds = self._snapshot.holds if engine.kind.length is Length.ENGINE else ()
-        victims = (item for hold in holds for item in self._snapshot.victims_of(hold.reservation))
-        return any(source_of(item.spec) == engine.key.source for item in victims)
+        return not self._is_over and RoomSearch(self._snapshot, queue).may_stop_any
 
     def _serve_claim(self, queue: Queue, claimer: Worker, passed: list[Queue]) -> bool:
         """Return whether anything was decided."""

@@ -140,19 +140,30 @@ class RoomSearch:
 
     def _preemptor_in(self, worker: Worker, room: Room, occupants: Sequence[Occupant]) -> Queue | None:
         """Return a queue that would at once take this room from the job. So the job neither starts nor reserves."""
-        demand, earlier = self.queue.kind.demand, worker.holds_before(self.reservation)
+        earlier = worker.holds_before(self.reservation)
         reserved_behind = [hold.queue for hold in worker.holds if not hold.reservation.awaits and hold not in earlier]
         for urgent in self.preemptors:
             cleared = room if room.fits(urgent.kind.demand) else self._room_by_stops(urgent, worker)
             # The job's own stops can make a preemption worthwhile, on a GPU that it shares with other such jobs.
             cleared = cleared or room.without(one for one in preemptible_jobs(worker, urgent) if one in occupants)
-            is_taken = cleared.fits(urgent.kind.demand) and cleared.would_delay(demand, urgent.kind.demand)
-            if is_taken and worker.suits(urgent):
+            if worker.suits(urgent) and self._would_lose(cleared, urgent):
                 if urgent in reserved_behind:
                     return urgent
                 if urgent.count > 0 and not is_kept_from(worker, urgent) and self._has_other_members(urgent, worker):
                     return urgent
         return None
+
+    def _would_lose(self, room: Room, urgent: Queue) -> bool:
+        """Return whether fewer of the urgent queue's items would start in this room beside the job."""
+        demand, wanted = self.queue.kind.demand, urgent.kind.demand
+        if not room.fits(wanted):
+            return False
+        if room.would_delay(demand, wanted):
+            return True
+        beside = room.without()
+        beside.add(demand)
+        items = min(urgent.count, self._snapshot.quotas.left(urgent)) if urgent.members == 1 else 0
+        return beside.fill(wanted) < min(items, room.without().fill(wanted))
 
     def _room_by_stops(self, urgent: Queue, worker: Worker) -> Room | None:
         opening = RoomSearch(self._snapshot, urgent, has_waited=True)._find_opening(worker)

@@ -17,7 +17,7 @@ from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.queue.storage.indexes import seq_at
-from ringraft.state.records import SEQS_PER_ENTRY, Reservation
+from ringraft.state.records import SEQS_PER_ENTRY, Reservation, source_of
 
 QUEUES_MAX: Final = 24
 """A pass orders this many queues that can start, and as many that cannot: those of the accounts that hold least."""
@@ -267,6 +267,14 @@ class Reserver:
             if any(opening.worker.suits(other) for opening in chosen):
                 yield other
 
+    def _is_giving_way(self, search: RoomSearch) -> bool:
+        """While its engines are being stopped, a loop stops no others. It could count on the room that they leave."""
+        snapshot, engine, before = self._snapshot, search.queue, search.reservation
+        if engine.kind.length is not Length.ENGINE or (before is not None and before.is_stopping):
+            return False
+        victims = (item for hold in snapshot.holds for item in snapshot.victims_of(hold.reservation))
+        return any(source_of(item.spec) == engine.key.source for item in victims)
+
     def _reservation(self, search: RoomSearch, openings: Sequence[Opening]) -> Reservation | None:
         """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""
         snapshot, queue, before = self._snapshot, search.queue, search.reservation
@@ -282,7 +290,7 @@ class Reserver:
             if before is None and queue.members > 1 and snapshot.quotas.earlier_than(queue):
                 return None
             awaits = int(Length.JOB)
-        if queue.is_returning and (victims or for_leases):
+        if (victims or for_leases) and (queue.is_returning or self._is_giving_way(search)):
             awaits = max(awaits, int(Length.SHORT))  # Nothing is stopped for it before it can start.
         if awaits == Length.JOB and queue.awaiting and self._has_reserved_enough(search, chosen):
             return None

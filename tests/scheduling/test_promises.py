@@ -31,6 +31,7 @@ REPORT_MS = 10 * MINUTE_MS
 COMBINED_SEEDS = [1, 20, 48, 50, 52, 60, 71, 75, 84, 114, 126, 168, 199, 205, 303, 304, 375, 376]
 COMBINED_SEEDS += [6001, 6023, 7005, 7019, 7029, 8033, 8218, 11005, 31033, 41012, 60008, 60064, 60065, 63045, 63054]
 COMBINED_SEEDS += [73030, 73126, 76001, 96008, 96016, 96036, 98015]
+ENGINE_SIZE_SEEDS = [9079, 12011, 42011, 61014, 61019, 62003, 62054, 62057, 77026, 78065, 83022, 202019, 203017]
 
 
 def world(machines, jobs=(), loops=(), hours=4):
@@ -147,7 +148,7 @@ def test_the_promises_hold_where_features_meet(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [9079, 12011, 42011, 61014, 61019, 62003, 62054, 62057, 77026, 78065, 83022, 202019])
+@pytest.mark.parametrize("seed", ENGINE_SIZE_SEEDS)
 def test_the_promises_hold_with_engines_of_other_sizes(seed):
     assert Checker(with_engine_sizes(draw_combined(seed), seed), seed).check() == {}
 
