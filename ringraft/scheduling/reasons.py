@@ -21,7 +21,7 @@ from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Kind, Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
 from ringraft.scheduling.room import Length, Occupant, Room
-from ringraft.scheduling.shares import account_beside, rivals_of
+from ringraft.scheduling.shares import ROUNDING, account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
@@ -325,7 +325,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
     if why := _about_turns(snapshot, queue, workers):
         return f"{message}, and {why}"
     if awaited:
-        return f"{message}: wait for that to end, cancel it, or start another worker"
+        return f"{message}: wait, cancel what is in the way, or start another worker"
     if hold := next((hold for worker in workers for hold in worker.holds), None):
         return f"{message}, and {about_reservation(snapshot, hold, f'{hold.reservation.item}, whose turn it is')}"
     in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
@@ -521,7 +521,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         if rival_name := _who_can_pass(snapshot, hold):
             names += f", but {rival_name} can get that room first"
             return f"{message} for the end of {names}: wait, cancel those, or start another worker"
-        return f"{message} for the end of {names}: cancel that, or start another worker"
+        return f"{message} for the end of {names}: wait, cancel what is in the way, or start another worker"
     if snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     workers = [snapshot.fleet[name] for name in reservation.workers]
@@ -891,16 +891,24 @@ def _outranked_by(source: Account) -> str:
 
 
 def _compare(snapshot: Snapshot, own: Account, rival: Account) -> str:
-    held = snapshot.shares.held
-    reserving = {hold.queue.kind.account[: len(own)] for hold in snapshot.holds}
-    verb = "holds or has reserved" if reserving & {own, rival} else "holds"
-    mine, theirs = (abs(round(held[one], 2)) for one in (own, rival))  # Sums of fractions can leave -0.
-    message = f"{_name(own)} {verb} {mine:g} of the {own[0].upper()}s and {_name(rival)} {theirs:g}"
-    if any(hold.reservation.stops for hold in snapshot.holds):
-        message += " after the stops that are decided"
+    shares = snapshot.shares
+    mine, theirs = (_amount(shares.held[one] - shares.awaited[one]) for one in (own, rival))
+    message = f"{_name(own)} holds {mine} of the {own[0].upper()}s and {_name(rival)} {theirs}"
+    if any(not hold.reservation.awaits for hold in snapshot.holds):
+        message += " after the stops and starts that are decided"
+    reserving = (one for one in (own, rival) if shares.awaited[one] > ROUNDING)
+    notes = [f"{_name(one)} has reserved {_amount(shares.awaited[one])} more" for one in reserving]
+    if any(map(shares.is_charged_for_idle_gpus, (own, rival))):
+        notes.append("an item also counts for the GPUs that it keeps from other work")
+    if notes:
+        message += f" ({'; '.join(notes)})"
     if snapshot.memory.ledger.lead_over(own, rival) > 0:
         message += f", and {_name(own)} has had more for its weight while both had work"
     return message + _advice(own)
+
+
+def _amount(held: float) -> str:
+    return f"{abs(round(held, 2)):g}"  # Sums of fractions can leave -0.
 
 
 def _advice(account: Account) -> str:

@@ -18,7 +18,7 @@ from statistics import fmean
 from typing import Final
 
 from ringraft.scheduling.queues import Kind, Queue, is_loop, plays_in_rounds
-from ringraft.scheduling.room import Length
+from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.usage import CPU, GPU, HOUR_MS, KIND, SOURCE, SUBMITTER, Account, Ledger, levels_of
 from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, share_of, weight_of
 from ringraft.state.records import CAMPAIGN_SOURCE, CampaignOrder, class_of_shape
@@ -58,7 +58,7 @@ class Shares:
         self._ledger = ledger
         self.weights = weights_of(tables, sources)
         self.held: defaultdict[Account, float] = defaultdict(float)
-        self._awaited: defaultdict[Account, float] = defaultdict(float)
+        self.awaited: defaultdict[Account, float] = defaultdict(float)
         """The part of ``held`` that is only reserved, and waits for other items to end."""
         self._ending: defaultdict[Account, float] = defaultdict(float)
         """The part of ``held`` that goes back to self-play by itself: trainings, matches and outdated engines."""
@@ -83,7 +83,7 @@ class Shares:
         for level in levels_of(kind.account):
             self.held[level] += leases * kind.size
             if is_awaited:
-                self._awaited[level] += leases * kind.size
+                self.awaited[level] += leases * kind.size
             elif is_outdated or (kind.demand.work_type != SELFPLAY and is_loop(kind.account[-1])):
                 self._ending[level] += leases * kind.size
                 self._idled[level] += 0 if kind.demand.has_gpu else leases * kind.size
@@ -111,7 +111,7 @@ class Shares:
         """Return whether an item like it runs, or earlier jobs hold its account's share whatever their requirements."""
         if self._running[job.kind] > job.awaiting * job.members:
             return True
-        return self.held[job.kind.account] - self._awaited[job.kind.account] >= job.served_from - ROUNDING
+        return self.held[job.kind.account] - self.awaited[job.kind.account] >= job.served_from - ROUNDING
 
     def would_exceed_share(self, job: Queue, gpus: int, loop: Account) -> bool:
         """Return whether a job would exceed its share of so many GPUs, beside a loop that may have no items now."""
@@ -119,7 +119,7 @@ class Shares:
         if loop not in weights:
             weights = weights_of(self._tables, [loop, *(one for one in weights if len(one) == SOURCE)])
         share = gpus * _part_of(weights, account[:SUBMITTER]) * _part_of(weights, account[:KIND])
-        return self.held[account] - self._awaited[account] + job.size > share + ROUNDING
+        return self.held[account] - self.awaited[account] + job.size > share + ROUNDING
 
     def may_take_days(self, job: Queue) -> bool:
         return self._ledger.may_take_days(job.kind.account)
@@ -132,6 +132,10 @@ class Shares:
     def runs_beside_gpus(self, queue: Queue) -> bool:
         """Return whether it has jobs that count as GPU work, although some of them now run without idling a GPU."""
         return queue.kind.as_cpu_work is not None and self._running[queue.kind.as_cpu_work] > self._running[queue.kind]
+
+    def is_charged_for_idle_gpus(self, account: Account) -> bool:
+        own = (kind for kind, count in self._running.items() if count > 0 and kind.account[: len(account)] == account)
+        return account[0] == GPU and any(abs(kind.size - gpus_of(kind.demand.requirements)) > ROUNDING for kind in own)
 
     def warm_up_ms(self, account: Account) -> int:
         return self._usage[account].warm_up_ms or UNKNOWN_WARM_UP_MS
@@ -153,7 +157,7 @@ class Shares:
     def _share_of_held(self, account: Account, *, without_awaited: bool = False) -> float:
         """Return its share of what it and its siblings hold."""
         siblings = [one for one in self.weights if one[:-1] == account[:-1]]
-        held = sum(self.held[one] - without_awaited * self._awaited[one] for one in siblings)
+        held = sum(self.held[one] - without_awaited * self.awaited[one] for one in siblings)
         return held * self.weights.get(account, 0) / sum(self.weights[one] for one in siblings)
 
     # -- the order ---------------------------------------------------------------------------------------------
@@ -281,7 +285,7 @@ class Shares:
         """
         held, sizes = self._held_with_debts(wanted), {account: queue.size for account, queue in wanted.items()}
         for account in (account for account, queue in wanted.items() if queue in fitting):
-            held[account] -= self._awaited[account]  # That may take days, so it counts only against more reservations.
+            held[account] -= self.awaited[account]  # That may take days, so it counts only against more reservations.
         free = max((queue.size for queue in wanted.values() if queue in fitting), default=min(sizes.values()))
         per_weight = (sum(held.values()) + free) / sum(self.weights[account] for account in wanted)
         lacking = {account: per_weight * self.weights[account] - held[account] for account in wanted}
@@ -302,7 +306,7 @@ class Shares:
         creditor = min(leads_ms, key=leads_ms.__getitem__)
         largest, turn_ms = max(self._usage[account].largest for account in siblings), self._turn_ms(siblings)
         # A further job would overshoot a debt that is shorter than it.
-        has_items = self.held[creditor] > self._awaited[creditor] + ROUNDING and not self.engines[creditor]
+        has_items = self.held[creditor] > self.awaited[creditor] + ROUNDING and not self.engines[creditor]
         job_ms = self._ledger.expected_item_ms(creditor) if has_items else 0
         held = {}
         for account in siblings:
@@ -328,7 +332,7 @@ class Shares:
         if not self.is_further_job(job):
             return False
         own, other = rivals_of(job.kind.account, rival.kind.account)
-        mine, theirs = (self.held[one] - self._awaited[one] for one in (own, other))
+        mine, theirs = (self.held[one] - self.awaited[one] for one in (own, other))
         theirs -= self._idled[other]
         if free is None:
             for_rival = 0 if rival.is_loop_step else rival.size - self._ending[other] + self._idled[other]
@@ -478,8 +482,8 @@ class Shares:
         own, other = rivals_of(account_beside(queue.kind.account, victim), victim)
         own_weight, other_weight = self.weights.get(own, 1), self.weights[other]
         held = self._held_with_debts((own, other))
-        held[other] -= self._awaited[other]
-        uncounted = self._awaited[own] if is_reserved or not queue.awaiting else 0
+        held[other] -= self.awaited[other]
+        uncounted = self.awaited[own] if is_reserved or not queue.awaiting else 0
         held[own] -= uncounted
         warm_up_ms = self.warm_up_ms(victim)
         if held[own] / own_weight >= held[other] / other_weight - ROUNDING:
@@ -495,7 +499,7 @@ class Shares:
         if excess <= ROUNDING or (has_surplus and held[own] + lost <= share + ROUNDING):
             # It stays within its share. The stops for the places that anyone still holds need not be paid back first.
             takers = (one for one in self.weights if one[:-1] == other[:-1] and one != other)
-            taken = {one: self.held[one] - self._awaited[one] for one in takers}
+            taken = {one: self.held[one] - self.awaited[one] for one in takers}
             return warm_up_ms * (taken.get(own, 0) / own_weight + sum(taken.values()) / other_weight) + ROUNDING
         if self.held[own] - uncounted <= ROUNDING and not (is_engine and self._usage[own].recent_ms):
             return ROUNDING

@@ -1691,7 +1691,7 @@ def test_a_job_that_waits_for_cpus_is_not_said_to_go_before_those_that_pass_it()
 def test_a_job_that_waits_only_for_its_owners_job_is_not_said_to_take_turns():
     jobs = [Jobs("alice", DAY_MS, cpus=10, count=2), Jobs("bob", HOUR_MS, cpus=1, from_ms=1)]
     run = played([FOUR], jobs)
-    assert "wait for that to end" in run.leader.why(next(iter(run.waiting)))
+    assert "cancel what is in the way" in run.leader.why(next(iter(run.waiting)))
 
 
 def test_a_fraction_takes_no_free_gpu_from_an_item_that_waits_for_an_engines_lease():

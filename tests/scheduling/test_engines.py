@@ -334,7 +334,7 @@ def test_the_reason_does_not_call_a_reservation_held():
     fleet.done(ops.Add(new_item("first", work_type="job"), "bob"))
     fleet.schedule()
     fleet.done(ops.Add(new_item("second", work_type="other"), "bob"))
-    assert "bob holds or has reserved 1" in str(fleet.why("second"))
+    assert "after the stops and starts that are decided" in str(fleet.why("second"))
 
 
 def test_a_loop_says_why_its_match_does_not_use_the_worker_of_its_engines():

@@ -77,4 +77,5 @@ def test_a_reserved_job_is_told_that_a_gang_with_less_can_get_its_room():
     fleet = [Machine(2, "A100,T4"), Machine(2, "T4"), Machine(4, "T4"), Machine(2, "T4")]
     run = played(fleet, [Jobs("a", 40 * MINUTE_MS, 1, 2, "T4"), Jobs("b", LONG_MS, 2, model="T4")], hours=1.2)
     [reservation] = run.leader.tables.logged_reservations
-    assert "work that is below its share can go first" in run.leader.why(reservation.item)
+    why = run.leader.why(reservation.item)
+    assert "work that is below its share can go first" in why and "(b has reserved 2 more)" in why

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.sim.scheduling.run import Run, requirements
-from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
+from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World, draw_combined, with_engine_sizes
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from tests.scheduling.test_combinations import (
@@ -184,3 +184,20 @@ def test_a_job_with_all_cpus_counts_for_the_machine_that_it_runs_on(members, run
     kept_ms = sum(run.machines[lease.worker].gpus * (lease.end_ms - lease.start_ms) for lease in kept)
     assert 0.45 < run.history.gpu_ms[small] / (run.history.gpu_ms[small] + kept_ms) < 0.55
     assert run.history.gpu_ms[small] > 3 * run.world.span_ms
+
+
+@pytest.mark.long
+def test_a_waiting_reservation_of_a_loop_stops_no_engine_while_its_own_are_being_stopped():
+    run = Run(with_engine_sizes(draw_combined(310003), 310003), 310003)
+    stops = [stop for stop in run.play().stops if stop.why.endswith("selfplay item of game1_2p")]
+    engines = [lease for lease in run.history.starts if lease.is_engine and lease.work.name == "game1"]
+    assert stops
+    for stop in (one for one in stops if one.at_ms < run.world.span_ms - 10 * MINUTE_MS):
+        assert any(
+            0 <= one.start_ms - stop.at_ms <= 10 * MINUTE_MS for one in engines if one.worker == stop.engine.worker
+        )
+
+
+def test_a_reason_says_that_idled_gpus_count_as_held():
+    jobs = [long_job("bob", cpus=16), job("alice", cpus=1, from_ms=1), job("bob", cpus=2, from_ms=2)]
+    assert "bob holds 4 of the GPUs and alice 0 (an item also counts for" in why(played([FOUR], jobs, hours=1))
