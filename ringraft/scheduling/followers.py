@@ -10,10 +10,13 @@ from itertools import chain, islice
 from typing import Final
 
 from ringraft.scheduling.capacity import demand_of
+from ringraft.scheduling.queues import count_running, is_halted
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.workers import UPLOAD_WAIT_MS, KeptRoom
 from ringraft.state.model import WorkState
-from ringraft.state.records import Item, source_of
+from ringraft.state.queue.scheduling.policy import share_of
+from ringraft.state.records import Item, ShapeKey, source_of
+from ringraft.state.tables import Tables
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 
 FOLLOWERS_MAX: Final = 32
@@ -31,9 +34,16 @@ def keep_for_followers(snapshot: Snapshot) -> None:
         kind, worker = snapshot.kinds.of(shape, ""), last.grant.node_id.lower()
         if not (kind.demand.has_gpu and demand_of(tables, last.spec.shape).has_gpu):
             continue
+        if is_halted(tables, shape) or _lacks_leases(tables, shape):
+            continue
         has_other_work = any(queue.kind.account == kind.account for queue in snapshot.queues.values())
         if not has_other_work and worker in snapshot.memory.capacity.places(tables, shape).workers:
             snapshot.fleet.kept[worker][last.spec.work_id] = KeptRoom(kind.demand)
+
+
+def _lacks_leases(tables: Tables, shape: ShapeKey) -> bool:
+    quota = share_of(tables, shape.submitter, "leases")
+    return quota is not None and count_running(tables, shape.submitter) + (shape.gang_size or 1) > quota
 
 
 def _followers(snapshot: Snapshot) -> Iterator[Item]:

@@ -302,7 +302,7 @@ def waiting_queues(tables: Tables, to_copy: Iterable[Item], returning: Iterable[
     """Yield the queues whose first item lacks only a worker, or a lease within its submitter's quota."""
     for item in to_copy:
         key = QueueKey(item.spec.shape, source_of(item.spec), copy_of=item.spec.id)
-        if not _is_halted(tables, key.shape):
+        if not is_halted(tables, key.shape):
             yield Queue(key, 1, sort_key(item), item.spec.id)
     queued = {queue.key: queue for queue in _queued(tables)}
     for item in returning:
@@ -313,7 +313,7 @@ def waiting_queues(tables: Tables, to_copy: Iterable[Item], returning: Iterable[
         shape = queue.key.shape
         if shape.work_type == TRAINING and tables.states_needed(shape) is not None:
             queue.count = int(tables.state_holder(shape) is None)
-        if queue.count and not _is_halted(tables, shape):
+        if queue.count and not is_halted(tables, shape):
             yield queue
 
 
@@ -324,7 +324,7 @@ def _hides(returning: Item, queue: Queue) -> bool:
     return returning.priority > queue.priority and returning.grant is not None and returning.grant.verdict == "retry"
 
 
-def _is_halted(tables: Tables, shape: ShapeKey) -> bool:
+def is_halted(tables: Tables, shape: ShapeKey) -> bool:
     return shape.work_type in tables.paused or is_quarantined(tables, shape) or not is_allowed(tables, shape)
 
 

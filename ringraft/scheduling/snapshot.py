@@ -7,7 +7,7 @@ from bisect import insort
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
@@ -115,7 +115,9 @@ class Snapshot:
         accounts = dict.fromkeys(one.account for kind in kinds for one in kind.charged)
         self.shares = self.fleet.shares = Shares(tables, memory.ledger, accounts, log_ms)
         self.fleet.outdated = self._find_outdated()
-        for kind, count in (self._leases - Counter(self._lost_places())).items():
+        down = filter(self._is_down, memory.capacity.leaving[:WORKERS_MAX])
+        self._live = self._leases - Counter(kind for name in down for kind in self._kinds_on(name))
+        for kind, count in (self._live - Counter(self._lost_places())).items():
             self.shares.add(kind, count, is_outdated=kind in self.fleet.outdated)
         for key, queue in self.queues.items():
             is_served = self.shares.is_running(queue)
@@ -174,21 +176,26 @@ class Snapshot:
                     yield kind._replace(size=size - kind.size, footprint=max(kind.footprint, math.ceil(size)))
 
     def _lost_places(self) -> Iterator[Kind]:
-        """Yield what is about to end: paused engines, GPU work on workers that are down, and games on drained ones.
+        """Yield what is about to end: paused engines, and games on drained workers.
 
         If that counted as held, its owner would lose other places too.
         """
-        for kind, count in self._leases.items():
+        for kind, count in self._live.items():
             if kind.length is Length.ENGINE and kind.account[-1] in self.fleet.paused:
                 yield from [kind] * count
         for name in self.memory.capacity.leaving[:WORKERS_MAX]:
-            is_down = not self.tables.nodes[name].is_up and name not in self.memory.contacts.unlisted
-            for kind in (self.kinds.of(item.spec.shape, source_of(item.spec)) for item in self.fleet[name].items):
-                is_ending = kind.length <= Length.SHORT and is_drained(self.tables, name)
-                if kind.demand.has_gpu and (is_down or is_ending):
+            for kind in self._kinds_on(name) if is_drained(self.tables, name) and not self._is_down(name) else ():
+                if kind.demand.has_gpu and kind.length <= Length.SHORT:
                     yield kind
-                elif kind.as_cpu_work is not None and (is_down or is_drained(self.tables, name)):
+                elif kind.as_cpu_work is not None:
                     yield kind.as_cpu_work  # Its queue has no further place beside the GPUs there.
+
+    def _kinds_on(self, name: str) -> Iterator[Kind]:
+        return (self.kinds.of(item.spec.shape, source_of(item.spec)) for item in self.fleet[name].items)
+
+    def _is_down(self, name: str) -> bool:
+        node = self.tables.nodes.get(name)
+        return node is not None and not node.is_up and name not in self.memory.contacts.unlisted
 
     def _play_in_way_of(self, step: Queue) -> Queue | None:
         """Return a loop's self-play on GPUs, if its first stage without them has no place beside that.
@@ -234,9 +241,9 @@ class Snapshot:
 
     def _cpu_jobs_that_idle_no_gpu(self) -> Iterator[Kind]:
         """A worker's CPU jobs count for the GPUs that idle there, and for no more. A pass reads ``WORKERS_MAX``."""
-        for worker in map(self.fleet.__getitem__, islice(self.tables.indexes.leases, WORKERS_MAX)):
-            idle = 0 if is_drained(self.tables, worker.name) else self._unusable_gpus(worker)
-            for kind in (self.kinds.of(item.spec.shape, source_of(item.spec)) for item in worker.items):
+        for name in filterfalse(self._is_down, islice(self.tables.indexes.leases, WORKERS_MAX)):
+            idle = 0 if is_drained(self.tables, name) else self._unusable_gpus(self.fleet[name])
+            for kind in self._kinds_on(name):
                 if kind.as_cpu_work is not None:
                     if idle <= ROUNDING:
                         yield kind
@@ -324,7 +331,7 @@ class Snapshot:
 
     def holdings(self, starts: Iterable[Queue]) -> Holdings:
         """Return what the accounts really hold after these starts, and which of them could use more."""
-        leases, ready = self._leases.copy(), self._ready.copy()
+        leases, ready = self._live.copy(), self._ready.copy()
         for queue in starts:
             leases[queue.kind] += queue.members
             ready[queue] -= 1

@@ -65,3 +65,15 @@ def test_the_gpu_of_an_item_that_starts_a_plan_waits_for_the_first_step():
     leader, token = after_exit()
     leader.do(ops.Complete("first", token, then=NewItem("plan", b"\x80", "step", class_key="hex8_2p")))
     assert not claim(leader)
+
+
+def test_nothing_is_kept_for_a_step_that_its_quota_forbids():
+    leader, _ = after_exit(job("second", depends_on=("first",)))
+    leader.do(ops.SetShares((("alice", "leases", 0),)))
+    assert "rival0" in claim(leader)
+
+
+def test_the_gpu_is_kept_at_a_quota_of_one():
+    leader, _ = after_exit(job("second", depends_on=("first",)))
+    leader.do(ops.SetShares((("alice", "leases", 1),)))
+    assert not claim(leader)
