@@ -144,8 +144,15 @@ def _outranks_awaited_job(worker: Worker, urgent: Queue, hold: Hold) -> bool:
     preemptible = preemptible_jobs(worker, urgent)
     if not worker.room.fits(urgent.kind.demand) and worker.room.without(preemptible).fits(urgent.kind.demand):
         return True
-    reserved = map(worker.fleet.__getitem__, hold.reservation.workers)
+    reserved = [worker.fleet[name] for name in hold.reservation.workers]
+    if not preemptible and not _fits_beside_one_of(worker, urgent, _jobs_up_to(worker, urgent.priority - margin)):
+        reserved.remove(worker)  # The large item starts when those jobs have ended.
     return any(_has_job_in_way_of(one, large, urgent.priority - margin) for one in reserved)
+
+
+def _fits_beside_one_of(worker: Worker, queue: Queue, jobs: Collection[Occupant]) -> bool:
+    rooms = (worker.room.without(one for one in worker.occupants if one is not job) for job in jobs)
+    return any(room.fits(queue.kind.demand) for room in rooms)
 
 
 def preemptible_jobs(worker: Worker, urgent: Queue) -> list[Occupant]:

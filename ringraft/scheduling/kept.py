@@ -6,7 +6,7 @@ A loop has no item in the queue for its later stages, and a job that took their 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from functools import partial
 from itertools import islice
 
@@ -29,8 +29,8 @@ def is_kept_from(worker: Worker, queue: Queue, own: Reservation | None = None) -
     An item that has reserved this worker has had its turn, but until its stops begin it can still go elsewhere.
     """
     if own is not None and worker.name in own.workers:
-        return not own.is_stopping and stage_barred_by(worker, queue) is not None
-    if would_crowd_engines(worker, queue) or stage_barred_by(worker, queue) is not None:
+        return not own.is_stopping and any(stages_barred_by(worker, queue))
+    if would_crowd_engines(worker, queue) or any(stages_barred_by(worker, queue)):
         return True
     return loop_barred_by(worker, queue) is not None
 
@@ -82,24 +82,23 @@ def room_for_loops(worker: Worker, barred: Length, *loop_ids: str) -> Room:
     return worker.room.without(one for one in worker.occupants if one.account[-1] in loop_ids or one.length < barred)
 
 
-def stage_barred_by(worker: Worker, job: Queue) -> Stage | None:
-    """Return a stage whose last room a long job may not take here. The loop could then stand still for days.
+def stages_barred_by(worker: Worker, job: Queue) -> Iterator[Stage]:
+    """Yield the stages whose last room a long job may not take here. The loop could then stand still for days.
 
     The job must leave that room if it can wait for another place, or for the end of its owner's jobs.
     """
     fleet = worker.fleet
     if not (fleet.stages and fleet.shares.is_long_job(job) and (scarce := fleet.scarce_stages(job.members))):
-        return None
+        return
     for stage in scarce:
         is_wanted = any(map(worker.suits, stage.waiting))
         if not (is_wanted or worker.name in stage.paused_on) or not _would_bar(worker, job, stage):
             continue
         if _has_last_room(worker, stage, job.members):
             if must_follow_own_jobs(worker, job, stage):
-                return stage
-            if is_wanted and _has_other_place(fleet, job, must_be_open=_would_idle_gpu(worker, job, stage)):
-                return stage
-    return None
+                yield stage
+            elif is_wanted and _has_other_place(fleet, job, must_be_open=_would_idle_gpu(worker, job, stage)):
+                yield stage
 
 
 def _would_bar(worker: Worker, job: Queue, stage: Stage) -> bool:

@@ -58,8 +58,8 @@ class Opening(NamedTuple):
     """How long the oldest of that work has run."""
     lacks_lease: bool = False
     """Whether a further engine must be stopped for its lease (``RoomSearch.lease_stops``)."""
-    is_behind: bool = False
-    """Whether it waits for earlier holds."""
+    behind: Sequence[Hold] = ()
+    """The earlier holds that it waits for."""
     ending: Sequence[Occupant] = ()
     """The work whose end it counts on."""
 
@@ -294,7 +294,7 @@ class RoomSearch:
         if (opening := self._opening(worker, None)) is None:
             return None
         age_ms = self._snapshot.log_ms - holds[0].reservation.first_log_ms
-        return Opening(worker, opening.room, awaits=int(Length.JOB), age_ms=age_ms, is_behind=True)
+        return Opening(worker, opening.room, awaits=int(Length.JOB), age_ms=age_ms, behind=holds)
 
     def _opening(self, worker: Worker, backfill_since_ms: int | None) -> Opening | None:
         """``backfill_since_ms`` is set on a held worker: engines that have started since may be stopped in any case."""

@@ -9,12 +9,13 @@ from itertools import islice
 from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.copies import count_copies
 from ringraft.scheduling.kept import room_for_loops
-from ringraft.scheduling.queues import Kind, Queue, count_running, leases_over_quota
+from ringraft.scheduling.queues import Kind, Queue, count_running, is_loop, leases_over_quota
 from ringraft.scheduling.room import Length, Occupant
 from ringraft.scheduling.shares import Shares, is_late
-from ringraft.scheduling.usage import CPU, GPU, SOURCE, SUBMITTER
+from ringraft.scheduling.usage import CPU, GPU, SUBMITTER
 from ringraft.scheduling.workers import Fleet, Hold, Worker
 from ringraft.state.queue.scheduling.policy import leases_left, share_of
+from ringraft.state.training.continuous import SELFPLAY
 
 
 class Quotas:
@@ -41,22 +42,23 @@ class Quotas:
             if is_first := submitter not in self._first and self._may_be_first(queue):
                 self._first[submitter] = queue
             if queue.lacks_leases and (is_reserved or (is_first and self._outranks_play(queue, queues))):
-                queue.may_take_leases = self._are_within_reach(queue)
+                # A training may have backfilled a lease, so it does not cost a reserved item its workers.
+                queue.may_take_leases = self._are_within_reach(queue, Length.TRAINING if is_reserved else Length.SHORT)
 
     def mark_below_share(self, queues: Collection[Queue]) -> None:
-        """Set ``may_take_leases`` of the work with nothing running that may stop its submitter's engines."""
+        """Set ``may_take_leases`` of the work with nothing running that is below its share beside its owner's games."""
         shares = self._shares
         for queue in (one for one in queues if one.lacks_leases and not shares.is_running(one)):
             submitter = queue.kind.account[:SUBMITTER]
-            own = (one for one in +shares.engines if len(one) == SOURCE and one[:SUBMITTER] == submitter)
+            own = (one for one in shares.playing() if one[:SUBMITTER] == submitter)
             is_over_quota = leases_over_quota(self._tables, queue.key.shape.submitter) > 0
             if not (queue.may_take_leases or is_over_quota) and self._are_within_reach(queue):
                 queue.may_take_leases = any(shares.harm_of_stop(queue, account) is not None for account in own)
 
-    def _are_within_reach(self, queue: Queue) -> bool:
-        """Return whether the free leases and those of its submitter's games would be enough for the first item."""
+    def _are_within_reach(self, queue: Queue, longest: Length = Length.SHORT) -> bool:
+        """Return whether the free leases and those of its submitter's work up to this length would be enough."""
         submitter = queue.key.shape.submitter
-        return leases_left(self._tables, submitter) + self._shares.count_playing(submitter) >= queue.members
+        return leases_left(self._tables, submitter) + self._shares.count_leases(submitter, longest) >= queue.members
 
     def _may_be_first(self, queue: Queue) -> bool:
         is_self_play = bool(queue.key.source) and not queue.is_loop_step
@@ -69,8 +71,13 @@ class Quotas:
         return queue.members <= min(self._quota_of(queue) or 0, len(workers))
 
     def _outranks_play(self, queue: Queue, queues: Collection[Queue]) -> bool:
-        own = (one for one in queues if one.key.shape.submitter == queue.key.shape.submitter)
-        is_urgent = all(queue.priority > one.priority for one in own if one.kind.length is Length.ENGINE)
+        submitter, tables = queue.key.shape.submitter, self._tables
+        own = (one for one in queues if one.key.shape.submitter == submitter)
+        priorities = [one.priority for one in own if one.kind.length is Length.ENGINE]
+        for (shape, _, _), work_ids in tables.indexes.loop_leases.items():
+            if shape.submitter == submitter and shape.work_type == SELFPLAY:
+                priorities += (tables.items[work_id].priority for work_id in islice(work_ids, 1))
+        is_urgent = all(queue.priority > priority for priority in priorities)
         return is_urgent or queue.is_cpu_step or is_late(queue, self._fleet.log_ms)
 
     def _quota_of(self, queue: Queue) -> int | None:
@@ -104,8 +111,7 @@ class Quotas:
             return [one for one in self._about_to_start(submitter) if one.priority > queue.priority]
         own = [hold for hold in self._holds if hold.queue.key.shape.submitter == submitter]
         is_play = bool(queue.key.source) and not queue.is_loop_step
-        late = [hold for hold in own if is_play and is_late(hold.queue, self._fleet.log_ms)]
-        own = [one for one in own if one in late or not one.reservation.awaits or one.queue.priority >= queue.priority]
+        own = [hold for hold in own if self._keeps_lease_from(hold, queue)]
         if queue.is_loop_step and self._free(queue) <= 0:
             # It takes an engine's lease, as it would backfill a worker while the other item waits for a job.
             return [other for other, reservation in own if reservation.awaits < Length.JOB]
@@ -114,8 +120,9 @@ class Quotas:
         if first is not queue and not self._shares.is_running(first):
             is_peer = first.priority == queue.priority or is_play
             is_alike = first.is_single_job and first.kind.account[1:] == queue.kind.account[1:]
-            # An older job keeps a lease that is free, or one that it could take from an engine itself.
-            is_older = is_alike and first.place < queue.place and (first.may_take_leases or not first.lacks_leases)
+            # An older job keeps a free lease that self-play would not get, or one that it could take from an engine.
+            gets_free_lease = not first.lacks_leases and not (first.kind.account[0] == CPU and self._plays(submitter))
+            is_older = is_alike and first.place < queue.place and (first.may_take_leases or gets_free_lease)
             is_due = is_late(first, self._fleet.log_ms) or (is_older and self._fits_without_engines(first))
             is_due = is_due or (first.is_cpu_step and is_play)  # It has no share of the GPUs to win a lease with.
             if first.priority > queue.priority or (is_peer and is_due) or self._would_take_back(first, queue):
@@ -124,6 +131,17 @@ class Quotas:
             # Games backfill a lease as they do a worker.
             return [one for one in earlier if one is queue or not self._is_behind_jobs(one)]
         return earlier
+
+    def _plays(self, submitter: str) -> bool:
+        return any(queue.key.shape.submitter == submitter for queue in self._fleet.play_queues)
+
+    def _keeps_lease_from(self, hold: Hold, queue: Queue) -> bool:
+        """More urgent work passes a reservation that waits. A loop does so only while jobs are in that one's way."""
+        if not hold.reservation.awaits or hold.queue.priority >= queue.priority:
+            return True
+        if queue.key.source and not queue.is_loop_step and is_late(hold.queue, self._fleet.log_ms):
+            return True
+        return is_loop(queue.key.source) and not hold.queue.key.source and not self._is_behind_jobs(hold.queue)
 
     def _would_take_back(self, job: Queue, engine: Queue) -> bool:
         """Return whether a job that has room would at once stop the engine for its lease."""

@@ -14,19 +14,20 @@ from ringraft.scheduling.kept import (
     is_only_for_engines,
     loop_barred_by,
     must_follow_own_jobs,
-    stage_barred_by,
+    stages_barred_by,
     would_crowd_engines,
 )
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room, has_long_turn
 from ringraft.scheduling.queues import Kind, Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
-from ringraft.scheduling.room import Length, Occupant, Room
-from ringraft.scheduling.shares import ROUNDING, account_beside, rivals_of
+from ringraft.scheduling.room import Demand, Length, Occupant, Room
+from ringraft.scheduling.shares import ROUNDING, account_beside, is_late, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account, levels_of
+from ringraft.scheduling.usage import CPU, GPU, KIND, SOURCE, SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
+from ringraft.state.queue.decide.reservations import has_checkpoint
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
 from ringraft.state.training.continuous import is_continuous
@@ -102,13 +103,23 @@ def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
     if any(hold.reservation.stops for hold in _holds_of(queue, snapshot.holds)):
         return "the stops that free them are decided; wait"
     if snapshot.quotas.count_engines(submitter) <= 0:
-        return ""
+        return _about_loops_leases(snapshot, queue)
     if snapshot.shares.is_running(queue) and not _holds_of(queue, snapshot.holds):
         return ""
     if queue.may_take_leases or queue.served:
-        return "its submitter's engines give up theirs once it has room; wait"
+        return "its submitter's engines give up theirs within a warm-up and a report, if it has room; wait"
     for_share = "for its share, " if queue.kind.account[0] == GPU or snapshot.shares.engines[CPU, submitter] > 0 else ""
     return f"its submitter's engines give up theirs {for_share}for a higher priority, or after an hour; wait"
+
+
+def _about_loops_leases(snapshot: Snapshot, job: Queue) -> str:
+    """A job without GPUs has no share with which it could win the lease of a loop's stage."""
+    if job.key.source or job.kind.account[0] != CPU or snapshot.shares.is_running(job) or is_late(job, snapshot.log_ms):
+        return ""
+    own = (one for one in snapshot.shares.weights if one[:SUBMITTER] == (GPU, job.key.shape.submitter))
+    if (loop := next((one for one in own if len(one) == SOURCE and is_loop(one[-1])), None)) is None:
+        return ""
+    return f"{loop[-1]} gives up one only for a higher priority than its self-play's, or after an hour; wait"
 
 
 def _rejection(snapshot: Snapshot, queue: Queue, worker: Worker) -> str | None:
@@ -156,7 +167,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return about_reservation(snapshot, hold, "it" if is_own else f"{hold.reservation.item}, which goes first")
     workers = snapshot.workers_for(queue)
     able = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).workers
-    if queue.only_worker is not None and len(able) > 1 and not _more_urgent(snapshot, queue):
+    if queue.only_worker is not None and len(able) > 1 and not (queue.lacks_leases or _more_urgent(snapshot, queue)):
         trainer = _names(snapshot, [queue.only_worker])
         message = f"it is kept for {trainer}, which has the files of its last training"
         if awaited := _awaited_in(snapshot, queue, filter(None, map(RoomSearch(snapshot, queue).on, workers))):
@@ -173,7 +184,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     if is_suspect(queue.kind.demand.requirements) and all(worker.room.load.suspects for worker in workers):
         return "it died with its machine beside other items, which are retried apart: wait, or start another worker"
     search = RoomSearch(snapshot, queue)
-    openings = [opening for opening in map(search.on, workers) if opening is not None and not opening.is_behind]
+    openings = [opening for opening in map(search.on, workers) if opening is not None and not opening.behind]
     ready, lacks_quota = [one for one in openings if not one.awaits], snapshot.quotas.left(queue) < queue.members
     slow = {one: hold for one in workers for hold in one.holds if _slow_victims(snapshot, hold)}
     # Who gets what another item's stops leave over is decided only after them.
@@ -190,7 +201,7 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
             message = f"it stops engines only for the members that have no other place, so it waits for room on {names}"
             return f"{message}{f' beside {listed(awaited)}' if awaited else ''}: wait, or start another worker"
         names = _names(snapshot, (one.worker.name for one in ready))
-        taker = next(_earlier_takers(snapshot, queue, [one.worker for one in ready]), queue)
+        taker = snapshot.shares.first(list(_earlier_takers(snapshot, queue, [one.worker for one in ready])) or [queue])
         if taker is queue and work_id.lower() in ("", queue.first_id):
             exiting = [_exiting_in_way(one, queue) for one in ready]
             if exiting.count([]) < queue.members:
@@ -259,17 +270,19 @@ def _why_last_room(snapshot: Snapshot, search: RoomSearch, worker: Worker) -> st
     roomy = (one for one in snapshot.workers_for(job) if one.room_beside_jobs().fits(job.kind.demand))
     if job.members > 1 and len(list(islice(roomy, job.members))) < job.members:
         return None  # Jobs are in its way whatever is kept.
-    if (stage := stage_barred_by(worker, job)) is not None and not _needs_safe_engines(search, worker):
+    if (stages := list(stages_barred_by(worker, job))) and not _needs_safe_engines(search, worker):
         outcome = "so it waits for its turn elsewhere: wait"
-        if must_follow_own_jobs(worker, job, stage):
+        if must_follow_own_jobs(worker, job, stages[0]):
             outcome = "which no further job gets that may run for long: wait for its submitter's jobs to end"
     elif (held := worker.held_to(job)) and room.fits(job.kind.demand) and not room.fits(held[0]):
-        stage, where = held[1], "another model of GPU" if held[0].shared_gpu is None else "a GPU that has jobs"
+        stages, where = [held[1]], "another model of GPU" if held[0].shared_gpu is None else "a GPU that has jobs"
         outcome = f"so it waits for its turn on {where}: wait"
     else:
         return None
-    message = f"{_names(snapshot, [worker.name])} has the last room for the {stage.demand.work_type} of {stage.loop_id}"
-    return f"{message}, {outcome}, pause that loop, or add a worker"
+    work_types = {stage.loop_id: stage.demand.work_type for stage in reversed(stages)}
+    names = listed([f"the {work_type} of {loop_id}" for loop_id, work_type in sorted(work_types.items())])
+    message = f"{_names(snapshot, [worker.name])} has the last room for {names}, {outcome}"
+    return f"{message}, pause {'those loops' if len(work_types) > 1 else 'that loop'}, or add a worker"
 
 
 def _earlier_takers(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> Iterator[Queue]:
@@ -347,13 +360,11 @@ def _about_turns(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str
             own, rival = rivals_of(*accounts)
             if other.is_loop_step and snapshot.memory.ledger.lead_over(own, rival) <= 0:
                 continue  # That step only takes the place of its own self-play, so no weight would help.
-            until = f" for now, with {other.first_name(snapshot.tables)}" if other.first_id else " for now"
-            if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
-                until = f" until the engines are owed a long turn, or for {_span(wait_ms)} at most"
-            return f"{_name(rival)} goes first{until}: {_compare(snapshot, own, rival)}"
-    # Who goes first can change with each item that ends.
+            return f"{_name(rival)} goes first {_how_long(snapshot, queue, other)}: {_compare(snapshot, own, rival)}"
+    # Who goes first can change with each item that ends. The rival whose items should end first is named.
     in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
-    for other in sorted(_rival_queues(snapshot, queue), key=lambda one: one.kind.account not in in_the_way):
+    rivals = sorted(_rival_queues(snapshot, queue), key=snapshot.shares.expected_item_ms)
+    for other in sorted(rivals, key=lambda one: one.kind.account not in in_the_way):
         if (accounts := _accounts_of(queue, other)) and accounts[0] != accounts[1]:
             (own, rival), shares = rivals_of(*accounts), snapshot.shares
             is_due = shares.standing(rival)[0] <= shares.standing(own)[0] and shares.turn_wait_ms(other) <= 0
@@ -361,8 +372,30 @@ def _about_turns(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str
             is_contested = is_contested and any(worker.would_delay(other, queue) for worker in workers)
             if is_contested and not shares.priority_over(queue, other.kind.account):
                 comparison = _compare(snapshot, own, rival)
+                if queue.kind.account not in in_the_way and _keeps_its_places(snapshot, queue, other, rivals):
+                    message = f"{_name(rival)} keeps its own places {_how_long(snapshot, queue, other)}"
+                    return f"{message}: {comparison}"
                 return f"it takes turns with {_name(rival)} as items end: {comparison}"
     return None
+
+
+def _how_long(snapshot: Snapshot, queue: Queue, earlier: Queue) -> str:
+    if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
+        return f"until the engines are owed a long turn, or for {_span(wait_ms)} at most"
+    return f"for now, with {earlier.first_name(snapshot.tables)}" if earlier.first_id else "for now"
+
+
+def _keeps_its_places(snapshot: Snapshot, queue: Queue, rival: Queue, rivals: list[Queue]) -> bool:
+    """Return whether a rival would get the room of each of its own items that ends."""
+    answers = []
+
+    def ask(end: End | None) -> set[Queue]:
+        if end is not None and end.ended.account == rival.kind.account:
+            answers.append(rival in _going_before(snapshot, queue, rivals, end))
+        return set()
+
+    _at_next_room(snapshot, queue, ask)
+    return bool(answers) and all(answers)
 
 
 def _about_long_turn(snapshot: Snapshot, queue: Queue) -> str | None:
@@ -460,10 +493,11 @@ def _could_soon_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:
 def _about_preemption(snapshot: Snapshot, work_id: str, workers: Iterable[Worker]) -> str:
     item, margin = snapshot.tables.item(work_id), snapshot.tables.limits.preempt_margin
     jobs = (one.item for worker in workers for one in worker.running if one.length is Length.JOB)
-    if item is None or not margin or all(job is None or job.priority >= item.priority for job in jobs):
+    if item is None or not margin or not (lower := [job for job in jobs if job and job.priority < item.priority]):
         return ""
     rule = f"it preempts only jobs that have a checkpoint and a priority at least {margin} below its {item.priority}"
-    return f" ({rule}, after {PREEMPT_AFTER_MS // 1000} s; ringraft work priority changes that)"
+    advice = "; ringraft work priority changes that" if any(map(has_checkpoint, lower)) else ""
+    return f" ({rule}, after {PREEMPT_AFTER_MS // 1000} s{advice})"
 
 
 def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
@@ -823,8 +857,13 @@ def _going_before(snapshot: Snapshot, queue: Queue, rivals: list[Queue], end: En
             earlier.add(first)
     if end is None or queue not in fitting:
         return earlier
-    would_delay = partial(end.room.would_delay_at_any_end, queue.kind.demand, occupants=end.staying)
-    return {one for one in earlier if one in fitting or would_delay(one.kind.demand)}
+    return {one for one in earlier if one in fitting or _would_delay_at(end, queue.kind.demand, one.kind.demand)}
+
+
+def _would_delay_at(end: End, small: Demand, large: Demand) -> bool:
+    if small.has_gpu and large.has_gpu and end.room.fits_on_other_gpus(small, large):
+        small = small.without_gpus()
+    return end.room.would_delay_at_any_end(small, large, end.staying)
 
 
 def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:

@@ -61,7 +61,8 @@ class Reserver:
             openings += islice(filter(None, others), GANG_CHOICE * queue.members)
         elif here.stops:
             openings += self._ready_openings(RoomSearch(self._snapshot, queue))
-        openings.sort(key=lambda one: (one.is_behind, _follows_own(one, queue), one.awaits, one.age_ms, _by_cost(one)))
+        openings.sort(key=lambda one: (_follows_own(one, queue), one.awaits, one.age_ms, _by_cost(one)))
+        openings.sort(key=lambda one: bool(one.behind))
         return self._reservation(search, openings)
 
     def _members_for(self, gang: Queue) -> Iterator[Worker]:
@@ -142,7 +143,7 @@ class Reserver:
 
     def _left_ms(self, opening: Opening) -> float:
         """Guess the wait for the jobs in the way. One that is overdue should take as long again as it is overdue."""
-        if opening.is_behind:
+        if opening.behind:
             return math.inf
         jobs = (one for one in opening.ending if one.length is Length.JOB)
         mean_ms = self._snapshot.memory.ledger.mean_item_ms
@@ -360,6 +361,10 @@ def _by_cost(opening: Opening) -> tuple[object, ...]:
 def _first_openings(openings: Sequence[Opening], members: int) -> Sequence[Opening]:
     """A gang that waits for another gang gets all of that one's workers at once, so no free worker need idle for it."""
     first = openings[:members]
+    earlier = {hold for opening in first for hold in opening.behind}
+    following = [opening for opening in openings[members:] if opening.behind and earlier.issuperset(opening.behind)]
+    if members > 1 and following:
+        return sorted((*first, *following), key=lambda one: (not one.behind, not one.awaits))[:members]
     if members == 1 or all(one.awaits for one in first):
         return first
     awaited = {one.item.spec.id for opening in first for one in opening.ending if one.item is not None}

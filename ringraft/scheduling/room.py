@@ -118,6 +118,12 @@ class Room:
         _, requirements, shared_gpu = demand
         return not requirements or self.load.leaves_room(requirements, self.capabilities, COMMAND_VERSION, shared_gpu)
 
+    def fits_on_other_gpus(self, small: Demand, large: Demand) -> bool:
+        """Return whether one item fits, while all GPUs that another could use are leased."""
+        return self.fits(small) and self.load.has_all_gpus_for(
+            large.requirements, self.capabilities, COMMAND_VERSION, with_shared=self.shared_gpu_for(small) is None
+        )
+
     def add(self, demand: Demand, joined_gpu: int | None = None) -> int | None:
         """Count one more item. Return the id of its shared GPU, if it needs a fraction of one."""
         shared_gpu = self.shared_gpu_for(demand) if joined_gpu is None else joined_gpu

@@ -124,10 +124,13 @@ class Shares:
     def may_take_days(self, job: Queue) -> bool:
         return self._ledger.may_take_days(job.kind.account)
 
-    def count_playing(self, submitter: str) -> int:
-        """Return the leases of its games and matches, which soon end or can be stopped."""
+    def playing(self) -> set[Account]:
+        """Return the accounts that run games or matches."""
+        return {kind.account for kind, count in self._running.items() if count > 0 and kind.length <= Length.SHORT}
+
+    def count_leases(self, submitter: str, longest: Length) -> int:
         own = ((kind, count) for kind, count in self._running.items() if kind.account[1] == submitter)
-        return sum(count for kind, count in own if kind.length <= Length.SHORT)
+        return sum(count for kind, count in own if kind.length <= longest)
 
     def runs_beside_gpus(self, queue: Queue) -> bool:
         """Return whether it has jobs that count as GPU work, although some of them now run without idling a GPU."""

@@ -533,9 +533,7 @@ class Worker:
         room = self.room
         if not room.fits(small):
             room = room.without(one for one in self.running if one.length is Length.ENGINE)
-        return room.fits(small) and room.load.has_all_gpus_for(
-            large.requirements, self.capabilities, COMMAND_VERSION, with_shared=room.shared_gpu_for(small) is None
-        )
+        return room.fits_on_other_gpus(small, large)
 
     # -- which of its GPUs an item gets --------------------------------------------------------------------------
 

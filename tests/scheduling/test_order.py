@@ -6,6 +6,7 @@ import pytest
 
 from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World, draw_combined, with_engine_sizes
+from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from tests.scheduling.test_combinations import (
@@ -201,3 +202,69 @@ def test_a_waiting_reservation_of_a_loop_stops_no_engine_while_its_own_are_being
 def test_a_reason_says_that_idled_gpus_count_as_held():
     jobs = [long_job("bob", cpus=16), job("alice", cpus=1, from_ms=1), job("bob", cpus=2, from_ms=2)]
     assert "bob holds 4 of the GPUs and alice 0 (an item also counts for" in why(played([FOUR], jobs, hours=1))
+
+
+@pytest.mark.parametrize("gpus", [0, 4])
+def test_a_job_on_a_worker_that_is_down_is_not_charged(gpus):
+    lost = long_job("alice", gpus, cpus=16)
+    backlogs = [Jobs(owner, MINUTE_MS, min(gpus, 1), from_ms=2) for owner in ("alice", "bob")]
+    down = ((1, ops.NodeStatus("w1", 1, False)),)
+    run = Run(World([FOUR, Machine(1, slots=1)], [lost, *backlogs], (), HOUR_MS, later_commands=down))
+    run.play(lambda: run.now_ms and run.machines.pop("w1", None))
+    starts = [sum(lease.work == one and lease.worker == "w2" for lease in run.history.starts) for one in backlogs]
+    assert starts[0] == pytest.approx(starts[1], abs=3)
+
+
+def test_a_gang_behind_a_waiting_gang_reserves_its_workers_and_no_free_one():
+    gangs = [job("carol", 2, members=2, model="A100", from_ms=1), job("bob", 2, members=2, from_ms=20 * MINUTE_MS)]
+    jobs = [long_job("alice", model="A100"), Jobs("alice", 5 * MINUTE_MS, from_ms=2), *gangs]
+    run = played([TWO, TWO, Machine(2, "T4")], jobs, hours=1)
+    assert set(run.leader.reserved_workers()) == {"w1", "w2"}
+    assert sum(lease.worker == "w3" and lease.start_ms > HOUR_MS / 2 for lease in run.history.starts) >= 10
+
+
+def test_a_job_is_told_to_pause_all_loops_whose_last_room_it_would_take():
+    loops = [replace(ENGINES[0], name=name) for name in "gh"]
+    reason = why(played([TWO], [replace(long_job("alice", from_ms=HOUR_MS), count=3)], loops, hours=2))
+    assert "the selfplay of loop-g, the selfplay of loop-h" in reason and "pause those loops" in reason
+
+
+def test_the_rival_that_is_named_can_use_the_gpus_that_come_free():
+    jobs = [replace(long_job("alice", model="A100"), count=2), Jobs("bob", 9 * MINUTE_MS, 2, from_ms=15 * MINUTE_MS)]
+    run = played([Machine(3, "A100,T4,T4")], jobs, [replace(ENGINES[0], from_ms=1)], hours=1.1)
+    first = next(work_id for work_id, one in run.waiting.items() if one.owner == "bob")
+    assert "alice" not in run.leader.why(first)
+    reason = why_loop_waits(run.leader.scheduler.view(run.leader.tables, run.now_ms), "loop-game")
+    assert "bob keeps its own places until the engines are owed a long turn" in reason
+
+
+def test_at_a_quota_a_cpu_job_is_not_more_urgent_than_the_last_engine_of_a_round():
+    loop = replace(ENGINES[0], has_end=True, generation_ms=10 * MINUTE_MS)
+    cpu_job = job("admin", 0, priority=50, from_ms=1)
+    run, reasons = Run(World([TWO], [cpu_job], [loop], HOUR_MS, MINUTE_MS, commands=(quota("", 1),))), set()
+    run.play(lambda: run.running["w1"] and run.waiting and reasons.add(why(run)))
+    assert {lease.work_type for lease in run.history.starts} == {"selfplay", "training", "evaluation"}
+    assert len(reasons) == 2 and all("after an hour" in one for one in reasons)
+
+
+def test_an_urgent_job_is_told_of_the_reservation_that_it_cannot_pass():
+    jobs = [long_job("alice"), job("bob", 2, priority=50, from_ms=1), long_job("alice", from_ms=2), job("carol", 2)]
+    assert "whose turn it is" in why(played([TWO], jobs, hours=1.2, preempt_margin=20))
+
+
+def test_at_a_quota_a_reserved_gang_keeps_its_workers_while_its_owners_loop_trains():
+    gang = job("admin", 2, members=2, model="A100", priority=40, from_ms=1)
+    earlier = [Jobs("alice", minutes * MINUTE_MS, model="A100", count=1) for minutes in (15, 22, 30, 37)]
+    backlog = Jobs("alice", 30 * MINUTE_MS, model="A100", from_ms=2)
+    loop = Loop("game", 3 * MINUTE_MS, training_ms=8 * MINUTE_MS, generation_ms=6 * MINUTE_MS, from_ms=3)
+    loop = replace(loop, model="T4", training_model="T4", match_gpus=0, max_lag=0)
+    run = played([TWO, TWO, Machine(2, "T4")], [*earlier, backlog, gang], [loop], quota("", 2), hours=1.2)
+    passing = [lease for lease in run.history.starts if lease.work == backlog and lease.start_ms > 20 * MINUTE_MS]
+    assert has_started(run) and all(lease.start_ms >= first_start_ms(run, gang) for lease in passing)
+
+
+def test_at_a_quota_no_engine_starts_between_a_cpu_job_and_the_later_job_that_would_stop_it():
+    loop = Loop("game", warm_up_ms=5 * MINUTE_MS, generation_ms=10 * MINUTE_MS, max_lag=0, match_gpus=1)
+    jobs = [job("admin", 0, priority=50, from_ms=1), job("admin", priority=50, from_ms=25 * MINUTE_MS)]
+    run = played([TWO], jobs, [loop], quota("", 1), hours=1, report_ms=MINUTE_MS)
+    assert has_started(run) and not any("job-" in stop.why for stop in run.history.stops)

@@ -198,7 +198,8 @@ def why(
             # Nor does it hold any longer once those workers have started nothing for the whole of that time.
             if standing is None or standing.full_ms <= 1000 * grants / grants_per_s:
                 estimate_s = round(grants / grants_per_s, 1)
-        of_gang = list(_gang_reasons(tables, one, standing, is_explained=bool(reasons)))
+        is_explained = any(code != "QuotaExceeded" for code, _ in reasons)
+        of_gang = list(_gang_reasons(tables, one, standing, is_explained=is_explained))
         of_turn = [*_turn_reasons(one, competitors), *of_gang, *_order_reasons(position)]
         if standing is not None and is_full and of_turn and not reasons and not of_gang:
             code, detail = of_turn[0]
