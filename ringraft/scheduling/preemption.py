@@ -413,6 +413,8 @@ class RoomSearch:
                 return True  # Its own stops may free the leases.
             if own.awaits and self._snapshot.memory.backfilled[own.first_log_ms, own.workers[0]]:
                 return True  # An engine that fills its wait may have the lease.
+            if self._snapshot.quotas.keeping_loops(self.queue):
+                return True  # That lease is given out when the loop's next stage is ready.
         return self.queue.may_take_leases and not self._snapshot.shares.is_running(self.queue)
 
     @cached_property
@@ -433,11 +435,16 @@ class RoomSearch:
         for worker, engine in snapshot.quotas.playing_engines(submitter):
             if (cost := self._cost(worker, engine, None)) is not None:
                 costs[engine] = cost
-            elif is_due:
+            elif is_due and not self._has_won_lease(engine):
                 lost_ms = self._lost_ms(engine.token, engine.age_ms, engine.account)
                 if snapshot.log_ms - queue.since_log_ms >= lost_ms:
                     costs[engine] = self._cost_of_engine(engine, Harm.BELOW_SHARE)
         return costs
+
+    def _has_won_lease(self, engine: Occupant) -> bool:
+        """Return whether an engine has just got its lease before the item, and not as backfill."""
+        is_peer = engine.item is not None and engine.item.priority >= self.queue.priority
+        return is_peer and self.reservation is None and self.first_run_left_ms(engine) > 0
 
     # -- what a stop costs -------------------------------------------------------------------------------------
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Container, Iterator, Sequence
 from itertools import islice
+from typing import Final
 
 from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.copies import count_copies
@@ -14,8 +15,11 @@ from ringraft.scheduling.room import Length, Occupant
 from ringraft.scheduling.shares import Shares, is_late
 from ringraft.scheduling.usage import CPU, GPU, SUBMITTER
 from ringraft.scheduling.workers import Fleet, Hold, Worker
+from ringraft.state.queue.decide.reservations import has_checkpoint
 from ringraft.state.queue.scheduling.policy import leases_left, share_of
 from ringraft.state.training.continuous import SELFPLAY
+
+URGENT_MAX: Final = 8
 
 
 class Quotas:
@@ -24,6 +28,8 @@ class Quotas:
         self._fleet, self._tables, self._shares, self._holds, self._taken = fleet, fleet.tables, shares, holds, taken
         self._first: dict[str, Queue] = {}
         """For each submitter with a quota, its most urgent queue that could run and has nothing running."""
+        self._behind_play: set[Queue] = set()
+        """Those of them that need no GPU, and whose lease self-play would take. So they keep it from no GPU work."""
         self._uploads: dict[str, int] = {}
         self._fitting: dict[Queue, bool] = {}
         self._beside_jobs: dict[Queue, list[Worker]] = {}
@@ -39,8 +45,10 @@ class Quotas:
         unserved = (queue for queue in queues if queue.kind not in running)
         for queue in sorted(unserved, key=lambda one: (-one.priority, one.since_log_ms, one.place)):
             submitter, is_reserved = queue.key.shape.submitter, queue.key in reserved
-            if is_first := submitter not in self._first and self._may_be_first(queue):
+            if is_first := submitter not in self._first and self._may_be_first(queue, queues):
                 self._first[submitter] = queue
+                if queue.kind.account[0] == CPU and not self._outranks_play(queue, queues):
+                    self._behind_play.add(queue)
             if queue.lacks_leases and (is_reserved or (is_first and self._outranks_play(queue, queues))):
                 # A training may have backfilled a lease, so it does not cost a reserved item its workers.
                 queue.may_take_leases = self._are_within_reach(queue, Length.TRAINING if is_reserved else Length.SHORT)
@@ -50,7 +58,8 @@ class Quotas:
         shares = self._shares
         for queue in (one for one in queues if one.lacks_leases and not shares.is_running(one)):
             submitter = queue.kind.account[:SUBMITTER]
-            own = (one for one in shares.playing() if one[:SUBMITTER] == submitter)
+            longest = Length.ENGINE if self.count_engines(submitter[-1]) > 0 else Length.SHORT
+            own = (one for one in shares.running_up_to(longest) if one[:SUBMITTER] == submitter)
             is_over_quota = leases_over_quota(self._tables, queue.key.shape.submitter) > 0
             if not (queue.may_take_leases or is_over_quota) and self._are_within_reach(queue):
                 queue.may_take_leases = any(shares.harm_of_stop(queue, account) is not None for account in own)
@@ -60,7 +69,7 @@ class Quotas:
         submitter = queue.key.shape.submitter
         return leases_left(self._tables, submitter) + self._shares.count_leases(submitter, longest) >= queue.members
 
-    def _may_be_first(self, queue: Queue) -> bool:
+    def _may_be_first(self, queue: Queue, queues: Collection[Queue]) -> bool:
         is_self_play = bool(queue.key.source) and not queue.is_loop_step
         if queue.is_throttled or (is_self_play and not is_late(queue, self._fleet.log_ms)):
             return False
@@ -68,7 +77,19 @@ class Quotas:
         if has_rivals or self._shares.turn_wait_ms(queue) > 0:
             return False  # The shares decide between the engines of one resource, which take long turns.
         workers = self._fleet.kinds.capacity.places(self._tables, queue.key.shape).workers
-        return queue.members <= min(self._quota_of(queue) or 0, len(workers))
+        if queue.members > min(self._quota_of(queue) or 0, len(workers)):
+            return False
+        return not self._would_be_preempted(queue, workers, queues)
+
+    def _would_be_preempted(self, job: Queue, workers: Collection[str], queues: Collection[Queue]) -> bool:
+        """Such a job does not start while the urgent items wait, so its lease would go unused."""
+        tables, margin = self._tables, self._tables.limits.preempt_margin
+        if not margin or (item := tables.items.get(job.first_id)) is None or not has_checkpoint(item):
+            return False
+        urgent = (one for one in queues if one.priority >= job.priority + margin and not one.lacks_leases)
+        alike = (one for one in urgent if one.kind.demand.has_gpu == job.kind.demand.has_gpu)
+        places = (self._fleet.kinds.capacity.places(tables, one.key.shape) for one in islice(alike, URGENT_MAX))
+        return any(set(workers) <= set(one.workers) for one in places)
 
     def _outranks_play(self, queue: Queue, queues: Collection[Queue]) -> bool:
         submitter, tables = queue.key.shape.submitter, self._tables
@@ -117,31 +138,28 @@ class Quotas:
             return [other for other, reservation in own if reservation.awaits < Length.JOB]
         earlier = [hold.queue for hold in own]
         first = self._first.get(submitter, queue)
-        if first is not queue and not self._shares.is_running(first):
+        is_passed = first in self._behind_play and queue.kind.demand.has_gpu
+        if first is not queue and not (is_passed or self._shares.is_running(first)):
             is_peer = first.priority == queue.priority or is_play
             is_alike = first.is_single_job and first.kind.account[1:] == queue.kind.account[1:]
-            # An older job keeps a free lease that self-play would not get, or one that it could take from an engine.
-            gets_free_lease = not first.lacks_leases and not (first.kind.account[0] == CPU and self._plays(submitter))
-            is_older = is_alike and first.place < queue.place and (first.may_take_leases or gets_free_lease)
+            # An older job keeps a lease that is free, or one that it could take from an engine itself.
+            is_older = is_alike and first.place < queue.place and (first.may_take_leases or not first.lacks_leases)
             is_due = is_late(first, self._fleet.log_ms) or (is_older and self._fits_without_engines(first))
             is_due = is_due or (first.is_cpu_step and is_play)  # It has no share of the GPUs to win a lease with.
             if first.priority > queue.priority or (is_peer and is_due) or self._would_take_back(first, queue):
                 earlier.append(first)
-        if queue.key.source and queue.kind.length <= Length.SHORT:
-            # Games backfill a lease as they do a worker.
+        if queue.is_loop_step or (queue.key.source and queue.kind.length <= Length.SHORT):
+            # Games and a loop's trainings backfill a lease as they do a worker.
             return [one for one in earlier if one is queue or not self._is_behind_jobs(one)]
         return earlier
 
-    def _plays(self, submitter: str) -> bool:
-        return any(queue.key.shape.submitter == submitter for queue in self._fleet.play_queues)
-
     def _keeps_lease_from(self, hold: Hold, queue: Queue) -> bool:
-        """More urgent work passes a reservation that waits. A loop does so only while jobs are in that one's way."""
+        """More urgent work passes a reservation that waits. A loop's priority does not count against a job."""
         if not hold.reservation.awaits or hold.queue.priority >= queue.priority:
             return True
         if queue.key.source and not queue.is_loop_step and is_late(hold.queue, self._fleet.log_ms):
             return True
-        return is_loop(queue.key.source) and not hold.queue.key.source and not self._is_behind_jobs(hold.queue)
+        return is_loop(queue.key.source) and not hold.queue.key.source
 
     def _would_take_back(self, job: Queue, engine: Queue) -> bool:
         """Return whether a job that has room would at once stop the engine for its lease."""

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.backfill import blocking_holds
+from ringraft.scheduling.copies import count_copies
 from ringraft.scheduling.kept import (
     is_only_for_engines,
     loop_barred_by,
@@ -107,7 +108,7 @@ def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
     if snapshot.shares.is_running(queue) and not _holds_of(queue, snapshot.holds):
         return ""
     if queue.may_take_leases or queue.served:
-        return "its submitter's engines give up theirs within a warm-up and a report, if it has room; wait"
+        return "its submitter's engines give up theirs within a few warm-ups, if it has room; wait"
     for_share = "for its share, " if queue.kind.account[0] == GPU or snapshot.shares.engines[CPU, submitter] > 0 else ""
     return f"its submitter's engines give up theirs {for_share}for a higher priority, or after an hour; wait"
 
@@ -144,12 +145,13 @@ def _lacks_slot_for_gpu(queue: Queue, worker: Worker) -> bool:
 
 def _lease_holder(snapshot: Snapshot, queue: Queue) -> str:
     """Name the work for which the leases are kept that the queue would need; empty if there is none."""
-    is_reserved = bool(_holds_of(queue, snapshot.holds))
+    is_reserved, submitter = bool(_holds_of(queue, snapshot.holds)), queue.key.shape.submitter
     if snapshot.quotas.left(queue, is_reserved=is_reserved) >= queue.members:
         return ""
     items = (one.first_name(snapshot.tables) for one in snapshot.quotas.earlier_than(queue, is_reserved=is_reserved))
     stages = (f"the next stage of {loop_id}" for loop_id in snapshot.quotas.keeping_loops(queue))
-    return next(chain(items, stages), "")
+    copies = ["a copy of a slow item, until one run has won"] if count_copies(snapshot.tables, submitter) else []
+    return next(chain(items, stages, copies), "")
 
 
 def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
@@ -360,6 +362,11 @@ def _about_turns(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str
             own, rival = rivals_of(*accounts)
             if other.is_loop_step and snapshot.memory.ledger.lead_over(own, rival) <= 0:
                 continue  # That step only takes the place of its own self-play, so no weight would help.
+            if other.members > 1:
+                gang = other.first_name(snapshot.tables)
+                return (
+                    f"{_name(rival)} chooses its workers first, for the gang {gang}: {_compare(snapshot, own, rival)}"
+                )
             return f"{_name(rival)} goes first {_how_long(snapshot, queue, other)}: {_compare(snapshot, own, rival)}"
     # Who goes first can change with each item that ends. The rival whose items should end first is named.
     in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
@@ -774,7 +781,8 @@ def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
     for other in islice((one for one in others if _accounts_of(queue, one) is not None), QUEUES_MAX):
         has_members = other.members == 1 or len(snapshot.workers_for(other)) >= other.members
         search, shared = RoomSearch(snapshot, other), (one for one in workers if _compete_on(one, queue, other))
-        gets_lease = snapshot.quotas.left(other) > 0 or _follows_own_job(other, queue, workers)
+        leases_min = 1 if other.may_take_leases else other.members
+        gets_lease = snapshot.quotas.left(other) >= leases_min or _follows_own_job(other, queue, workers)
         if has_members and gets_lease and any(not search.preemptor_for(one) for one in shared):
             yield other
 

@@ -124,9 +124,8 @@ class Shares:
     def may_take_days(self, job: Queue) -> bool:
         return self._ledger.may_take_days(job.kind.account)
 
-    def playing(self) -> set[Account]:
-        """Return the accounts that run games or matches."""
-        return {kind.account for kind, count in self._running.items() if count > 0 and kind.length <= Length.SHORT}
+    def running_up_to(self, longest: Length) -> set[Account]:
+        return {kind.account for kind, count in self._running.items() if count > 0 and kind.length <= longest}
 
     def count_leases(self, submitter: str, longest: Length) -> int:
         own = ((kind, count) for kind, count in self._running.items() if kind.account[1] == submitter)

@@ -126,7 +126,8 @@ def _last_training(fleet: Fleet, training: Queue) -> LastTraining | None:
 def _is_behind_own(fleet: Fleet, queue: Queue, queues: Iterable[Queue]) -> bool:
     own = fleet.kinds.capacity.places(fleet.tables, queue.key.shape)
     for other in islice(queues, SIBLINGS_MAX):
-        if other.place < queue.place and other.kind.account == queue.kind.account and not other.lacks_leases:
+        gets_leases = not other.lacks_leases or other.members <= queue.members
+        if other.place < queue.place and other.kind.account == queue.kind.account and gets_leases:
             places = fleet.kinds.capacity.places(fleet.tables, other.key.shape)
             can_run = len(places.workers) >= other.members
             if can_run and places.gpus >= own.gpus and set(own.workers) <= set(places.workers):

@@ -268,3 +268,29 @@ def test_at_a_quota_no_engine_starts_between_a_cpu_job_and_the_later_job_that_wo
     jobs = [job("admin", 0, priority=50, from_ms=1), job("admin", priority=50, from_ms=25 * MINUTE_MS)]
     run = played([TWO], jobs, [loop], quota("", 1), hours=1, report_ms=MINUTE_MS)
     assert has_started(run) and not any("job-" in stop.why for stop in run.history.stops)
+
+
+def test_no_lease_is_kept_for_a_job_that_an_urgent_backlog_would_preempt():
+    saved = Jobs("admin", 9 * HOUR_MS, count=1, has_checkpoints=True)
+    jobs = [saved, Jobs("bob", 8 * MINUTE_MS, 2, priority=80, from_ms=10 * MINUTE_MS)]
+    run = played([TWO], jobs, [Loop("game", 3 * MINUTE_MS, from_ms=1)], quota("", 1), hours=3, preempt_margin=20)
+    assert any(lease.work_type == "selfplay" and lease.start_ms > 2 * HOUR_MS for lease in run.history.starts)
+
+
+def test_an_engine_that_has_waited_longest_for_a_lease_plays_before_a_late_cpu_job_gets_it():
+    urgent = replace(job("admin", from_ms=15 * MINUTE_MS), run_ms=3 * HOUR_MS)
+    loop = Loop("game", warm_up_ms=3 * MINUTE_MS)
+    run = played([ONE], [urgent, job("admin", 0, priority=50)], [loop], quota("", 1), hours=5, report_ms=MINUTE_MS)
+    [_, stop] = run.history.stops
+    assert has_started(run) and stop.at_ms - stop.engine.start_ms >= loop.warm_up_ms
+
+
+def test_at_a_quota_a_job_keeps_its_reservation_between_two_stages_of_its_owners_loop():
+    loop = Loop("game", 3 * MINUTE_MS, training_ms=4 * MINUTE_MS, generation_ms=6 * MINUTE_MS, has_end=True, from_ms=3)
+    large = job("admin", 4, priority=50, from_ms=1)
+    earlier = [Jobs("alice", minutes * MINUTE_MS, 2, count=1) for minutes in (1, 50)]
+    jobs = [*earlier, Jobs("alice", 30 * MINUTE_MS, 2, from_ms=2), large]
+    run = played([ONE, FOUR], jobs, [loop], quota("", 1), hours=1.3)
+    assert sum(lease.work_type == "training" for lease in run.history.starts) >= 3
+    assert sum(lease.owner == "alice" and lease.start_ms < HOUR_MS / 2 for lease in run.history.starts) == 2
+    assert has_started(run)
