@@ -553,6 +553,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         names = _how_many(snapshot, hold, awaited) + listed(awaited)
         if _is_backfilled(snapshot, hold):
             names += ", and then of the shorter work that fills that wait"
+        if starting := _starting_in_way(snapshot, hold):
+            names += f", and of {listed(starting)}, which can start there first"
         may_get_turn = queue.kind.length is Length.JOB and not queue.lacks_leases
         if may_get_turn and snapshot.fleet[reservation.workers[0]].waits_beside_engines(queue):
             names += ", or until the shares let it stop engines"
@@ -569,6 +571,18 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if starting := {held.item for one in workers for _, held in one.holds if not held.awaits}:
         return f"{message} for {listed(sorted(starting))} to start there and to end: wait, or start another worker"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _starting_in_way(snapshot: Snapshot, hold: Hold) -> list[str]:
+    """Return the reserved items that are about to start where a waiting one could not run beside them."""
+    queue, reservation = hold
+    found = set()
+    for worker in map(snapshot.fleet.__getitem__, reservation.workers):
+        empty = worker.room.without(worker.occupants)
+        jobs = (one for one in worker.holds_before(reservation) if one.queue.kind.length is Length.JOB)
+        starting = (one for one in jobs if not one.reservation.awaits)
+        found |= {held.item for other, held in starting if empty.would_delay(other.kind.demand, queue.kind.demand)}
+    return sorted(found)
 
 
 def _is_backfilled(snapshot: Snapshot, hold: Hold) -> bool:
@@ -680,6 +694,8 @@ def _in_the_way(search: RoomSearch, worker: Worker, shortest: Length, awaits: in
     if room.fits(demand) and (queue.members > 1 or queue.lacks_leases or worker.room.fits(demand)):
         return []
     longest = [one for one in worker.running if one.length == awaits and one not in gone and search.competes(one)]
+    if queue.members > 1 and (members := [one for one in worker.members_of_awaited_gangs(queue) if one in longest]):
+        longest = members if room.without(members).fits(demand) else longest
     with_gpu = [one for one in longest if demand.has_gpu and one.demand.has_gpu]
     with_gpu = [one for one in with_gpu if not worker.has_other_gpus(one.demand, demand)]
     in_the_way = room.in_way_of(demand, with_gpu if with_gpu and room.without(with_gpu).fits(demand) else longest)

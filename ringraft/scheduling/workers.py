@@ -470,7 +470,7 @@ class Worker:
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self.capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
-        if large.members > 1 and (awaited := self._members_of_awaited_gangs(large)):
+        if large.members > 1 and (awaited := self.members_of_awaited_gangs(large)):
             room, occupants = room.without(awaited), [one for one in occupants if one not in awaited]
         demand = self.demand_of(small).on_model(self.model_for(small))
         if self.gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
@@ -493,7 +493,7 @@ class Worker:
             return room.would_delay_at_any_end(demand, large.kind.demand, staying)
         return room.would_delay(demand, large.kind.demand)
 
-    def _members_of_awaited_gangs(self, gang: Queue) -> list[Occupant]:
+    def members_of_awaited_gangs(self, gang: Queue) -> list[Occupant]:
         """Return what must end before a reserved gang has room on another of its workers, and so ends here too."""
         members = [one for one in self.future()[1] if one.item is not None and one.item.spec.shape.gang_size]
         names = next((held.workers for queue, held in self.holds if queue is gang and held.awaits), ())

@@ -79,3 +79,10 @@ def test_a_reserved_job_is_told_that_a_gang_with_less_can_get_its_room():
     [reservation] = run.leader.tables.logged_reservations
     why = run.leader.why(reservation.item)
     assert "work that is below its share can go first" in why and "(b has reserved 2 more)" in why
+
+
+def test_a_gang_that_waits_for_a_gang_is_not_told_of_the_jobs_that_fill_the_rest():
+    first, second = (Jobs("a", LONG_MS, 1, 2, count=1, from_ms=from_ms) for from_ms in (0, 1))
+    run = played([Machine(2), Machine(1)], [first, Jobs("a", 4 * MINUTE_MS, from_ms=2), second], hours=1)
+    [work_id] = (work_id for work_id, one in run.waiting.items() if one == second)
+    assert f"for the end of {run.history.starts[0].work_id}:" in run.leader.why(work_id)
