@@ -553,8 +553,8 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         names = _how_many(snapshot, hold, awaited) + listed(awaited)
         if _is_backfilled(snapshot, hold):
             names += ", and then of the shorter work that fills that wait"
-        if starting := _starting_in_way(snapshot, hold):
-            names += f", and of {listed(starting)}, which can start there first"
+        if earlier_jobs := _starting_in_way(snapshot, hold):
+            names += f", and of {listed(earlier_jobs)}, which can start there first"
         may_get_turn = queue.kind.length is Length.JOB and not queue.lacks_leases
         if may_get_turn and snapshot.fleet[reservation.workers[0]].waits_beside_engines(queue):
             names += ", or until the shares let it stop engines"
