@@ -17,15 +17,15 @@ def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = No
     demand = worker.demand_of(queue)
     if not worker.fits_now(demand):
         return False
+    demand = demand.on_model(worker.model_for(queue)) if worker.holds else demand
     if _is_being_cleared(worker, worker.room.shared_gpu_for(demand)):
         if own is None or own.awaits or any(one.token in own.stops for one in worker.running):
             return False
     for hold in (hold for hold in worker.holds_before(own) if not hold.reservation.awaits):
         room, _ = worker.future(own, apart_from=hold)
-        demand = worker.demand_of(queue).on_model(worker.model_for(queue))
         if not room.fits(demand) or room.would_delay(demand, worker.demand_of(hold.queue), worker.room.gpu_for(demand)):
             return False
-        if own is not None and _would_overtake(worker, Hold(queue, own), hold):
+        if _would_overtake(worker, queue, own, hold):
             return False
     return not blocking_holds(worker, queue, own)
 
@@ -44,13 +44,15 @@ def would_miss_room(worker: Worker, demand: Demand, stops: Collection[Occupant])
     return all(one.shared_gpu != joined for one in stops) and _is_being_cleared(worker, joined)
 
 
-def _would_overtake(worker: Worker, own: Hold, other: Hold) -> bool:
-    """Return whether an item would take the room that earlier stops have made, while its own are under way."""
-    if own.queue is other.queue or other.reservation.first_log_ms > own.reservation.first_log_ms:
+def _would_overtake(worker: Worker, queue: Queue, own: Reservation | None, other: Hold) -> bool:
+    """Return whether an item would take the room that earlier stops have made, while later ones are under way."""
+    earlier = other.reservation
+    if queue is other.queue or not earlier.is_stopping or (own is not None and earlier.first_log_ms > own.first_log_ms):
         return False
-    if not other.reservation.is_stopping or not any(one.token in own.reservation.stops for one in worker.running):
+    later = [own] if own is not None else [held for _, held in worker.holds if held.first_log_ms > earlier.first_log_ms]
+    if not any(one.token in held.stops for held in later for one in worker.running):
         return False
-    return worker.room.would_delay(own.queue.kind.demand, other.queue.kind.demand)
+    return worker.room.would_delay(queue.kind.demand, other.queue.kind.demand)
 
 
 def blocking_holds(worker: Worker, queue: Queue, own: Reservation | None = None) -> list[Hold]:

@@ -545,14 +545,16 @@ class Worker:
         demand = queue.kind.demand
         stages = (stage.demand for stage in self.fleet.large_stages if queue.is_single_job)
         held = (self.demand_of(other) for other, _ in self.holds)
-        spared = self._rarer_than(demand, held) or self._rarer_than(demand, stages)
-        if (
-            not spared
-            or not self._takes_model_for(queue)
-            or self.room.shared_gpu_for(self.demand_of(queue)) is not None
-        ):
+        reserved = self._rarer_than(demand, held)
+        if not (spared := reserved or self._rarer_than(demand, stages)) or not self._takes_model_for(queue):
             return ""
-        return self._model_beside(self.room, self.demand_of(queue), spared)
+        demand = self.demand_of(queue)
+        if (joined := self.room.shared_gpu_for(demand)) is not None:
+            sharers = [one.demand for one in self.occupants if one.shared_gpu == joined]
+            is_apart = all(any(self.has_other_gpus(one, other) for one in sharers) for other in reserved)
+            if is_apart or demand.shared_gpu is not None:
+                return ""
+        return self._model_beside(self.room, demand, spared)
 
     def _rarer_than(self, demand: Demand, others: Iterable[Demand]) -> list[Demand]:
         may_take = partial(may_take_rarer_gpu, demand.requirements)

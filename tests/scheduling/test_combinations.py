@@ -1192,6 +1192,15 @@ def test_an_urgent_job_passes_a_gang_that_waits_for_a_low_job_on_another_worker(
     assert has_started(played([ONE] * 2, jobs, hours=2, preempt_margin=20))
 
 
+@pytest.mark.parametrize("reserved", [1, 2])
+def test_fractions_for_any_gpu_share_the_free_model_rather_than_wait_for_a_reserved_one(reserved):
+    jobs = [long_job("alice", 0.5, model="A100"), job("bob", reserved, model="A100", from_ms=1)]
+    machine = Machine(reserved + 2, ",".join(["A100"] * reserved + ["H100", "L4"]))
+    quarters = job("carol", 0.25, count=2)
+    leases = [one for one in played([machine], [*jobs, quarters], hours=2).history.starts if one.work == quarters]
+    assert [(one.start_ms, one.cards) for one in leases] == [(HOUR_MS, (reserved,))] * 2
+
+
 def test_a_reservation_for_a_shared_gpu_does_not_bar_a_free_one_of_another_model():
     jobs = [long_job("alice", 0.5, model="A100"), job("bob", model="A100", from_ms=1), job("carol")]
     assert has_started(played([Machine(2, "A100,H100")], jobs, hours=2))

@@ -104,11 +104,12 @@ def _lease(
         if item.spec.new.class_key:
             item = tables.bound_late(item)
         shared_gpus: tuple[int, ...] = ()
+        model = op.gpu_name if op.gpu_name and token == first_token and _has_model(tables, op, item) else ""
         if item.spec.new.requirements:
             spare = spare or spare_of(tables, op)
-            shared_gpus = spare.take(item.spec.shape, token, op.shared_gpu if is_single else None)
-        if op.gpu_name and token == first_token and shared_gpus in ((), (token,)) and _has_model(tables, op, item):
-            item = item._replace(gpu_name=(token, op.gpu_name))
+            shared_gpus = spare.take(item.spec.shape, token, op.shared_gpu if is_single else None, model)
+        if model:
+            item = item._replace(gpu_name=(token, model))
         items[name] = leased(item, ASSIGNED, grant, item.progress, shared_gpus)
         if name in made:
             events.append(("WORK_ADDED", item_event_data(item.spec)))

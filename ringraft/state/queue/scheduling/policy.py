@@ -9,7 +9,7 @@ import hashlib
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ringraft.state.matching import GPU_FRACTIONS_SINCE, Load, mismatch, need_of
+from ringraft.state.matching import GPU_FRACTIONS_SINCE, Load, mismatch, need_of, with_gpu_name
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
 from ringraft.state.queue.records import (
     SCHEDULER_SINCE,
@@ -377,7 +377,9 @@ class FreeCapacity:
             self._load = self._load.copy()
             self._load.add(item.held_on(self.node_id), -1, item.shared_gpu_on(self.node_id))
 
-    def take(self, shape: ShapeKey, token: int | None = None, preferred_gpu: int | None = None) -> tuple[int, ...]:
+    def take(
+        self, shape: ShapeKey, token: int | None = None, preferred_gpu: int | None = None, model: str = ""
+    ) -> tuple[int, ...]:
         """Count a grant. Returns the id of the shared GPU if the item needs a GPU fraction, else an empty tuple.
 
         A new shared GPU's id is the ``token`` of its first lease. Without a token, the id is valid only for counting.
@@ -392,6 +394,7 @@ class FreeCapacity:
             self.has_shrunk = True
         load, version = self._load, self._tables.version
         assert load is not None
+        requirements = with_gpu_name(requirements, model) if model else requirements
         if not need_of(requirements).fraction or version < GPU_FRACTIONS_SINCE:
             load.add(requirements)
             return ()
