@@ -52,7 +52,7 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     """Return the scheduler's part of the answer to why an item waits."""
     queue = snapshot.queues.get(QueueKey(item.spec.shape, source_of(item.spec))) if item.is_ready else None
     if queue is None:
-        return Standing({}, "once it is ready, it needs room: every suitable worker is busy now", ())
+        return Standing({}, "it gets a worker by the shares once nothing else holds it up", ())
     if _is_being_granted(snapshot, queue, item):
         return Standing({}, "a worker is claiming it", ())
     only_worker, queue.only_worker = queue.only_worker, None
@@ -513,7 +513,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     it = "it" if whom == "it" else "that item"
     if not reservation.awaits and (revoked := snapshot.revoked_before(hold)):
         return f"{message}: {_about_revoked(revoked, it)}"
-    if victims := snapshot.victims_of(reservation):
+    if victims := _awaited_victims(snapshot, hold):
         names = listed(sorted({victim.spec.work_id for victim in victims}))
         if all(_was_told_to_stop(snapshot, victim) for victim in victims):
             return f"{message}: {it} waits for {names} to exit, which can take the stage's grace_s"
@@ -571,6 +571,18 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if starting := {held.item for one in workers for _, held in one.holds if not held.awaits}:
         return f"{message} for {listed(sorted(starting))} to start there and to end: wait, or start another worker"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _awaited_victims(snapshot: Snapshot, hold: Hold) -> list[Item]:
+    """A reservation that has moved still counts its earlier stops. It waits for those only if it needs their leases."""
+    queue, reservation = hold
+    on_own_workers = {item.spec.id for name in reservation.workers for item in snapshot.fleet[name].items}
+    lacks_leases = snapshot.quotas.left(queue, is_reserved=True) < queue.members
+    return [
+        item
+        for item in snapshot.victims_of(reservation)
+        if item.spec.id in on_own_workers or (lacks_leases and item.spec.submitter == queue.key.shape.submitter)
+    ]
 
 
 def _starting_in_way(snapshot: Snapshot, hold: Hold) -> list[str]:

@@ -294,3 +294,20 @@ def test_at_a_quota_a_job_keeps_its_reservation_between_two_stages_of_its_owners
     assert sum(lease.work_type == "training" for lease in run.history.starts) >= 3
     assert sum(lease.owner == "alice" and lease.start_ms < HOUR_MS / 2 for lease in run.history.starts) == 2
     assert has_started(run)
+
+
+def test_a_job_that_has_left_a_drained_worker_does_not_wait_for_the_engines_there():
+    run = played([TWO] * 2, [job("bob", 2)], ENGINES, hours=1.25, exit_ms=HOUR_MS)
+    leader, [reservation] = run.leader, run.leader.tables.logged_reservations
+    [first] = reservation.workers
+    assert reservation.is_stopping
+    leader.do(ops.DrainNode(first))
+    leader.keep_up()
+    leases = leader.tables.indexes.leases
+    named = {worker for worker in leases if any(work_id in why(run) for work_id in leases[worker])}
+    assert named == set(run.machines) - {first}
+
+
+def test_a_gang_that_exceeds_its_quota_is_not_told_of_busy_workers_on_an_idle_fleet():
+    reason = why(played([TWO] * 2, [job("bob", members=2)], (), quota("bob", 1), hours=2))
+    assert "busy" not in reason and "raise the quota" in reason
