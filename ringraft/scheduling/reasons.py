@@ -773,7 +773,7 @@ def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> 
                     cause = f"{_name(own)} has had its share, counting any games that were lost for it"
                     if snapshot.memory.ledger.lead_over(own, rival) < 0:
                         cause = f"with this item, {_name(own)} would hold more for its weight"
-                    if queue.is_single_job and shares.is_running(queue):
+                    if shares.waits_for_own_length(queue, engine.account):
                         takes = _span(shares.expected_item_ms(queue))
                         cause += f"; a job beyond a share first waits for as much GPU time as it should take ({takes})"
                     message = f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped"

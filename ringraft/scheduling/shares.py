@@ -314,7 +314,7 @@ class Shares:
         for account in siblings:
             debt_ms = (leads_ms[account] - leads_ms[creditor]) * self.weights.get(account, 1)
             beside_large = min(debt_ms // max(PAYBACK_MS, turn_ms, job_ms), 2 * (largest - 1))
-            is_far_ahead = debt_ms >= max(2 * PATIENCE_MS, turn_ms)
+            is_far_ahead = debt_ms >= max(2 * PATIENCE_MS, turn_ms, job_ms)
             held[account] = self.held[account] + max(beside_large, int(is_far_ahead))
         return held
 
@@ -510,10 +510,25 @@ class Shares:
             warm_up_ms = TURN_WARM_UPS * max(warm_up_ms, self.warm_up_ms(queue.kind.account))
         elif stopped > queue.size and self.is_running(queue):
             warm_up_ms *= TURN_WARM_UPS
-        if queue.is_single_job and self.is_running(queue) and excess > shortfall + ROUNDING:
-            # The shares would be further apart than they are, for as long as the job runs.
-            warm_up_ms = max(warm_up_ms, self.expected_item_ms(queue))
+        if queue.is_single_job and self.is_running(queue):
+            if excess > shortfall + ROUNDING or self._has_share_beside_waiting(own, other):
+                # The shares would be further apart than they are, for as long as the job runs.
+                warm_up_ms = max(warm_up_ms, self.expected_item_ms(queue))
         return -stopped * warm_up_ms / min(own_weight, other_weight)
+
+    def _has_share_beside_waiting(self, own: Account, rival: Account) -> bool:
+        """Return whether an account holds its share of what it, a rival and the siblings that want more hold."""
+        waiting = (one for one in self._ledger.holdings.waiting if one[:-1] == own[:-1] and one in self.weights)
+        held = {one: self.held[one] - self.awaited[one] for one in sorted({own, rival, *waiting})}
+        per_weight = sum(held.values()) / sum(self.weights.get(one, 1) for one in held)
+        return held[own] >= per_weight * self.weights.get(own, 1) - ROUNDING
+
+    def waits_for_own_length(self, job: Queue, victim: Account) -> bool:
+        """Return whether a further job must be owed as much GPU time as it should take, before it stops an engine."""
+        if not (job.is_single_job and self.is_running(job)):
+            return False
+        weight = min(self.weights.get(one, 1) for one in rivals_of(account_beside(job.kind.account, victim), victim))
+        return self.lead_allowed_ms(job, victim) <= -job.size * self.expected_item_ms(job) / weight
 
 
 def is_late(queue: Queue, log_ms: int) -> bool:
