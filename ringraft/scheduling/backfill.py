@@ -14,7 +14,7 @@ from ringraft.state.records import Reservation
 
 def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = None) -> bool:
     """Return whether the queue's first item fits now, and takes nothing that is reserved for an earlier one."""
-    demand = worker.demand_of(queue)
+    demand = worker.demand_of(queue, own if own is not None and own.is_stopping else None)
     if not worker.fits_now(demand):
         return False
     demand = demand.on_model(worker.model_for(queue)) if worker.holds else demand
@@ -23,7 +23,7 @@ def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = No
             return False
     for hold in (hold for hold in worker.holds_before(own) if not hold.reservation.awaits):
         room, _ = worker.future(own, apart_from=hold)
-        if not room.fits(demand) or room.would_delay(demand, worker.demand_of(hold.queue), worker.room.gpu_for(demand)):
+        if not room.fits(demand) or room.would_delay(demand, worker.demand_of(*hold), worker.room.gpu_for(demand)):
             return False
         if _would_overtake(worker, queue, own, hold):
             return False

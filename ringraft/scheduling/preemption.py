@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from itertools import islice
 from typing import Final, NamedTuple
@@ -62,6 +62,8 @@ class Opening(NamedTuple):
     """The earlier holds that it waits for."""
     ending: Sequence[Occupant] = ()
     """The work whose end it counts on."""
+    gpu_name: str = ""
+    """The model to which the item is held."""
 
 
 def has_free_room(worker: Worker, queue: Queue, own: Reservation | None = None) -> bool:
@@ -205,7 +207,10 @@ class RoomSearch:
         if not worker.holds:
             return True
         may_have_gpus = young_ms > 0 or worker.unpromised_gpus() + ROUNDING >= needed
-        return may_have_gpus and not blocking_holds(worker, self.queue)
+        if not may_have_gpus:
+            return False
+        holds = blocking_holds(worker, self.queue)
+        return not holds or any(worker.models_beside(self.queue, holds))
 
     def least_cost(self, worker: Worker) -> Cost:
         """Return what the stops for a new reservation there would cost if it lacked only GPUs. That is quick."""
@@ -245,12 +250,20 @@ class RoomSearch:
         if is_kept_from(worker, self.queue, own):
             return None
         if holds := blocking_holds(worker, self.queue, own):
-            return self._behind(worker, holds)
+            return self._on_other_model(worker, worker.models_beside(self.queue, holds)) or self._behind(worker, holds)
+        if own is not None and own.is_stopping and own.gpu_name:
+            return self._on_other_model(worker, [own.gpu_name])
         if own is None:
             opening = self._opening(worker, None) or self._at_own_turn(worker)
             return None if opening and opening.awaits and self._would_follow_engine(worker) else opening
         # The item has had its turn. It stops the engines that fill the time until it fits, and if need be older ones.
         return self._opening(worker, own.first_log_ms) or self._opening(worker, 0)
+
+    def _on_other_model(self, worker: Worker, names: Iterable[str]) -> Opening | None:
+        """A reservation bars only the GPU models that it can use. Return the cheapest stops on another."""
+        openings = ((name, self._opening(worker, None, name)) for name in names)
+        ready = (one._replace(gpu_name=name) for name, one in openings if one is not None and not one.awaits)
+        return min(ready, key=lambda one: one.cost, default=None)
 
     def _would_follow_engine(self, worker: Worker) -> bool:
         """Self-play may fill another engine's wait, but not wait behind it. It would stop that engine at its start."""
@@ -296,13 +309,14 @@ class RoomSearch:
         age_ms = self._snapshot.log_ms - holds[0].reservation.first_log_ms
         return Opening(worker, opening.room, awaits=int(Length.JOB), age_ms=age_ms, behind=holds)
 
-    def _opening(self, worker: Worker, backfill_since_ms: int | None) -> Opening | None:
+    def _opening(self, worker: Worker, backfill_since_ms: int | None, model: str = "") -> Opening | None:
         """``backfill_since_ms`` is set on a held worker: engines that have started since may be stopped in any case."""
-        queue, demand, is_held = self.queue, worker.demand_of(self.queue), backfill_since_ms is not None
+        queue, is_held = self.queue, backfill_since_ms is not None
+        demand = worker.demand_of(queue).on_model(model)
         if not worker.suits(queue):
             return None
         if self.lacking_leases and self.lacking_leases > len(self._lease_costs):
-            if (opening := self._in_place_of_own_job(worker)) is not None:
+            if (opening := self._in_place_of_own_job(worker, queue.kind.demand.on_model(model))) is not None:
                 return opening
             if queue.members == 1 and not self._may_wait_for_lease:
                 return None
@@ -375,11 +389,11 @@ class RoomSearch:
 
     # -- leases of a quota -------------------------------------------------------------------------------------
 
-    def _in_place_of_own_job(self, worker: Worker) -> Opening | None:
+    def _in_place_of_own_job(self, worker: Worker, demand: Demand) -> Opening | None:
         """Return an opening whose stops include a preemptible job of the same submitter, which frees a lease."""
         if self._preempts_up_to < 0 or self.lacking_leases != self.queue.members:
             return None
-        (room, occupants), demand = worker.future(self.reservation), self.queue.kind.demand
+        room, occupants = worker.future(self.reservation)
         costs = {one: cost for one in occupants if (cost := self._cost(worker, one, None)) is not None}
         own = [one for one in _by_cost(costs) if one.account[1] == self.queue.key.shape.submitter]
         if not own or not room.without(costs).fits(demand):

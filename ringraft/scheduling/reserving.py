@@ -303,6 +303,7 @@ class Reserver:
         after = Reservation(queue.key, "", workers, before.first_log_ms, log_ms if has_moved else before.since_log_ms)
         if awaits:
             return after._replace(awaits=awaits)
+        after = after._replace(gpu_name=chosen[0].gpu_name)
 
         stops = {one.token for one in (*victims, *(for_leases or ()))}
         exiting = filter(snapshot.fleet.is_exiting, snapshot.victims_of(before))
@@ -312,7 +313,7 @@ class Reserver:
         free = (one.worker for one in chosen if not one.stops and not (before.stops and one.worker.is_between_claims))
         is_in_doubt = not is_stopping and any(is_silent(worker, queue) for worker in free)
         after = after._replace(stops=() if is_in_doubt else tuple(sorted(stops)), is_stopping=is_stopping)
-        has_room = all(one.worker.fits_now(one.worker.demand_of(queue)) for one in chosen)
+        has_room = all(one.worker.fits_now(one.worker.demand_of(queue, after)) for one in chosen)
         if not is_in_doubt and (stops or not has_room or snapshot.quotas.left(queue, is_reserved=True) < queue.members):
             return after
         is_timed = before.free_log_ms is not None and workers == before.workers

@@ -319,7 +319,8 @@ class Snapshot:
 
     def revoked_before(self, hold: Hold) -> list[str]:
         """Return the items whose programs must exit, besides its stops, before a reserved item can start."""
-        workers, demand = map(self.fleet.__getitem__, hold.reservation.workers), hold.queue.kind.demand
+        workers = map(self.fleet.__getitem__, hold.reservation.workers)
+        demand = hold.queue.kind.demand.on_model(hold.reservation.gpu_name)
         return sorted({name for one in workers for name in one.revoked_in_way_of(demand, hold.reservation.stops)})
 
     def recent_shares(self, level: int) -> dict[Account, float]:

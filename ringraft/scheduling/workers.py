@@ -399,7 +399,7 @@ class Worker:
         staying = [one for one in self.running if one not in leaving]
         room, arriving = self.room_after_uploads(leaving), []
         for hold in (hold for hold in holds if not hold.reservation.awaits and hold is not apart_from):
-            if not room.fits(demand := self.demand_of(hold.queue)):
+            if not room.fits(demand := self.demand_of(*hold)):
                 # It has counted on another's stops. Its own review will find it new room, and may give up its stops.
                 return self._find_future([one for one in holds if one is not hold], apart_from)
             arriving.append(_add(room, hold.queue.kind, demand))
@@ -461,8 +461,8 @@ class Worker:
     def has_other_gpus(self, one: Demand, other: Demand) -> bool:
         return need_other_gpus(one.requirements, other.requirements, self.capabilities, COMMAND_VERSION)
 
-    def would_delay(self, small: Queue, large: Queue) -> bool:
-        """Return whether one queue's first item would make that of another start later here."""
+    def would_delay(self, small: Queue, large: Queue, model: str = "") -> bool:
+        """Return whether one queue's first item, on any or on this model, would make another's start later here."""
         if large.kind.account[0] == CPU and small.kind.demand.has_gpu:
             return False
         if large.lacks_leases and not large.may_take_leases and small.key.shape.submitter != large.key.shape.submitter:
@@ -472,7 +472,7 @@ class Worker:
         room, occupants = self.future()
         if large.members > 1 and (awaited := self.members_of_awaited_gangs(large)):
             room, occupants = room.without(awaited), [one for one in occupants if one not in awaited]
-        demand = self.demand_of(small).on_model(self.model_for(small))
+        demand = self.demand_of(small).on_model(model or self.model_for(small))
         if self.gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
             demand = demand.without_gpus()
         stops_engines = large.size > 1 and large.kind.account[0] == GPU and large.kind.demand.work_type != SELFPLAY
@@ -544,7 +544,7 @@ class Worker:
         """
         demand = queue.kind.demand
         stages = (stage.demand for stage in self.fleet.large_stages if queue.is_single_job)
-        held = (self.demand_of(other) for other, _ in self.holds)
+        held = (self.demand_of(*hold) for hold in self.holds)
         reserved = self._rarer_than(demand, held)
         if not (spared := reserved or self._rarer_than(demand, stages)) or not self._takes_model_for(queue):
             return ""
@@ -555,6 +555,14 @@ class Worker:
             if is_apart or demand.shared_gpu is not None:
                 return ""
         return self._model_beside(self.room, demand, spared)
+
+    def models_beside(self, queue: Queue, holds: Collection[Hold]) -> Iterator[str]:
+        """Yield the GPU models, free or not, on which an item would delay none of these reservations."""
+        demand, reserved = self.demand_of(queue), [self.demand_of(*hold) for hold in holds]
+        if self._rarer_than(demand, reserved) and self._takes_model_for(queue) and demand == queue.kind.demand:
+            for name in self._models_apart_from(reserved, demand, Load()):
+                if not any(self.would_delay(queue, hold.queue, name) for hold in holds):
+                    yield name
 
     def _rarer_than(self, demand: Demand, others: Iterable[Demand]) -> list[Demand]:
         may_take = partial(may_take_rarer_gpu, demand.requirements)
@@ -567,13 +575,17 @@ class Worker:
 
     def _model_beside(self, room: Room, demand: Demand, spared: Collection[Demand]) -> str:
         """Return a model that is free for an item in this room, and of no use to the spared work."""
-        for name in room.load.free_models(demand.requirements, self.capabilities, COMMAND_VERSION):
-            if all(self.has_other_gpus(demand.on_model(name), other) for other in spared):
-                return name
-        return ""
+        return next(self._models_apart_from(spared, demand, room.load), "")
 
-    def demand_of(self, queue: Queue) -> Demand:
+    def _models_apart_from(self, spared: Collection[Demand], demand: Demand, load: Load) -> Iterator[str]:
+        for name in load.free_models(demand.requirements, self.capabilities, COMMAND_VERSION):
+            if all(self.has_other_gpus(demand.on_model(name), other) for other in spared):
+                yield name
+
+    def demand_of(self, queue: Queue, own: Reservation | None = None) -> Demand:
         """Return what an item takes here. A long job is held to the GPUs that leave a large stage its last room."""
+        if own is not None and own.gpu_name and self.name in own.workers:
+            return queue.kind.demand.on_model(own.gpu_name)
         if not (self.fleet.large_stages and queue.is_single_job) or (held := self.held_to(queue)) is None:
             return queue.kind.demand
         return held[0]

@@ -5,7 +5,17 @@ from dataclasses import replace
 import pytest
 
 from chaos.sim.scheduling.run import Run, requirements
-from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World, draw_combined, with_engine_sizes
+from chaos.sim.scheduling.worlds import (
+    DAY_MS,
+    HOUR_MS,
+    MINUTE_MS,
+    Jobs,
+    Loop,
+    Machine,
+    World,
+    draw_combined,
+    with_engine_sizes,
+)
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
@@ -311,3 +321,36 @@ def test_a_job_that_has_left_a_drained_worker_does_not_wait_for_the_engines_ther
 def test_a_gang_that_exceeds_its_quota_is_not_told_of_busy_workers_on_an_idle_fleet():
     reason = why(played([TWO] * 2, [job("bob", members=2)], (), quota("bob", 1), hours=2))
     assert "busy" not in reason and "raise the quota" in reason
+
+
+MIXED = Machine(4, "A100,H100")
+A100S_RESERVED = [long_job("alice", model="A100", from_ms=1), long_job("bob", 2, model="A100", from_ms=2)]
+
+
+@pytest.mark.parametrize("gpus", [0.25, 1, 2])
+def test_a_job_for_any_gpu_stops_engines_on_the_model_that_is_not_reserved(gpus):
+    loops, any_gpu = [replace(ENGINES[0], model="H100")], job("carol", gpus)
+    run = played([MIXED], [*A100S_RESERVED, any_gpu], loops, hours=1.5, exit_ms=MINUTE_MS)
+    [lease] = (one for one in run.history.starts if one.work == any_gpu)
+    assert {MIXED.models[card] for card in lease.cards} == {"H100"}
+    assert len(run.history.stops) == len(lease.cards)
+
+
+def test_a_job_for_any_gpu_preempts_on_the_model_that_is_not_reserved():
+    low, any_gpu = long_job("dave", 2, model="H100", priority=10, has_checkpoints=True), job("carol", priority=60)
+    run = played([MIXED], [low, *A100S_RESERVED, any_gpu], hours=1.5, preempt_margin=20, exit_ms=MINUTE_MS)
+    [lease] = (one for one in run.history.starts if one.work == any_gpu)
+    assert [MIXED.models[card] for card in lease.cards] == ["H100"]
+
+
+def test_a_training_in_a_third_submitters_place_lets_no_job_beyond_its_share_stop_an_engine():
+    loop = replace(ENGINES[0], training_model="H100", generation_ms=HOUR_MS, training_ms=20 * MINUTE_MS, match_gpus=0)
+    alice, bob = Jobs("alice", DAY_MS, from_ms=1), Jobs("bob", HOUR_MS, model="H100", from_ms=1)
+    history = played([Machine(1, "H100"), TWO], [alice, bob], [loop], hours=12).history
+    assert sum(one.work == alice for one in history.starts) == 1
+
+
+def test_a_job_that_takes_turns_at_the_odd_gpu_is_not_told_to_wait_for_its_own_length():
+    jobs = [long_job("alice", 0.5, from_ms=1), replace(long_job("carol", from_ms=HOUR_MS), count=2)]
+    reason = why(played([FOUR], jobs, ENGINES, hours=1.25))
+    assert "it is the turn of admin" in reason and "as it should take" not in reason

@@ -777,6 +777,8 @@ class Reservation(NamedTuple):
     """Whether a stop has begun. The item then starts on no other worker."""
     free_log_ms: int | None = None
     """Since when it has waited only for the claims of workers that have room."""
+    gpu_name: Annotated[str, Since(13)] = ""
+    """The model on which it gets its room, if an earlier reservation waits for the worker's other GPUs."""
 
 
 @stored("reservations", since=13)
