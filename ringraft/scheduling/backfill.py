@@ -17,7 +17,8 @@ def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = No
     demand = worker.demand_of(queue, own if own is not None and own.is_stopping else None)
     if not worker.fits_now(demand):
         return False
-    demand = demand.on_model(worker.model_for(queue)) if worker.holds else demand
+    model = worker.model_for(queue, own) if worker.holds else ""
+    demand = demand.on_model(model)
     if _is_being_cleared(worker, worker.room.shared_gpu_for(demand)):
         if own is None or own.awaits or any(one.token in own.stops for one in worker.running):
             return False
@@ -27,7 +28,10 @@ def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = No
             return False
         if _would_overtake(worker, queue, own, hold):
             return False
-    return not blocking_holds(worker, queue, own)
+    blocking = blocking_holds(worker, queue, own)
+    if own is not None and own.gpu_name:
+        return not any(worker.would_delay(queue, hold.queue, model) for hold in blocking)
+    return not blocking
 
 
 def _is_being_cleared(worker: Worker, shared_gpu: int | None) -> bool:

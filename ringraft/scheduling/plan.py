@@ -397,7 +397,7 @@ class _Planner:
         """Give the claiming worker an item that fits there. Return False if it has to wait after all."""
         assert self._claimer is not None
         snapshot, starts = self._snapshot, self._plan.starts
-        if not self._may_join_claim(queue, self._claimer):
+        if not self._may_join_claim(queue, self._claimer, reservation):
             return False
         if (members := self._ready_members(queue, reservation)) is None:
             return False
@@ -407,19 +407,19 @@ class _Planner:
                 return False
             waiting = (hold.reservation for hold in passed if hold.reservation.awaits)
             self._plan.backfilled.update((one.first_log_ms, self._claimer.name) for one in waiting)
-        self._plan.members, self._plan.gpu_name = members, self._claimer.model_for(queue)
+        self._plan.members, self._plan.gpu_name = members, self._claimer.model_for(queue, reservation)
         self._plan.shared_gpu = self._claimer.demand_of(queue).shared_gpu
-        self._wanted = 0 if _needs_own_claim(queue, self._claimer) else self._wanted - 1
+        self._wanted = 0 if _needs_own_claim(queue, self._claimer, reservation) else self._wanted - 1
         snapshot.start(queue, [self._claimer, *self._plan.members])
         starts.append(queue)
         return True
 
-    def _may_join_claim(self, queue: Queue, claimer: Worker) -> bool:
+    def _may_join_claim(self, queue: Queue, claimer: Worker, reservation: Reservation | None = None) -> bool:
         """A claim grants single items, or copies, or one gang, or one item with its GPU."""
         if not self._plan.starts:
             return True
         is_alike = bool(self._plan.starts[0].key.copy_of) == bool(queue.key.copy_of)
-        return is_alike and not _needs_own_claim(queue, claimer)
+        return is_alike and not _needs_own_claim(queue, claimer, reservation)
 
     def _ends_wait_before_backfill(self, hold: Hold, engine: Queue, worker: Worker) -> bool:
         """An engine's start can make stops fair, and would be one of them. The reservation gets the others at once."""
@@ -460,8 +460,10 @@ class _Planner:
         return self._plan
 
 
-def _needs_own_claim(queue: Queue, worker: Worker) -> bool:
-    return bool(queue.key.shape.gang_size or worker.model_for(queue)) or worker.demand_of(queue).shared_gpu is not None
+def _needs_own_claim(queue: Queue, worker: Worker, reservation: Reservation | None) -> bool:
+    if queue.key.shape.gang_size or worker.model_for(queue, reservation):
+        return True
+    return worker.demand_of(queue).shared_gpu is not None
 
 
 def _count_in_room_of(item: Queue, engine: Queue, worker: Worker) -> int:

@@ -137,7 +137,7 @@ class Reserver:
             search = RoomSearch(self._snapshot, queue, reservation._replace(queue=queue.key))
             openings = filter(None, (search.on(self._snapshot.fleet[name]) for name in reservation.workers))
             taken = self._reservation(search, sorted((one for one in openings if not one.awaits), key=_by_cost))
-            if taken is not None and not taken.awaits and set(taken.stops) <= set(reservation.stops):
+            if taken is not None and taken.stops and set(taken.stops) <= set(reservation.stops):
                 return Hold(queue, taken)
         return hold
 

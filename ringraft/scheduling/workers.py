@@ -537,14 +537,16 @@ class Worker:
 
     # -- which of its GPUs an item gets --------------------------------------------------------------------------
 
-    def model_for(self, queue: Queue) -> str:
+    def model_for(self, queue: Queue, own: Reservation | None = None) -> str:
         """Return the free GPU model that keeps an item out of the way of the reservations, or else of large stages.
 
         If it is empty, the worker chooses.
         """
+        if own is not None and own.gpu_name and self.name in own.workers and self.room.fits(self.demand_of(queue, own)):
+            return own.gpu_name
         demand = queue.kind.demand
         stages = (stage.demand for stage in self.fleet.large_stages if queue.is_single_job)
-        held = (self.demand_of(*hold) for hold in self.holds)
+        held = (self.demand_of(other) for other, _ in self.holds)
         reserved = self._rarer_than(demand, held)
         if not (spared := reserved or self._rarer_than(demand, stages)) or not self._takes_model_for(queue):
             return ""

@@ -18,6 +18,7 @@ from chaos.sim.scheduling.worlds import (
     draw_combined,
     with_engine_cpus,
     with_engine_sizes,
+    with_mixed_workers,
     with_rounds,
 )
 from ringraft.scheduling import backfill, plan, reasons
@@ -158,6 +159,12 @@ def test_the_promises_hold_with_engines_of_other_sizes(seed):
 @pytest.mark.parametrize("seed", [*range(82000, 82006), 83120, 91029, 92001, 92011, 92017, 93004, 94001, 96037, 300002])
 def test_the_promises_hold_where_engines_run_out_of_cpus(seed):
     assert Checker(with_engine_cpus(draw_combined(seed), seed), seed).check() == {}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [*range(600000, 600006), 600020])
+def test_the_promises_hold_on_workers_with_two_gpu_models(seed):
+    assert Checker(with_mixed_workers(draw_combined(seed, machines_max=2), seed), seed).check() == {}
 
 
 @pytest.mark.long

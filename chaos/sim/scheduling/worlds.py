@@ -189,6 +189,26 @@ def with_engine_cpus(world: World, seed: int) -> World:
     return replace(world, loops=tuple(loops))
 
 
+def with_mixed_workers(world: World, seed: int) -> World:
+    """Each machine has two GPU models, and about half of the work names one."""
+    rng = random.Random(seed)
+    sizes = [4, *(rng.choice((2, 3, 4)) for _ in world.machines[1:])]
+
+    def with_model(jobs: Jobs) -> Jobs:
+        model = rng.choice(("", "A100", "H100", "")) if 0 < jobs.gpus <= 2 and jobs.members == 1 else ""
+        members = jobs.members if jobs.gpus <= 2 else 1
+        return replace(jobs, model=model, members=members, cpus=rng.choice((0, 0, jobs.cpus)))
+
+    def with_models(loop: Loop) -> Loop:
+        model, training_model = rng.choice(("", "A100", "H100")), rng.choice(("", "H100"))
+        return replace(loop, model=model, training_model=training_model, training_gpus=rng.choice((1, 2)))
+
+    machines = tuple(Machine(size, "A100,H100", cpus=16) for size in sizes)
+    jobs = tuple(map(with_model, world.jobs))
+    loops = tuple(loop if loop.has_end else with_models(loop) for loop in world.loops)
+    return replace(world, machines=machines, jobs=jobs, loops=loops)
+
+
 def draw_combined(seed: int, *, machines_max: int = 3) -> World:
     """A small fleet on which many features meet. All of its work could run, and owners have several kinds of it."""
     rng = random.Random(f"{seed} combined")
