@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import sqlite3
 from collections.abc import Mapping, Sequence
+from statistics import fmean
 from typing import Final
 
 from ringraft.archive.store import ArchiveBusy
@@ -21,7 +22,7 @@ from ringraft.settings.tree import CampaignSettings
 from ringraft.state.commands import EndCampaign, HoldCampaigns, SetFactors
 from ringraft.state.queue.decide.control import WEIGHTS_MAX
 from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, worker_refused_because
-from ringraft.state.records import ACTIVE, CampaignRecord, ShapeKey
+from ringraft.state.records import ACTIVE, SCHEDULER_SINCE, CampaignRecord, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import shape_of
@@ -139,6 +140,9 @@ class Populator(Duty):
             "training": settings.mix_training,
             "tournament": settings.mix_tournament,
         }
+        if tables.version >= SCHEDULER_SINCE and weights:
+            # A type's first items can stop engines at once, so its weight must be there before them.
+            loads = dict.fromkeys(shares, fmean(weights.values()) / WEIGHT_DEFAULT) | loads
         return factors.mix(shares, loads)
 
     async def _stop(self, tables: Tables, ratings: Mapping[str, Rated]) -> None:

@@ -17,6 +17,7 @@ from ringraft.duties.cron import InvalidSchedule, check, next_after
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.populator import Populator, elo_a_day, gpu_share
 from ringraft.duties.scheduler import Scheduler
+from ringraft.scheduling.shares import weights_of
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
@@ -168,6 +169,15 @@ async def test_the_mix_counts_how_many_classes_share_a_type() -> None:
     total = sum(had.values())
     for work_type, share in (("selfplay", 0.6), ("training", 0.3), ("tournament", 0.1)):
         assert abs(had[work_type] / total - share) < 0.05, f"{had} of {total}"
+
+
+async def test_the_mix_holds_for_a_tournament_that_comes_between_two_updates() -> None:
+    queue = Queue(limits=LONG)
+    campaign(queue, "play", class_key="hex5_2p")
+    await populator(Log(queue)).run()
+    play, tournament = (("gpu", "", f"{work_type}/hex5_2p") for work_type in ("selfplay", "tournament"))
+    weights = weights_of(queue.machine.tables, [(*play, ""), (*tournament, "")])
+    assert weights[play] / weights[tournament] == pytest.approx(6, rel=0.05)
 
 
 async def test_computed_weights_are_removed_when_the_last_campaign_ends() -> None:
