@@ -115,7 +115,8 @@ def note_stages(snapshot: Snapshot) -> None:
         gpu_shapes = (*stages.values(), *snapshot.kinds.gpu_shapes)
         most_gpus = max((capacity.places(tables, shape).gpus for shape in gpu_shapes), default=0)
         last, dataset = fleet.last_rounds.get(loop_id), tables.datasets.get(loop.key)
-        paused_on = last.places if last is not None and loop_id in going_on else ()
+        about_to_start = (queue for queue in waiting if _has_no_job_in_way(snapshot, queue))
+        paused_on = last.places if last is not None and (loop_id in going_on or any(about_to_start)) else ()
         for demand, shape in stages.items():
             places, account = capacity.places(tables, shape), snapshot.kinds.of(shape, loop_id).account
             is_large = gpus_of(demand.requirements) > 1 or any(map(demand.exceeds, stages)) or places.gpus < most_gpus
@@ -124,6 +125,10 @@ def note_stages(snapshot: Snapshot) -> None:
                 stage = Stage(loop_id, account, demand, places.workers, is_large, trainer, waiting, paused_on)
                 fleet.stages.append(stage)
     fleet.large_stages = [stage for stage in fleet.stages if stage.is_large]
+
+
+def _has_no_job_in_way(snapshot: Snapshot, stage: Queue) -> bool:
+    return any(room_for_loops(one, Length.JOB).fits(stage.kind.demand) for one in snapshot.workers_for(stage))
 
 
 def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:

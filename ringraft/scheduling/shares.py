@@ -408,7 +408,8 @@ class Shares:
             return Harm.NONE if queue.is_loop_step else None
         own, other = rivals_of(taker, victim)
         if margin := self.priority_over(queue, victim):
-            return Harm.NONE if margin > 0 else None
+            harm = Harm.UNEVEN if self.would_get_engine_back(victim, len(other)) else Harm.NONE
+            return harm if margin > 0 else None
 
         if self.spares_last_engine(queue, victim):
             return None

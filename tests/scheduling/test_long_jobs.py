@@ -181,6 +181,14 @@ def test_a_sweep_that_arrives_during_a_training_leaves_self_play_its_last_room()
     assert starts_of(run, run.world.jobs[0]) == 2 and count_trainings(run) >= 2
 
 
+@pytest.mark.parametrize("players_first", [True, False])
+def test_self_play_keeps_its_last_room_while_its_next_stage_is_about_to_start_elsewhere(players_first):
+    loop = replace(ENGINES[0], model="T4", training_model="A100", generation_ms=HOUR_MS, max_lag=0, match_gpus=0)
+    machines, sweep = [Machine(2, "T4"), Machine(1)], replace(SWEEP, model="T4")
+    run = played(machines if players_first else machines[::-1], [sweep], [loop], hours=8)
+    assert sum(lease.work == sweep for lease in run.history.starts) == 1 and count_trainings(run) >= 4
+
+
 def test_a_further_gang_leaves_a_loop_the_room_for_its_training():
     jobs = [replace(QUARTERS, owner="admin"), replace(SWEEP, gpus=2, members=2, from_ms=HOUR_MS)]
     loop = replace(ENGINES[0], play_gpus=0.5, play_cpus=4, generation_ms=3 * HOUR_MS)

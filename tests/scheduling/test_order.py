@@ -354,3 +354,12 @@ def test_a_job_that_takes_turns_at_the_odd_gpu_is_not_told_to_wait_for_its_own_l
     jobs = [long_job("alice", 0.5, from_ms=1), replace(long_job("carol", from_ms=HOUR_MS), count=2)]
     reason = why(played([FOUR], jobs, ENGINES, hours=1.25))
     assert "it is the turn of admin" in reason and "as it should take" not in reason
+
+
+@pytest.mark.parametrize("at_ms", [HOUR_MS + minutes * MINUTE_MS for minutes in (1, 4, 8)])
+def test_urgent_self_play_stops_no_engine_whose_campaign_would_stop_another_in_turn(at_ms):
+    urgent = campaign(80)
+    one_item = replace(urgent, order=replace(urgent.order, target=300, item_units=300))
+    later = [(HOUR_MS // 2, campaign(50)), (at_ms, one_item)]
+    history = played([Machine(3)], [], ENGINES, hours=1.8, later_commands=later).history
+    assert sum(stop.at_ms >= at_ms for stop in history.stops) == 1
