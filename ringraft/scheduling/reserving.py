@@ -14,7 +14,7 @@ from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import ROUNDING, Harm
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import SUBMITTER, Account, levels_of
+from ringraft.scheduling.usage import KIND, SOURCE, SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import SEQS_PER_ENTRY, Reservation, source_of
@@ -233,13 +233,17 @@ class Reserver:
             chosen, excess = others, remaining
         return chosen
 
-    def _least_left(self, openings: Sequence[Opening]) -> float:
-        """Return what the loop that has least for its weights would hold after these stops, of those that they hit."""
+    def _least_left(self, openings: Sequence[Opening]) -> list[float]:
+        """Return the least that these stops leave one of their victims for its weights, at each level of accounts."""
         shares, lost = self._snapshot.shares, defaultdict[Account, float](float)
         for stop in (stop for one in openings for stop in one.stops):
-            lost[stop.account] += stop.size
-        weights = {account: math.prod(shares.weights[level] for level in levels_of(account)) for account in lost}
-        return min(((shares.held[one] - size) / weights[one] for one, size in lost.items()), default=math.inf)
+            for level in levels_of(stop.account):
+                lost[level] += stop.size
+        least = dict.fromkeys((SUBMITTER, KIND, SOURCE), math.inf)
+        for account, size in lost.items():
+            weight = math.prod(shares.weights[level] for level in set(levels_of(account)))
+            least[len(account)] = min(least[len(account)], round((shares.held[account] - size) / weight, 6))
+        return list(least.values())
 
     def _has_reserved_enough(self, search: RoomSearch, chosen: Sequence[Opening]) -> bool:
         """A queue's further workers idle for as long as their jobs last, so they stay within the quota and the share.
@@ -284,7 +288,7 @@ class Reserver:
             return None
         chosen = with_places_beside_gpus(snapshot, search, self._with_engines_for_jobs(search, chosen))
         if (spread := self._spread_over_loops(search, chosen)) is not chosen:
-            chosen = spread if self._least_left(spread) > self._least_left(chosen) + ROUNDING else chosen
+            chosen = spread if self._least_left(spread) > self._least_left(chosen) else chosen
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
         victims = [one for opening in chosen for one in opening.stops]
         if (for_leases := search.lease_stops(victims)) is None:

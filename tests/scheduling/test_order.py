@@ -363,3 +363,13 @@ def test_urgent_self_play_stops_no_engine_whose_campaign_would_stop_another_in_t
     later = [(HOUR_MS // 2, campaign(50)), (at_ms, one_item)]
     history = played([Machine(3)], [], ENGINES, hours=1.8, later_commands=later).history
     assert sum(stop.at_ms >= at_ms for stop in history.stops) == 1
+
+
+@pytest.mark.parametrize("minutes", [61, 64, 68])
+def test_a_large_jobs_stops_are_spread_over_the_variants_before_their_loops(minutes):
+    loops, large = (
+        [ENGINES[0], replace(ENGINES[0], name="other", from_ms=1)],
+        job("bob", 2, from_ms=minutes * MINUTE_MS),
+    )
+    history = played([FOUR], [large], loops, hours=1.8, later_commands=[(HOUR_MS // 2, campaign(50))]).history
+    assert sum(stop.at_ms >= large.from_ms for stop in history.stops) == 2
