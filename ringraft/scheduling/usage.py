@@ -281,6 +281,8 @@ class Ledger:
             }
             repaid_ms = 0.0
         active = set(filter(self._is_active, siblings))
+        if any(not before[account] for account in active if account not in self.holdings.weights):
+            repaid_ms = 0.0  # The account that has had least is in a gap of its work.
         least = min((after[account] for account in active), default=0.0) + repaid_ms
         for account, usage in siblings.items():
             usage.lead_ms = max(0.0, after[account] - (least if account in active else max(0.0, least)))

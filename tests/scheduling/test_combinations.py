@@ -1028,6 +1028,17 @@ def test_a_gang_that_cannot_start_is_not_said_to_go_first(members, leases):
     assert "goes first" not in why(played([ONE, ONE], jobs, (), quota("alice", leases), hours=2))
 
 
+@pytest.mark.parametrize(("gap_s", "lead_ms"), [(20, 30_000), (90, 0)])
+def test_credit_outlasts_only_a_short_gap_in_which_nobody_waits(gap_s, lead_ms):
+    ledger, (alice, bob, loops) = Ledger(), (("gpu", name) for name in ("alice", "bob", ""))
+    ledger.holdings = Holdings({alice: 1, loops: 3}, {alice: 1, bob: 1, loops: 1}, {bob})
+    ledger.advance(30_000)
+    ledger.holdings = Holdings({loops: 4}, {loops: 1})
+    for second in range(1, gap_s + 1):
+        ledger.advance(30_000 + 1000 * second)
+    assert ledger.lead_over(alice, bob) == pytest.approx(lead_ms, abs=10)
+
+
 def test_one_job_of_a_week_does_not_make_its_owners_later_jobs_look_long():
     ledger, account = Ledger(), ("gpu", "alice", "job/", "")
     for end_ms in range(7 * DAY_MS, 7 * DAY_MS + 100 * MINUTE_MS, MINUTE_MS):
