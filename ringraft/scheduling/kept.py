@@ -7,7 +7,6 @@ A loop has no item in the queue for its later stages, and a job that took their 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from functools import partial
 from itertools import islice
 
 from ringraft.scheduling.backfill import blocking_holds, preemptible_jobs
@@ -97,7 +96,7 @@ def stages_barred_by(worker: Worker, job: Queue) -> Iterator[Stage]:
         if _has_last_room(worker, stage, job.members):
             if must_follow_own_jobs(worker, job, stage):
                 yield stage
-            elif is_wanted and _has_other_place(fleet, job, must_be_open=_would_idle_gpu(worker, job, stage)):
+            elif is_wanted and _has_other_place(fleet, job, must_be_open=worker.would_idle(worker.demand_of(job), stage)):
                 yield stage
 
 
@@ -129,23 +128,15 @@ def must_follow_own_jobs(worker: Worker, job: Queue, stage: Stage) -> bool:
         return False
     if stage.demand.work_type == SELFPLAY:
         return True
-    if _would_idle_gpu(worker, job, stage) and shares.expected_item_ms(job, unknown_ms=0) < HOUR_MS:
+    if worker.would_idle(worker.demand_of(job), stage) and shares.expected_item_ms(job, unknown_ms=0) < HOUR_MS:
         return False
     return shares.would_exceed_share(job, fleet.kinds.capacity.places(fleet.tables, job.key.shape).gpus, stage.account)
-
-
-def _would_idle_gpu(worker: Worker, job: Queue, stage: Stage) -> bool:
-    """Return whether the loop has no use now for a GPU that is kept from the job."""
-    demand, room = worker.demand_of(job), worker.room
-    wanted = [queue.kind.demand for queue in stage.waiting if worker.suits(queue)]
-    is_free = room.fits(demand) and room.shared_gpu_for(demand) is None
-    return demand.has_gpu and (is_free or not wanted) and not any(map(room.fits, wanted))
 
 
 def _has_other_place(fleet: Fleet, job: Queue, *, must_be_open: bool) -> bool:
     """Return whether a job can wait for its workers where no job is in its way, and it takes no last room.
 
-    If they ``must_be_open``, no engine that the shares protect may be in its way either.
+    If they ``must_be_open``, nothing may be in its way but engines that it may stop.
     """
     demand, places = job.kind.demand, fleet.kinds.capacity.places(fleet.tables, job.key.shape)
 
@@ -153,19 +144,12 @@ def _has_other_place(fleet: Fleet, job: Queue, *, must_be_open: bool) -> bool:
         barred = _barred_stages(worker, fleet.scarce_stages(job.members), demand)
         if any(_has_last_room(worker, stage, job.members) for stage in barred):
             return False
-        if must_be_open and not _room_within_share(worker, job).fits(demand):
+        if must_be_open and not worker.is_open_to(job, demand, *worker.future()):
             return False
         return not _is_held_against(worker, job) and not would_crowd_engines(worker, job)
 
     roomy = (one for one in map(fleet.__getitem__, places.workers) if one.room_beside_jobs().fits(demand))
     return len(list(islice(filter(is_harmless, roomy), job.members))) == job.members
-
-
-def _room_within_share(worker: Worker, job: Queue) -> Room:
-    room, occupants = worker.future()
-    may_stop = partial(worker.fleet.shares.harm_of_stop, job)
-    ending = (one for one in occupants if one.length < Length.JOB)
-    return room.without(one for one in ending if one.length is not Length.ENGINE or may_stop(one.account) is not None)
 
 
 def _is_held_against(worker: Worker, queue: Queue) -> bool:

@@ -258,11 +258,9 @@ class Snapshot:
         if not (demands := [one for one in waiting if one.has_gpu]):
             return free
         cleared = worker.room.without(one for one in worker.running if not one.demand.has_gpu)
-        rooms = cleared, worker.room
-        wanted, usable = (
-            max(room.without().fill(one) * gpus_of(one.requirements) for one in demands) for room in rooms
-        )
-        return wanted - usable
+        # Each kind counts alone. One that fits beside those jobs may not start, for example at its quota.
+        lost = {one: cleared.without().fill(one) - worker.room.without().fill(one) for one in demands}
+        return max(count * gpus_of(one.requirements) for one, count in lost.items())
 
     def workers_for(self, queue: Queue) -> list[Worker]:
         return [worker for worker in self.candidates_for(queue) if worker.suits(queue)]

@@ -610,7 +610,26 @@ class Worker:
             return None if shared_gpu is None else (demand._replace(shared_gpu=shared_gpu), stages[0])
         models = (self._model_beside(one, demand, [stage.demand for stage in stages]) for one in (self.room, room))
         model = next(filter(None, models), "") if self._takes_model_for(job) else ""
-        return (demand.on_model(model), stages[0]) if model else None
+        if not model:
+            return None
+        held = demand.on_model(model)
+        is_idle = self.would_idle(demand, stages[0]) and not self.is_open_to(job, held, self.room, self.running)
+        return None if is_idle else (held, stages[0])
+
+    def would_idle(self, demand: Demand, stage: Stage) -> bool:
+        """Return whether a stage's loop has no use now for a GPU that is kept from a job."""
+        wanted = [queue.kind.demand for queue in stage.waiting if self.suits(queue)]
+        is_free = self.room.fits(demand) and self.room.shared_gpu_for(demand) is None
+        return demand.has_gpu and (is_free or not wanted) and not any(map(self.room.fits, wanted))
+
+    def is_open_to(self, job: Queue, demand: Demand, room: Room, occupants: Iterable[Occupant]) -> bool:
+        """Return whether a job fits in a room without the engines that are being stopped, or that it may stop."""
+
+        def gives_way(engine: Occupant) -> bool:
+            is_stopping = self.is_exiting(engine) or engine.token in self.fleet.begun_stops
+            return is_stopping or self.fleet.shares.harm_of_stop(job, engine.account) is not None
+
+        return room.without(one for one in occupants if one.length is Length.ENGINE and gives_way(one)).fits(demand)
 
     def _is_only_room(self, stage: Stage) -> bool:
         roomy = (name for name in stage.workers if self.fleet[name]._room_beside_running_jobs().fits(stage.demand))
