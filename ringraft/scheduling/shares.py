@@ -488,7 +488,8 @@ class Shares:
         held[other] -= self.awaited[other]
         uncounted = self.awaited[own] if is_reserved or not queue.awaiting else 0
         held[own] -= uncounted
-        warm_up_ms = self.warm_up_ms(victim)
+        # A loop that is cheap to stop would take another's engine in return, so the rival's longest warm-up counts.
+        warm_up_ms = self.warm_up_ms(other)
         if held[own] / own_weight >= held[other] / other_weight - ROUNDING:
             return float("-inf")
         is_engine = queue.kind.length is Length.ENGINE
