@@ -13,7 +13,8 @@ Start at ``plan.py``, whose one function decides all starts, reservations and st
 - ``preemption.py``: the cheapest way to make room on one worker. ``reserving.py`` chooses among the workers.
 
 ``scheduler.py`` calls it at each claim, at each report of an engine, and once a second, and ``reasons.py`` says why an
-item waits. The state machine only checks that a choice still fits, so no number here is part of the replicated rules.
+item waits, with trial passes for who gets the next room (``forecast.py``).
+The state machine only checks that a choice still fits, so no number here is part of the replicated rules.
 
 The other modules decide what work is wanted at all: an engine's next item, copies of slow or hung items, and timeouts.
 """

@@ -43,6 +43,13 @@ ENDING_MS_MAX: Final = 600_000
 LEASES_READ_MAX: Final = 1024
 
 
+def note_loops(snapshot: Snapshot) -> None:
+    """Complete a new snapshot with what the loops need."""
+    snapshot.memory.trainer_unready_since_ms = bind_trainings(snapshot)
+    snapshot.memory.loop_places = keep_loop_places(snapshot)
+    note_stages(snapshot)
+
+
 def bind_trainings(snapshot: Snapshot) -> dict[QueueKey, int]:
     """Set ``only_worker`` of the trainings that wait for their trainers. Return ``trainer_unready_since_ms``."""
     unready_since_ms, log_ms = {}, snapshot.log_ms

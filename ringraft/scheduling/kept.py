@@ -94,9 +94,10 @@ def stages_barred_by(worker: Worker, job: Queue) -> Iterator[Stage]:
         if not (is_wanted or worker.name in stage.paused_on) or not _would_bar(worker, job, stage):
             continue
         if _has_last_room(worker, stage, job.members):
+            would_idle = worker.would_idle(worker.demand_of(job), stage)
             if must_follow_own_jobs(worker, job, stage):
                 yield stage
-            elif is_wanted and _has_other_place(fleet, job, must_be_open=worker.would_idle(worker.demand_of(job), stage)):
+            elif is_wanted and _has_other_place(fleet, job, must_be_open=would_idle):
                 yield stage
 
 

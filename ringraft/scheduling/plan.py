@@ -51,6 +51,8 @@ class Plan:
     gpu_name: str = ""
     shared_gpu: int | None = None
     """The model that it must take, or the GPU that it must join, if that is a single item."""
+    kept_for: Queue | None = None
+    """Self-play whose turn it is, and that leaves the room to a gate's matches."""
     reservations: tuple[Reservation, ...] = ()
     timed_out: list[Reservation] = field(default_factory=list)
     absent: set[str] = field(default_factory=set)
@@ -209,6 +211,7 @@ class _Planner:
                 rivals = (one for one in rivals if one in stoppers or (is_engine and one.is_restricted))
                 queue = snapshot.shares.first(list(rivals), hopeful)
             if claimer is not None and self._yields_to_gate(queue):
+                self._plan.kept_for = queue
                 return
             if self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed):
                 hopeful = set(filter(self._has_chance, queues))
@@ -290,8 +293,10 @@ class _Planner:
 
     def _hold_in_turn(self, queue: Queue, reservation: Reservation, passed: list[Queue]) -> bool:
         """Make a reservation, or else that of a passed queue which it would delay. Return whether it was this one."""
-        if any(self._protect(passed, queue, self._snapshot.fleet[name]) for name in reservation.workers):
-            return False
+        workers = [self._snapshot.fleet[name] for name in reservation.workers]
+        for waiting in (passed, self._reserver.earlier_elsewhere(queue)):
+            if any(self._protect(waiting, queue, worker) for worker in workers):
+                return False
         earlier = [hold for hold in self._snapshot.holds if hold.reservation.stops and hold.queue.members == 1]
         asked, (queue, reservation) = queue, self._reserver.in_own_order(Hold(queue, reservation))
         self._snapshot.hold(queue, reservation)
@@ -445,7 +450,8 @@ class _Planner:
         names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
         others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)
         ready = [one for one in others if has_asked_since(one, queue) and has_free_room(one, queue, reservation)]
-        ready = ready if held else list(self._reserver.uncontested(queue, ready))
+        earlier = () if held else self._reserver.earlier_elsewhere(queue)
+        ready = [one for one in ready if not one.would_delay_any(queue, earlier)]
         return ready[: queue.members - 1] if len(ready) + 1 >= queue.members else None
 
     def finish(self) -> Plan:

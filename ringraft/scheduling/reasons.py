@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
-from typing import NamedTuple
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.copies import count_copies
+from ringraft.scheduling.forecast import ends_for, in_way_of, outcomes_for
 from ringraft.scheduling.kept import (
     is_only_for_engines,
     loop_barred_by,
@@ -19,12 +19,12 @@ from ringraft.scheduling.kept import (
     would_crowd_engines,
 )
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room, has_long_turn
-from ringraft.scheduling.queues import Kind, Queue, is_loop
+from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
-from ringraft.scheduling.room import Demand, Length, Occupant, Room
+from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import ROUNDING, account_beside, is_late, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import CPU, GPU, KIND, SOURCE, SUBMITTER, Account, levels_of
+from ringraft.scheduling.usage import CPU, GPU, KIND, SOURCE, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
@@ -36,16 +36,7 @@ from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
 
 ABOUT_TO_PREEMPT = f"it preempts less urgent work once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
-ENDINGS_MAX = 4
 WEIGHT_COMMANDS = {SUBMITTER: "ringraft work shares", KIND: "ringraft work weights"}
-
-
-class End(NamedTuple):
-    """A worker's room once one of its items has ended."""
-
-    room: Room
-    ended: Occupant
-    staying: list[Occupant]
 
 
 def standing_of(snapshot: Snapshot, item: Item) -> Standing:
@@ -221,7 +212,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
 
 
 def _about_other_ends(snapshot: Snapshot, queue: Queue, openings: Iterable[Opening]) -> str:
-    others = [one.worker.name for one in openings if one.awaits and not one.worker.holds]
+    others = {one.worker.name for one in openings if one.awaits and not one.worker.holds}
+    others |= {end.worker.name for end, takers in outcomes_for(snapshot, queue) if end.ended and queue in takers}
     if len(others) < queue.members:
         return ""
     return f"; it can also get its turn when work ends on {_names(snapshot, others)}"
@@ -251,14 +243,14 @@ def _why_kept(
             return _preempted_by(urgent.first_name(snapshot.tables))
         if worker in slow:
             return about_reservation(snapshot, slow[worker], f"{slow[worker].reservation.item}, whose turn it is")
-        if worker.holds and worker.fits_now(queue.kind.demand) and not has_free_room(worker, queue):
-            hold = (blocking_holds(worker, queue) or worker.holds)[0]
-            return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
-        if blocking_holds(worker, queue) and (
-            _fits_after_stops(search, worker, Length.TRAINING) or len(openings) < queue.members
-        ):
-            hold = blocking_holds(worker, queue)[0]
-            return about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
+        blocking = blocking_holds(worker, queue)
+        is_held = worker.holds and worker.fits_now(queue.kind.demand) and not has_free_room(worker, queue)
+        could_wait = _fits_after_stops(search, worker, Length.TRAINING) or len(openings) < queue.members
+        if is_held or (blocking and could_wait):
+            hold = (blocking or worker.holds)[0]
+            message = about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
+            on_others = _engine_reasons(snapshot, queue, [worker]) if any(worker.models_beside(queue, blocking)) else ()
+            return "; on the other model of GPU, ".join((message, *islice(on_others, 1)))
         stopping = (hold for hold in worker.holds if hold.reservation.stops and hold.queue is not queue)
         if queue.is_loop_step and (first := next(stopping, None)) and worker.would_delay(first.queue, queue):
             return about_reservation(snapshot, first, f"{first.reservation.item}, whose turn it is")
@@ -379,7 +371,7 @@ def _about_turns(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str
             is_contested = is_contested and any(worker.would_delay(other, queue) for worker in workers)
             if is_contested and not shares.priority_over(queue, other.kind.account):
                 comparison = _compare(snapshot, own, rival)
-                if queue.kind.account not in in_the_way and _keeps_its_places(snapshot, queue, other, rivals):
+                if queue.kind.account not in in_the_way and _keeps_its_places(snapshot, queue, other):
                     message = f"{_name(rival)} keeps its own places {_how_long(snapshot, queue, other)}"
                     return f"{message}: {comparison}"
                 return f"it takes turns with {_name(rival)} as items end: {comparison}"
@@ -392,40 +384,29 @@ def _how_long(snapshot: Snapshot, queue: Queue, earlier: Queue) -> str:
     return f"for now, with {earlier.first_name(snapshot.tables)}" if earlier.first_id else "for now"
 
 
-def _keeps_its_places(snapshot: Snapshot, queue: Queue, rival: Queue, rivals: list[Queue]) -> bool:
+def _keeps_its_places(snapshot: Snapshot, queue: Queue, rival: Queue) -> bool:
     """Return whether a rival would get the room of each of its own items that ends."""
-    answers = []
-
-    def ask(end: End | None) -> set[Queue]:
-        if end is not None and end.ended.account == rival.kind.account:
-            answers.append(rival in _going_before(snapshot, queue, rivals, end))
-        return set()
-
-    _at_next_room(snapshot, queue, ask)
-    return bool(answers) and all(answers)
+    own = [
+        takers for end, takers in outcomes_for(snapshot, queue) if end.ended and end.ended.account == rival.kind.account
+    ]
+    return bool(own) and all(rival in takers for takers in own)
 
 
 def _about_long_turn(snapshot: Snapshot, queue: Queue) -> str | None:
     """Explain a turn that the item, or a rival of these engines, keeps whichever running item ends."""
     pairs = [pair for one in _rival_queues(snapshot, queue) for pair in ((queue, one), (one, queue))]
     for item, engine in (pair for pair in pairs if pair[1].kind.length is Length.ENGINE):
-        if all(_at_next_room(snapshot, queue, partial(_with_long_turn, snapshot, item, engine))):
-            own, rival = rivals_of(item.kind.account, engine.kind.account)
-            message = f"the items of {_name(own)} need the CPUs or memory of several engines, so they keep their places"
-            return f"{message} until they have caught up with {_name(rival)}: wait, or add a worker"
+        rooms = [end.room for end in ends_for(snapshot, queue)]
+        if rooms and all(has_long_turn(snapshot, item, engine, room) for room in rooms):
+            if all(item in one.takers for one in outcomes_for(snapshot, queue)):
+                own, rival = rivals_of(item.kind.account, engine.kind.account)
+                message = f"the items of {_name(own)} need the CPUs or memory of several engines, so they keep"
+                return f"{message} their places until they have caught up with {_name(rival)}: wait, or add a worker"
     return None
 
 
-def _with_long_turn(snapshot: Snapshot, item: Queue, engine: Queue, end: End | None) -> set[Queue]:
-    return {item} if end is not None and has_long_turn(snapshot, item, engine, end.room) else set()
-
-
 def _accounts_in_way(worker: Worker, queue: Queue) -> set[Account]:
-    """Leave out engines, work that need not end, and work on other models of GPU if the item lacks a GPU."""
-    demand = queue.kind.demand
-    lacks_gpu = not worker.room.has_resources(demand.only_gpus())
-    ending = (one for one in worker.room.in_way_of(demand, worker.running) if one.length is not Length.ENGINE)
-    return {one.account for one in ending if not (lacks_gpu and worker.has_other_gpus(one.demand, demand))}
+    return {one.account for one in in_way_of(queue, worker)}
 
 
 def _more_urgent(snapshot: Snapshot, queue: Queue) -> list[Queue]:
@@ -470,7 +451,7 @@ def _as_urgent_before(snapshot: Snapshot, queue: Queue) -> Queue | None:
     """Return a queue that goes first on the workers where this one could preempt."""
     openings = list(filter(None, map(RoomSearch(snapshot, queue, has_waited=True).on, snapshot.workers_for(queue))))
     workers = [one.worker for one in openings if not one.awaits] or [one.worker for one in openings]
-    urgent = (one for one in _earlier_queues(snapshot, queue) if one.priority >= queue.priority and not one.key.source)
+    urgent = (one for one in _in_order_before(snapshot, queue) if one.priority >= queue.priority and not one.key.source)
     return next((one for one in urgent if sum(not worker.suits(one) for worker in workers) < queue.members), None)
 
 
@@ -630,15 +611,13 @@ def _who_can_pass(snapshot: Snapshot, hold: Hold) -> str:
 
 def _rival_that_passes(snapshot: Snapshot, hold: Hold) -> Queue | None:
     """A reservation does not hold against work of its size or more that is below its share, if its owner is not."""
-    job, worker = hold.queue, snapshot.fleet[hold.reservation.workers[0]]
-    suited = filter(worker.suits, _rival_queues(snapshot, job))
-    rivals = [one for one in suited if one.kind.footprint >= job.kind.footprint]
-
-    def poorer(_: End | None) -> set[Queue]:
-        return {one for one in rivals if snapshot.shares.would_overdraw(job, one, job.size, is_reserved=True)}
-
-    choices = _at_next_room(snapshot, job, poorer) if rivals else []
-    return next((one for one in rivals if any(one in passing for passing in choices)), None)
+    job, name = hold.queue, hold.reservation.workers[0]
+    outcomes = outcomes_for(snapshot, job) if job.members == 1 and snapshot.shares.is_further_job(job) else ()
+    takers = (
+        one for end, takers in outcomes if end.worker.name == name and end.room.fits(job.kind.demand) for one in takers
+    )
+    rivals = (one for one in takers if one.kind.account[:KIND] != job.kind.account[:KIND] and not one.served)
+    return next((one for one in rivals if one.kind.account[0] == job.kind.account[0]), None)
 
 
 def _unstarted_engines(snapshot: Snapshot, items: Iterable[Item | None]) -> list[str]:
@@ -791,15 +770,24 @@ def _span(time_ms: float) -> str:
     return f"about {minutes:,} min" if minutes > 1 else "under a minute"
 
 
-def _earlier_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
-    """Yield the queues that would get a worker before this one, whichever running item ended now."""
-    if _holds_of(queue, snapshot.holds) or not (rivals := list(_rival_queues(snapshot, queue))):
-        return
-    choices = _at_next_room(snapshot, queue, partial(_going_before, snapshot, queue, rivals))
-    # A rival that only some of these workers could run leaves the item its turn on the others.
-    busy = [one for one in snapshot.workers_for(queue) if _accounts_in_way(one, queue)]
-    rivals = [other for other in rivals if sum(not one.suits(other) for one in busy) < queue.members]
-    yield from (other for other in rivals if all(other in earlier for earlier in choices))
+def _earlier_queues(snapshot: Snapshot, queue: Queue) -> list[Queue]:
+    """Return the queues that get the next room, if this one gets none whichever running item ends."""
+    if _holds_of(queue, snapshot.holds) or len(snapshot.queues) == 1:
+        return []
+    if not (outcomes := outcomes_for(snapshot, queue)):
+        return _in_order_before(snapshot, queue)
+    takers = Counter(one for outcome in outcomes for one in outcome.takers)
+    return [] if queue in takers else [one for one, _ in takers.most_common()]
+
+
+def _in_order_before(snapshot: Snapshot, queue: Queue) -> list[Queue]:
+    """Return the rivals that may make room by stops before the queue does."""
+    rivals = () if _holds_of(queue, snapshot.holds) else _rival_queues(snapshot, queue)
+    waiting, earlier = [queue, *(one for one in rivals if snapshot.quotas.left(one) > 0)], []
+    while (first := snapshot.shares.first(waiting)) is not queue:
+        waiting.remove(first)
+        earlier.append(first)
+    return earlier
 
 
 def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
@@ -835,73 +823,6 @@ def _compete_on(worker: Worker, queue: Queue, other: Queue) -> bool:
     return worker.room.slots <= 0 or not worker.has_other_gpus(queue.kind.demand, other.kind.demand)
 
 
-def _at_next_room(snapshot: Snapshot, queue: Queue, choose: Callable[[End | None], set[Queue]]) -> list[set[Queue]]:
-    """Return two choices for each kind of running work in the queue's way: if one such item ends now, or late."""
-    workers, demand, ledger = snapshot.workers_for(queue), queue.kind.demand, snapshot.memory.ledger
-    kinds, choices = set[Kind](), []
-    full = [worker for worker in workers if not worker.room.fits(demand)]
-    for worker in full if len(workers) - len(full) < queue.members else ():
-        for one in worker.running:
-            if one.item is None or one.length is Length.ENGINE or len(kinds) >= ENDINGS_MAX:
-                continue
-            spec = one.item.spec
-            kind, leases = snapshot.kinds.of(spec.shape, source_of(spec)), spec.shape.gang_size or 1
-            if kind in kinds:
-                continue
-            if (room := worker.room.without([one])).fits(demand) or (demand.has_gpu and one.demand.has_gpu):
-                kinds.add(kind)
-                end = End(room, one, [other for other in worker.running if other is not one])
-                late_ms = max(one.age_ms, ledger.mean_item_ms(one.account) - one.age_ms)
-                for wait_ms in (0, late_ms):
-                    with snapshot.shares.adding(kind, -leases), ledger.looking_ahead(wait_ms):
-                        choices.append(choose(end))
-    return choices or [choose(None)]
-
-
-def _could_start_at(snapshot: Snapshot, queue: Queue, end: End) -> bool:
-    """A gang also needs room on other workers, which it may get by stops or by the same end."""
-    if not end.room.fits(queue.kind.demand) or queue.members == 1:
-        return end.room.fits(queue.kind.demand)
-    openings = filter(None, map(RoomSearch(snapshot, queue).on, snapshot.workers_for(queue)))
-    others = (one for one in openings if end.ended not in one.worker.running)
-    return sum(all(ending.item is end.ended.item for ending in one.ending) for one in others) >= queue.members - 1
-
-
-def _going_before(snapshot: Snapshot, queue: Queue, rivals: list[Queue], end: End | None) -> set[Queue]:
-    """Return the rivals that would get or reserve this room before the queue."""
-    room, freed = (None, ()) if end is None else (end.room, end.ended.account)
-    rivals = [one for one in rivals if snapshot.quotas.left(one) > 0 or one.kind.account == freed]
-    shares = snapshot.shares
-    fitting = [one for one in (queue, *rivals) if end is not None and _could_start_at(snapshot, one, end)]
-
-    def gets_turn_with(job: Queue, poorer: Queue, rival: Queue) -> bool:
-        return rival in fitting and rivals_of(job.kind.account, poorer.kind.account)[1] in levels_of(rival.kind.account)
-
-    def yields(job: Queue, rival: Queue) -> bool:
-        if any(shares.would_overdraw(job, one) and gets_turn_with(job, one, rival) for one in fitting):
-            return True
-        if job not in fitting and rival in fitting and shares.would_overdraw(job, rival, rival.size):
-            return True
-        if room is not None and has_long_turn(snapshot, rival, job, room):
-            return True
-        return bool(rival.key.source) and shares.would_overdraw(job, rival)
-
-    waiting, earlier = [queue, *rivals], {rival for rival in rivals if yields(queue, rival)}
-    while (first := shares.first(waiting, fitting)) is not queue:
-        waiting.remove(first)
-        if not yields(first, queue):
-            earlier.add(first)
-    if end is None or queue not in fitting:
-        return earlier
-    return {one for one in earlier if one in fitting or _would_delay_at(end, queue.kind.demand, one.kind.demand)}
-
-
-def _would_delay_at(end: End, small: Demand, large: Demand) -> bool:
-    if small.has_gpu and large.has_gpu and end.room.fits_on_other_gpus(small, large):
-        small = small.without_gpus()
-    return end.room.would_delay_at_any_end(small, large, end.staying)
-
-
 def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:
     """Return why other work keeps a loop, or a campaign, from going on; None if nothing does."""
     queues = sorted((one for one in snapshot.queues.values() if one.key.source == source), key=lambda one: one.rank)
@@ -922,7 +843,9 @@ def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:
         own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
         if workers and min(waits, default=Length.JOB) > (own_length if running_types else 0):
             wanted = _wanted_worker(snapshot, snapshot.tables.items.get(queue.first_id))
-            return f"its {work_type} waits for {wanted}: {why_waits(snapshot, queue)}"
+            return (
+                f"its {work_type} waits for {'a lease' if queue.lacks_leases else wanted}: {why_waits(snapshot, queue)}"
+            )
     return None
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from heapq import nsmallest
 from itertools import islice
 from typing import Final
@@ -67,17 +67,18 @@ class Reserver:
 
     def _members_for(self, gang: Queue) -> Iterator[Worker]:
         emptiest = sorted(self._snapshot.candidates_for(gang), key=lambda one: (-one.gpus_within_reach, one.used_slots))
-        return self.uncontested(gang, (worker for worker in emptiest if worker.suits(gang)))
+        # Other work that goes first reserves before the gang. An engine may be unable to, until its turn is due.
+        engines = [one for one in self.earlier_elsewhere(gang) if one.kind.length is Length.ENGINE]
+        return (worker for worker in emptiest if worker.suits(gang) and not worker.would_delay_any(gang, engines))
 
-    def uncontested(self, gang: Queue, workers: Iterable[Worker]) -> Iterator[Worker]:
-        """A gang has had its turn only against the work for the claiming worker. Other work may go before it."""
+    def earlier_elsewhere(self, gang: Queue) -> list[Queue]:
+        """A gang has had its turn only against the work for the claiming worker. Return the other work before it."""
         snapshot, claimer = self._snapshot, self._claimer
-        others = (one for one in snapshot.queues.values() if one.count > 0 and claimer and not claimer.asks_for(one))
-        earlier = [queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue]
-        earlier = [queue for queue in earlier if snapshot.quotas.left(queue) >= queue.members]
-        for worker in workers:
-            if not any(worker.suits(one) and worker.would_delay(gang, one) for one in earlier):
-                yield worker
+        if gang.members == 1 or claimer is None:
+            return []
+        others = (one for one in snapshot.queues.values() if one.count > 0 and not claimer.asks_for(one))
+        earlier = (queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue)
+        return [queue for queue in earlier if snapshot.quotas.left(queue) >= queue.members]
 
     def by_stops(self, queue: Queue) -> Reservation | None:
         """Return a reservation that needs no waiting, wherever that costs least."""

@@ -335,9 +335,7 @@ class Scheduler:
         memory.ledger.note_work(snapshot.shares.weights)
         memory.waiting_since_ms = {key: queue.since_log_ms for key, queue in snapshot.queues.items()}
         memory.queued_since_ms = {key: memory.queued_since_ms.get(key, log_ms) for key in snapshot.queues}
-        memory.trainer_unready_since_ms = affinity.bind_trainings(snapshot)
-        memory.loop_places = affinity.keep_loop_places(snapshot)
-        affinity.note_stages(snapshot)
+        affinity.note_loops(snapshot)
         followers.keep_for_followers(snapshot)
         return snapshot
 

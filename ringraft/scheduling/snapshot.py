@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from bisect import insort
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import filterfalse, islice
 from typing import NamedTuple
@@ -78,6 +78,14 @@ class Memory:
         return cls(tables.logged_reservations, Ledger(recorded, log_ms), contacts=Contacts(log_ms))
 
 
+class Trial(NamedTuple):
+    """A pass for a forecast, with the snapshot that it has left."""
+
+    after: Snapshot
+    starts: list[Queue]
+    kept_for: Queue | None
+
+
 class Snapshot:
     """A pass tries out its decisions on this view. Nothing that it does here changes the state."""
 
@@ -87,7 +95,7 @@ class Snapshot:
         memory: Memory,
         revoked: RevokedPrograms,
         log_ms: int,
-        to_copy: Iterable[Item],
+        to_copy: Collection[Item],
         *,
         is_item_ending: bool = False,
     ) -> None:
@@ -97,6 +105,9 @@ class Snapshot:
         self.returning = [queue for queue in self.queues.values() if queue.is_returning]
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
+        self._revoked, self._to_copy = revoked, to_copy
+        self.trials: dict[tuple[str, int, int], Trial] = {}
+        """By the worker, the token of the item that has ended there, and the wait for that (``forecast``)."""
 
         memory.capacity.begin_pass(tables, memory.contacts.slots, memory.contacts.absent | memory.contacts.closed)
         shapes = defaultdict[ShapeKey, float](float)
@@ -140,6 +151,21 @@ class Snapshot:
         for reservation in sorted(memory.reservations, key=lambda one: (not one.is_stopping, one.awaits > 0)):
             if (waiting := self.queues.get(reservation.queue)) is not None and waiting.count > 0:
                 self.hold(waiting, reservation)
+
+    def remade(self) -> Snapshot:
+        """Return a new snapshot of the same moment."""
+        return Snapshot(self.tables, self.memory, self._revoked, self.log_ms, self._to_copy)
+
+    def free(self, name: str, ended: Item | None) -> None:
+        """Suppose that a worker claims, after an item's end there and on its other workers."""
+        names = (name,) if ended is None else ended.holders()
+        for worker in map(self.fleet.__getitem__, names):
+            worker.free(ended)
+        if ended is not None:
+            self.shares.add(self.kinds.of(ended.spec.shape, source_of(ended.spec)), -len(names))
+            self._leases_taken[ended.spec.submitter] -= len(names)
+            for queue in (one for one in self.queues.values() if one.key.shape.submitter == ended.spec.submitter):
+                queue.lacks_leases &= self.quotas.lacking(queue) > 0
 
     def _count_leases(self) -> Counter[Kind]:
         """Count what runs, and what the proposed claims will start. Their items leave the queues."""

@@ -344,6 +344,17 @@ class Worker:
         occupant = _add(self.room, queue.kind, self.demand_of(queue))
         self._started.append(occupant)
 
+    def free(self, ended: Item | None) -> None:
+        """Suppose that an item has ended, and that the worker claims for its free slots."""
+        for occupant in [one for one in self.running if ended is not None and one.item is ended]:
+            self.room.remove(occupant)
+            self.running.remove(occupant)
+            self.items = [item for item in self.items if item is not ended]
+        self._future = None
+        self.open_claim = OpenClaim(
+            Claim(self.name, None, self.room.slots, None, None), self.fleet.log_ms, self._tables.index
+        )
+
     @cached_property
     def running(self) -> list[Occupant]:
         return [*map(self._occupant, self.items), *self._copies()]
@@ -492,6 +503,9 @@ class Worker:
             room, staying = room.without(ending), [one for one in occupants if one not in ending]
             return room.would_delay_at_any_end(demand, large.kind.demand, staying)
         return room.would_delay(demand, large.kind.demand)
+
+    def would_delay_any(self, queue: Queue, others: Iterable[Queue]) -> bool:
+        return any(self.suits(other) and self.would_delay(queue, other) for other in others)
 
     def members_of_awaited_gangs(self, gang: Queue) -> list[Occupant]:
         """Return what must end before a reserved gang has room on another of its workers, and so ends here too."""

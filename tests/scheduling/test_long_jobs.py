@@ -7,6 +7,7 @@ import pytest
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine
 from ringraft.problems.work import waiting_loops
 from ringraft.scheduling.reasons import why_loop_waits
+from ringraft.state import commands as ops
 from tests.scheduling.test_combinations import ENGINES, FOUR, job, long_job, played, why
 
 SWEEP = Jobs("alice", 9 * DAY_MS, from_ms=15 * MINUTE_MS)
@@ -242,3 +243,18 @@ def test_a_training_names_the_preempted_job_that_still_saves():
     run = played([Machine(2)], jobs, [loop], hours=1.25, preempt_margin=20, exit_ms=10 * MINUTE_MS)
     reason = why_loop_waits(run.leader.scheduler.view(run.leader.tables, run.now_ms), "loop-game")
     assert f"it waits for {next(iter(run.history.added))} to exit" in reason
+
+
+def test_no_gpu_idles_for_a_last_room_while_games_are_in_a_jobs_way_elsewhere():
+    loop = Loop("game", item_ms=40 * MINUTE_MS, training_gpus=2, generation_ms=3 * HOUR_MS)
+    one_each = ops.SetNodeLimits((("*", "selfplay", 1),))
+    first = long_job("alice", from_ms=MINUTE_MS)
+    run = played([Machine(2), Machine(1)], [first], [loop], one_each, hours=1)
+    assert [lease.start_ms for lease in run.history.starts if lease.work == first] == [MINUTE_MS]
+
+
+def test_no_gpu_idles_for_a_last_room_while_the_shares_keep_a_job_from_the_other_model():
+    loop = Loop("game", warm_up_ms=5 * MINUTE_MS, model="A100", training_gpus=2, training_model="H100")
+    elsewhere, further = replace(long_job("carol", model="V100"), count=3), long_job("carol", from_ms=20 * MINUTE_MS)
+    run = played([Machine(4, "A100,H100"), Machine(3, "V100")], [elsewhere, further], [loop], hours=0.5)
+    assert [lease.start_ms for lease in run.history.starts if lease.work == further] == [20 * MINUTE_MS]

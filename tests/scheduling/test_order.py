@@ -210,7 +210,7 @@ def test_a_waiting_reservation_of_a_loop_stops_no_engine_while_its_own_are_being
 
 
 def test_a_reason_says_that_idled_gpus_count_as_held():
-    jobs = [long_job("bob", cpus=16), job("alice", cpus=1, from_ms=1), job("bob", cpus=2, from_ms=2)]
+    jobs = [long_job("bob", cpus=16), job("alice", cpus=1, from_ms=1), job("bob", cpus=16, from_ms=2)]
     assert "bob holds 4 of the GPUs and alice 0 (an item also counts for" in why(played([FOUR], jobs, hours=1))
 
 
@@ -373,3 +373,26 @@ def test_a_large_jobs_stops_are_spread_over_the_variants_before_their_loops(minu
     )
     history = played([FOUR], [large], loops, hours=1.8, later_commands=[(HOUR_MS // 2, campaign(50))]).history
     assert sum(stop.at_ms >= large.from_ms for stop in history.stops) == 2
+
+
+@pytest.mark.parametrize("owner", ["bob", "dave"])
+def test_a_gang_reserves_behind_an_earlier_job_that_waits_for_one_of_its_workers(owner):
+    running = [Jobs("alice", 3 * HOUR_MS, 2, model="H100", count=1), Jobs("carol", HOUR_MS, model="A100", count=2)]
+    first, gang = job(owner, model="H100", from_ms=1), job("bob", 2, members=2, from_ms=2 * MINUTE_MS)
+    later = replace(long_job("carol", from_ms=3 * MINUTE_MS), count=4)
+    run = played([Machine(2, "H100"), Machine(2)], [*running, first, gang, later], hours=8)
+    assert [lease.work for lease in run.history.starts[3:6]] == [first, gang, gang]
+
+
+def test_cpu_jobs_pay_for_idle_gpus_although_a_job_without_a_lease_would_fit_beside_them():
+    urgent = Jobs("bob", 20 * MINUTE_MS, cpus=4, priority=80, from_ms=1)
+    jobs = [Jobs("carol", 20 * MINUTE_MS, 0, cpus=16), Jobs("bob", 20 * MINUTE_MS, from_ms=1), urgent]
+    run = played([Machine(2, cpus=16)], jobs, (), quota("bob", 1), hours=12)
+    assert run.history.gpu_ms[urgent] > 5 * HOUR_MS
+
+
+def test_no_job_stops_the_last_engine_of_the_loop_with_the_shorter_warm_up():
+    loops = [Loop("quick", warm_up_ms=3 * MINUTE_MS), Loop("slow", warm_up_ms=6 * MINUTE_MS)]
+    jobs = [long_job("alice", 0.5, from_ms=21 * MINUTE_MS), replace(long_job("alice", from_ms=56 * MINUTE_MS), count=2)]
+    run = played([Machine(4), Machine(1)], jobs, loops, hours=1.5, report_ms=3 * MINUTE_MS)
+    assert not [stop for stop in run.history.stops if stop.at_ms > 56 * MINUTE_MS and "the next selfplay" in stop.why]

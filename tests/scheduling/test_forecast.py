@@ -1,0 +1,65 @@
+"""A reason's word on who goes first agrees with what the scheduler then does."""
+
+from dataclasses import replace
+
+import pytest
+
+from chaos.sim.scheduling.run import Run, requirements
+from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Machine, World
+from ringraft.scheduling import forecast
+from ringraft.scheduling.reasons import standing_of, why_loop_waits
+from tests.scheduling.test_combinations import ENGINES, FOUR, TWO, campaign, job, long_job, played, quota, why
+
+MIXED = Machine(4, "A100,H100")
+
+
+def view(run):
+    return run.leader.scheduler.view(run.leader.tables, run.now_ms)
+
+
+def run_until(world, at_ms):
+    """Return the last job's reason at that time, and the run after its end."""
+    run, reasons = Run(world), []
+    run.play(lambda: run.now_ms == at_ms and reasons.append(why(run)))
+    return reasons[-1], run
+
+
+def test_nobody_goes_first_if_the_next_end_leaves_room_for_both():
+    jobs = (Jobs("bob", HOUR_MS, count=1, cpus=16), job("alice", cpus=1, from_ms=1), job("bob", cpus=2, from_ms=2))
+    reason, run = run_until(World((FOUR,), jobs, (), 2 * HOUR_MS), 10 * MINUTE_MS)
+    assert "first" not in reason
+    assert len({lease.start_ms for lease in run.history.starts[1:]}) == 1
+
+
+def test_a_job_is_told_of_the_end_that_it_gets_on_a_reserved_worker():
+    running = (long_job("eve", model="A100"), Jobs("dave", HOUR_MS, model="H100", count=2))
+    jobs = (*running, job("bob", 2, model="A100", from_ms=1), job("dave", priority=50, from_ms=2))
+    reason, run = run_until(World((MIXED,), jobs, (), 2 * HOUR_MS), 10 * MINUTE_MS)
+    assert "w1 is reserved for" in reason and "it can also get its turn when work ends on w1" in reason
+    assert "first" not in reason
+    assert run.history.starts[-1].work == jobs[-1]
+
+
+def test_a_job_is_told_what_keeps_it_from_the_model_that_is_not_reserved():
+    on_h100 = replace(campaign(50), order=replace(campaign(50).order, requirements=requirements(1, "H100")))
+    running = (long_job("eve", model="A100"), long_job("alice", model="H100"))
+    jobs = (*running, job("bob", 2, model="A100", from_ms=2), job("alice", from_ms=20 * MINUTE_MS))
+    run = played([MIXED], jobs, [replace(ENGINES[0], model="V100")], later_commands=((1, on_h100),), hours=0.5)
+    assert "; on the other model of GPU, no engine is stopped for it" in why(run)
+
+
+def test_a_loop_at_its_quota_waits_for_a_lease():
+    run = played([FOUR], [long_job("admin")], [replace(ENGINES[0], from_ms=1)], quota("", 1), hours=0.3)
+    assert why_loop_waits(view(run), "loop-game").startswith("its selfplay waits for a lease: ")
+
+
+@pytest.mark.parametrize("hours", [0.5, 1.5, 3])
+def test_a_forecast_changes_nothing_and_makes_few_passes(hours):
+    jobs = [Jobs(owner, HOUR_MS, gpus) for owner in "abc" for gpus in (0, 0.5, 1, 2)]
+    run = played([TWO] * 8, jobs, ENGINES, hours=hours)
+    memory, snapshot = run.leader.scheduler.memory, view(run)
+    before = memory.ledger.to_record(), memory.reservations, dict(memory.contacts.claims), list(snapshot.holds)
+    for work_id in run.waiting:
+        standing_of(snapshot, run.leader.tables.items[work_id])
+    assert before == (memory.ledger.to_record(), memory.reservations, memory.contacts.claims, snapshot.holds)
+    assert 0 < len(snapshot.trials) <= forecast.TRIALS_MAX
