@@ -273,13 +273,13 @@ class Reserver:
             if any(opening.worker.suits(other) for opening in chosen):
                 yield other
 
-    def _is_giving_way(self, search: RoomSearch) -> bool:
+    def _giving_way_to(self, search: RoomSearch) -> list[Reservation]:
         """While its engines are being stopped, a loop stops no others. It could count on the room that they leave."""
         snapshot, engine, before = self._snapshot, search.queue, search.reservation
         if engine.kind.length is not Length.ENGINE or (before is not None and before.is_stopping):
-            return False
-        victims = (item for hold in snapshot.holds for item in snapshot.victims_of(hold.reservation))
-        return any(source_of(item.spec) == engine.key.source for item in victims)
+            return []
+        victims = ((held, item) for _, held in snapshot.holds for item in snapshot.victims_of(held))
+        return [held for held, item in victims if source_of(item.spec) == engine.key.source]
 
     def _reservation(self, search: RoomSearch, openings: Sequence[Opening]) -> Reservation | None:
         """Return a reservation of the first openings. It has stops only if they give the item its room and leases."""
@@ -296,7 +296,10 @@ class Reserver:
             if before is None and queue.members > 1 and snapshot.quotas.earlier_than(queue):
                 return None
             awaits = int(Length.JOB)
-        if (victims or for_leases) and (queue.is_returning or self._is_giving_way(search)):
+        takers = self._giving_way_to(search) if victims or for_leases else []
+        if before is not None and any(_would_bar(before, one) for one in takers):
+            return None
+        if takers or (queue.is_returning and (victims or for_leases)):
             awaits = max(awaits, int(Length.SHORT))  # Nothing is stopped for it before it can start.
         if awaits == Length.JOB and queue.awaiting and self._has_reserved_enough(search, chosen):
             return None
@@ -345,6 +348,12 @@ def _counts_on_later_stops(opening: Opening, queue: Queue, moving: Reservation) 
     if queue.members > 1 or worker.name in moving.workers or worker.room.without(opening.stops).fits(queue.kind.demand):
         return False
     return any(held.stops and held.first_log_ms > moving.first_log_ms for _, held in worker.holds)
+
+
+def _would_bar(waiting: Reservation, other: Reservation) -> bool:
+    """A reservation that waited for a later one's stops would call those off, and so end its own wait again."""
+    is_later = other.first_log_ms > waiting.first_log_ms and not other.is_stopping
+    return is_later and not set(waiting.workers).isdisjoint(other.workers)
 
 
 def _follows_own(opening: Opening, gang: Queue) -> bool:
