@@ -177,14 +177,15 @@ class _Planner:
         return not self._fits_claim(own, hold.reservation)
 
     def _has_lost_turn(self, hold: Hold) -> bool:
-        """Return whether its owner's more urgent items keep taking its room. It would only keep others from that."""
+        """Return whether a more urgent item of its owner has taken all of its room, or such items keep taking some."""
         own, reservation = hold
         if not reservation.awaits or self._claimer is None or self._claimer.name not in reservation.workers:
             return False
         urgent = (one for one in self._snapshot.queues.values() if one.outranks_own(own) and one.count > 0)
         least = 1 if has_passed(self._claimer, own) else 2
         passing = (one for one in urgent if one in self._plan.starts or (one.count >= least and self._fits_claim(one)))
-        return any(self._claimer.would_delay(one, own) for one in passing)
+        as_large = (one for one in self._plan.starts if one.outranks_own(own) and one.size >= own.size)
+        return any(self._claimer.would_delay(one, own) for one in (*passing, *as_large))
 
     # -- steps 2 to 4 ------------------------------------------------------------------------------------------
 

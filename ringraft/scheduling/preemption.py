@@ -343,7 +343,7 @@ class RoomSearch:
         starting = (one for one in occupants if one.length is Length.ENGINE and one.item is None)
         starting = (one for one in starting if is_held or not self._spares_first_run(one))
         ending = [one for one in starting if is_held or self.harm_to(one.account) is not None]
-        ending += (one for one in occupants if one.length > Length.ENGINE)
+        ending += (one for one in occupants if one.length > Length.ENGINE or self._is_safe_for_now(one))
         ending = [one for one in ending if one not in costs and self.competes(one)]
         ending.sort(key=lambda one: (one.length, one.age_ms))
         for count, occupant in enumerate(ending, 1):
@@ -352,6 +352,12 @@ class RoomSearch:
                 awaits = int(max(Length.SHORT, occupant.length))
                 return Opening(worker, cleared, awaits=awaits, age_ms=occupant.age_ms, ending=ending[:count])
         return None
+
+    def _is_safe_for_now(self, engine: Occupant) -> bool:
+        """Return whether a gang may stop an engine after its first run. Its other workers are held meanwhile."""
+        if self.queue.members == 1 or engine.item is None:
+            return False
+        return self.harm_to(engine.account) is not None and self.first_run_left_ms(engine) > 0
 
     def needs_too_many(self, worker: Worker, engine: Occupant) -> bool:
         """Return whether the shares allow the stop of this engine, but not of all those that the item needs."""
@@ -502,7 +508,7 @@ class RoomSearch:
             return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if engine_harm is None:
             return None
-        has_passed = is_backfill and self.reservation is not None
+        has_passed = is_backfill and bool(backfill_since_ms)
         if not is_decided and self.first_run_left_ms(occupant, is_backfill=has_passed) > 0:
             return None
         if backfill_since_ms is None and self._spares_own_engine(worker, occupant):

@@ -301,7 +301,8 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         return _outranked_by(max(urgent, key=lambda other: other.priority).kind.account)
     demand = queue.kind.demand
     roomy = (worker for worker in workers if worker.room.slots > 0 and worker.room.has_resources(demand))
-    if limited := [worker.name for worker in roomy if not worker.room.fits(demand)]:
+    has_resources = sum(worker.room.has_resources(demand) for worker in workers) >= queue.members
+    if has_resources and (limited := [worker.name for worker in roomy if not worker.room.fits(demand)]):
         message = f"there is room on {_names(snapshot, limited)}, but the limit for {demand.work_type} is reached there"
         return f"{message}: wait for its turn, or raise that with ringraft work limits"
     for worker in workers if queue.members == 1 else ():
@@ -310,7 +311,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
             return f"{_about_revoked(item.spec.work_id for item in exiting.values())}, and then for its turn"
     if why := next(_engine_reasons(snapshot, queue, workers), None):
         return why + _about_other_ends(snapshot, queue, openings)
-    if full := [worker.name for worker in workers if _lacks_slot_for_gpu(queue, worker)]:
+    if has_resources and (full := [worker.name for worker in workers if _lacks_slot_for_gpu(queue, worker)]):
         message = f"GPUs are free on {_names(snapshot, full)}, but all slots there are in use"
         if why := _about_turns(snapshot, queue, workers):
             return f"{message} (worker.slots), and {why}"
@@ -549,6 +550,10 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     workers = [snapshot.fleet[name] for name in reservation.workers]
+    search = RoomSearch(snapshot, queue, reservation)
+    engines = (one for worker in workers for one in worker.running if one.length is Length.ENGINE)
+    if (left_ms := max(map(search.first_run_left_ms, engines), default=0)) > 0:
+        return f"{message} for an engine that has just had its turn to start, and plays for {_span(left_ms)} first"
     if starting := {held.item for one in workers for _, held in one.holds if not held.awaits}:
         return f"{message} for {listed(sorted(starting))} to start there and to end: wait, or start another worker"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"

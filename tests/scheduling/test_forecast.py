@@ -8,6 +8,8 @@ from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Machine, World
 from ringraft.scheduling import forecast
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
+from ringraft.state import commands as ops
+from ringraft.state.model import NewItem
 from tests.scheduling.test_combinations import ENGINES, FOUR, TWO, campaign, job, long_job, played, quota, why
 
 MIXED = Machine(4, "A100,H100")
@@ -63,3 +65,16 @@ def test_a_forecast_changes_nothing_and_makes_few_passes(hours):
         standing_of(snapshot, run.leader.tables.items[work_id])
     assert before == (memory.ledger.to_record(), memory.reservations, memory.contacts.claims, snapshot.holds)
     assert 0 < len(snapshot.trials) <= forecast.TRIALS_MAX
+
+
+def test_a_gang_is_not_told_to_add_slots_while_another_worker_lacks_a_gpu():
+    running = [long_job("alice", model="A100"), long_job("alice", model="H100")]
+    run = played([Machine(1), Machine(2, "H100", slots=1)], [*running, job("bob", members=2)], hours=2)
+    assert "worker.slots" not in why(run)
+    assert all(lease.work_id in why(run) for lease in run.history.starts)
+
+
+def test_a_gang_with_a_target_node_is_not_told_to_start_more_workers():
+    gang = NewItem("job", b"\x80", "gang", target_node="w1", gang_size=2, gang_timeout_ms=MINUTE_MS)
+    run = played([TWO, TWO], [], (), ops.Add(gang), hours=0.1)
+    assert "add it again without a target_node" in run.leader.why("gang")

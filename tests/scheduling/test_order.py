@@ -396,3 +396,33 @@ def test_no_job_stops_the_last_engine_of_the_loop_with_the_shorter_warm_up():
     jobs = [long_job("alice", 0.5, from_ms=21 * MINUTE_MS), replace(long_job("alice", from_ms=56 * MINUTE_MS), count=2)]
     run = played([Machine(4), Machine(1)], jobs, loops, hours=1.5, report_ms=3 * MINUTE_MS)
     assert not [stop for stop in run.history.stops if stop.at_ms > 56 * MINUTE_MS and "the next selfplay" in stop.why]
+
+
+def test_a_job_whose_turn_went_to_its_owners_urgent_one_does_not_also_pass_a_loop_without_gpus():
+    running = [Jobs("admin", 26_000, model="H100", count=1), long_job("admin", model="A100")]
+    running.append(long_job("admin", model="T4"))
+    large = Jobs("admin", 20_000, 2, priority=20, from_ms=1, count=1, cpus=4)
+    small = Jobs("admin", 20_000, priority=20, from_ms=2, count=1)
+    urgent = Jobs("admin", 10_000, 2, from_ms=14_000, count=1)
+    loop = Loop("game", warm_up_ms=2000, play_gpus=2, from_ms=1000)
+    machines = [Machine(2, cpus=16), Machine(2, "H100", cpus=16), Machine(1, "T4")]
+    run = played(machines, [*running, large, small, urgent], [loop], hours=0.1, report_ms=2000)
+    order = [lease.work for lease in run.history.starts]
+    assert order.index(loop) < max(order.index(large), order.index(urgent))
+
+
+def test_a_gang_holds_its_other_workers_during_an_engines_first_run():
+    first = Jobs("alice", 3 * MINUTE_MS, members=2, priority=20, from_ms=8 * MINUTE_MS, count=1)
+    jobs = [
+        Jobs("admin", 10 * MINUTE_MS, model="A100", from_ms=5 * MINUTE_MS, count=1),
+        Jobs("bob", 3 * MINUTE_MS, members=2, from_ms=7 * MINUTE_MS, count=1),
+        first,
+        Jobs("alice", 4 * MINUTE_MS, priority=80, from_ms=13 * MINUTE_MS, count=1),
+        Jobs("admin", 20 * MINUTE_MS, members=2, from_ms=20 * MINUTE_MS, count=1),
+    ]
+    loop = Loop("game", warm_up_ms=2 * MINUTE_MS)
+    run, reasons = Run(World([Machine(1), Machine(1, "T4")], jobs, [loop], 2 * HOUR_MS, 2 * MINUTE_MS)), set()
+    run.play(lambda: reasons.update(run.leader.why(one) for one, work in run.waiting.items() if work is first))
+    assert any("reserved for it, and wait for an engine that has just had its turn" in one for one in reasons)
+    starts_ms = {lease.work: lease.start_ms for lease in run.history.starts}
+    assert starts_ms[first] < min(starts_ms[jobs[-1]], starts_ms[jobs[-2]] + (3 * 2 + 2) * MINUTE_MS)

@@ -81,7 +81,7 @@ POSITION_SCAN_MAX = 10_000
 UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
 """The reasons that mean that a worker has no executor for an item."""
 
-MORE_WORKERS = re.compile("start another( worker)?|add a worker")
+MORE_WORKERS = re.compile("start another( worker)?|add a worker|start more workers")
 """Advice that is of no use to an item with a ``target_node``."""
 
 UnhealthyWorkers = Mapping[str, str]
@@ -223,7 +223,8 @@ def why(
             detail = "it is next among its submitter's work of this kind"
         reasons.append(("Ready", f"{detail}; {standing.why}" if standing is not None and is_full else detail))
     if one.spec.shape.target_node and not (one.spec.retries and one.spec.retries.kept_for):
-        reasons = [(code, MORE_WORKERS.sub("add it again with another target_node", why)) for code, why in reasons]
+        advice = f"add it again {'without a' if one.spec.shape.gang_size > 1 else 'with another'} target_node"
+        reasons = [(code, MORE_WORKERS.sub(advice, why)) for code, why in reasons]
     return {
         "work_id": one.spec.work_id,
         "state": one.state.value,
