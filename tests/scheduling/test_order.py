@@ -406,9 +406,8 @@ def test_a_job_whose_turn_went_to_its_owners_urgent_one_does_not_also_pass_a_loo
     urgent = Jobs("admin", 10_000, 2, from_ms=14_000, count=1)
     loop = Loop("game", warm_up_ms=2000, play_gpus=2, from_ms=1000)
     machines = [Machine(2, cpus=16), Machine(2, "H100", cpus=16), Machine(1, "T4")]
-    run = played(machines, [*running, large, small, urgent], [loop], hours=0.1, report_ms=2000)
-    order = [lease.work for lease in run.history.starts]
-    assert order.index(loop) < max(order.index(large), order.index(urgent))
+    run = played(machines, [*running, large, small, urgent], [loop], hours=1.1, report_ms=4000)
+    assert [lease.work for lease in run.history.starts[4:7]] == [urgent, loop, large]
 
 
 def test_a_gang_holds_its_other_workers_during_an_engines_first_run():
