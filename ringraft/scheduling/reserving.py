@@ -74,7 +74,7 @@ class Reserver:
     def earlier_elsewhere(self, gang: Queue) -> list[Queue]:
         """A gang has had its turn only against the work for the claiming worker. Return the other work before it."""
         snapshot, claimer = self._snapshot, self._claimer
-        if gang.members == 1 or claimer is None:
+        if gang.members == 1 or claimer is None or not claimer.asks_for(gang):
             return []
         others = (one for one in snapshot.queues.values() if one.count > 0 and not claimer.asks_for(one))
         earlier = (queue for queue in islice(others, QUEUES_MAX) if snapshot.shares.first([gang, queue]) is queue)

@@ -230,3 +230,8 @@ def test_a_fraction_gets_free_room_on_a_reserved_worker_if_it_could_stop_an_engi
     jobs = (Jobs("a", 5 * MINUTE_MS, from_ms=10 * MINUTE_MS), Jobs("b", 3 * MINUTE_MS, 0.5, from_ms=15 * MINUTE_MS))
     loop = Loop("game", warm_up_ms=3 * MINUTE_MS, play_gpus=0.5)
     assert Checker(World((FOUR,), jobs, (loop,), 2 * HOUR_MS, 3 * MINUTE_MS), 7).check() == {}
+
+
+@pytest.mark.parametrize("seed", [800101, 800111])
+def test_gangs_for_other_workers_do_not_reserve_for_each_other_without_end(seed):
+    assert Checker(draw(seed, machines_max=3), seed).check() == {}
