@@ -550,12 +550,12 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message} for the end of other items of its submitter: cancel those, or raise the quota"
     workers = [snapshot.fleet[name] for name in reservation.workers]
+    if starting := {held.item for one in workers for _, held in one.holds if not held.awaits}:
+        return f"{message} for {listed(sorted(starting))} to start there and to end: wait, or start another worker"
     search = RoomSearch(snapshot, queue, reservation)
     engines = (one for worker in workers for one in worker.running if one.length is Length.ENGINE)
     if (left_ms := max(map(search.first_run_left_ms, engines), default=0)) > 0:
         return f"{message} for an engine that has just had its turn to start, and plays for {_span(left_ms)} first"
-    if starting := {held.item for one in workers for _, held in one.holds if not held.awaits}:
-        return f"{message} for {listed(sorted(starting))} to start there and to end: wait, or start another worker"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
 
 

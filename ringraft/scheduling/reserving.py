@@ -288,8 +288,10 @@ class Reserver:
         if len(chosen) < queue.members or queue.count <= queue.doubtful or len(snapshot.holds) >= RESERVATIONS_MAX:
             return None
         chosen = with_places_beside_gpus(snapshot, search, self._with_engines_for_jobs(search, chosen))
-        if (spread := self._spread_over_loops(search, chosen)) is not chosen:
-            chosen = spread if self._least_left(spread) > self._least_left(chosen) else chosen
+        # A spread keeps the first stops, and only some of a gang's workers may have a choice of engines.
+        for ordered in (chosen, chosen[::-1])[: queue.members]:
+            if (spread := self._spread_over_loops(search, ordered)) is not ordered:
+                chosen = spread if self._least_left(spread) > self._least_left(chosen) else chosen
         workers, awaits = tuple(sorted(one.worker.name for one in chosen)), max(one.awaits for one in chosen)
         victims = [one for opening in chosen for one in opening.stops]
         if (for_leases := search.lease_stops(victims)) is None:
