@@ -427,11 +427,10 @@ def test_a_gang_holds_its_other_workers_during_an_engines_first_run():
     assert starts_ms[first] < min(starts_ms[jobs[-1]], starts_ms[jobs[-2]] + (3 * 2 + 2) * MINUTE_MS)
 
 
-@pytest.mark.parametrize(
-    "machines", [[Machine(2, "H100"), Machine(2, "A100,H100")], [Machine(2, "A100,H100"), Machine(2, "H100")]]
-)
-def test_a_gangs_stops_are_spread_whichever_of_its_workers_has_a_choice(machines):
-    loops = [Loop("slow", warm_up_ms=6 * MINUTE_MS), Loop("quick", warm_up_ms=3 * MINUTE_MS)]
+@pytest.mark.parametrize("seed", range(2))
+def test_a_gangs_stops_are_spread_whichever_of_its_workers_has_a_choice(seed):
+    loops = [Loop("long", warm_up_ms=6 * MINUTE_MS), Loop("short", warm_up_ms=3 * MINUTE_MS)]
     gang = long_job("alice", 0.5, members=2, model="H100", from_ms=14 * MINUTE_MS)
-    run = played(machines, [gang], loops, hours=1, report_ms=3 * MINUTE_MS)
-    assert sorted(stop.engine.work.name for stop in run.history.stops) == ["quick", "slow"]
+    machines = [Machine(2, "H100"), Machine(2, "A100,H100")]
+    history = Run(World(machines, [gang], loops, HOUR_MS, 3 * MINUTE_MS), seed).play()
+    assert sorted(stop.engine.work.name for stop in history.stops) == ["long", "short"]
