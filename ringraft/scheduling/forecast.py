@@ -80,7 +80,7 @@ def in_way_of(queue: Queue, worker: Worker) -> list[Occupant]:
 def _trial_of(snapshot: Snapshot, end: End) -> Trial | None:
     key = end.worker.name, 0 if end.ended is None else end.ended.token, end.wait_ms
     if key not in snapshot.trials and len(snapshot.trials) < TRIALS_MAX:
-        after = snapshot.remade()
+        after = snapshot.for_claim_of(end.worker.name)
         affinity.note_loops(after)
         followers.keep_for_followers(after)
         after.free(end.worker.name, None if end.ended is None else end.ended.item)

@@ -331,7 +331,10 @@ class Scheduler:
         copied_ids = (*self._hung, *(work_id for work_id, _ in (claim.copies if claim else ())))
         uncopied = (tables.items.get(work_id) for work_id in copied_ids if work_id not in tables.copies)
         to_copy = [item for item in uncopied if item is not None and item.is_leased]
-        snapshot = Snapshot(tables, memory, self.revoked, log_ms, to_copy, is_item_ending=is_item_ending)
+        claiming = "" if claim is None else claim.node_id.lower()
+        snapshot = Snapshot(
+            tables, memory, self.revoked, log_ms, to_copy, claiming=claiming, is_item_ending=is_item_ending
+        )
         memory.ledger.note_work(snapshot.shares.weights)
         memory.waiting_since_ms = {key: queue.since_log_ms for key, queue in snapshot.queues.items()}
         memory.queued_since_ms = {key: memory.queued_since_ms.get(key, log_ms) for key in snapshot.queues}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import operator
 from bisect import insort
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
@@ -97,6 +98,7 @@ class Snapshot:
         log_ms: int,
         to_copy: Collection[Item],
         *,
+        claiming: str = "",
         is_item_ending: bool = False,
     ) -> None:
         self.tables, self.memory, self.log_ms = tables, memory, log_ms
@@ -105,7 +107,7 @@ class Snapshot:
         self.returning = [queue for queue in self.queues.values() if queue.is_returning]
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
-        self._revoked, self._to_copy = revoked, to_copy
+        self._revoked, self._to_copy, self._claiming = revoked, to_copy, claiming
         self.trials: dict[tuple[str, int, int], Trial] = {}
         """By the worker, the token of the item that has ended there, and the wait for that (``forecast``)."""
 
@@ -152,9 +154,9 @@ class Snapshot:
             if (waiting := self.queues.get(reservation.queue)) is not None and waiting.count > 0:
                 self.hold(waiting, reservation)
 
-    def remade(self) -> Snapshot:
+    def for_claim_of(self, name: str) -> Snapshot:
         """Return a new snapshot of the same moment."""
-        return Snapshot(self.tables, self.memory, self._revoked, self.log_ms, self._to_copy)
+        return Snapshot(self.tables, self.memory, self._revoked, self.log_ms, self._to_copy, claiming=name)
 
     def free(self, name: str, ended: Item | None) -> None:
         """Suppose that a worker claims, after an item's end there and on its other workers."""
@@ -284,9 +286,13 @@ class Snapshot:
         if not (demands := [one for one in waiting if one.has_gpu]):
             return free
         cleared = worker.room.without(one for one in worker.running if not one.demand.has_gpu)
-        # Each kind counts alone. One that fits beside those jobs may not start, for example at its quota.
-        lost = {one: cleared.without().fill(one) - worker.room.without().fill(one) for one in demands}
-        return max(count * gpus_of(one.requirements) for one, count in lost.items())
+        wanted, usable = (
+            [room.without().fill(one) * gpus_of(one.requirements) for one in demands] for room in (cleared, worker.room)
+        )
+        if worker.name == self._claiming:
+            return max(wanted) - max(usable)
+        # A kind that fits beside those jobs has not started, for example at its quota. So each kind counts alone.
+        return max(map(operator.sub, wanted, usable))
 
     def workers_for(self, queue: Queue) -> list[Worker]:
         return [worker for worker in self.candidates_for(queue) if worker.suits(queue)]
