@@ -570,17 +570,16 @@ class RoomSearch:
         return started_ms + warm_ups * snapshot.shares.warm_up_ms(engine.account) - snapshot.log_ms
 
     def _spares_first_run(self, engine: Occupant, *, is_backfill: bool = False) -> bool:
-        """A larger engine is spared, one in its loop's only place, and one whose share a further job would cut into."""
+        """A larger engine is spared, one in its loop's only place, and one whose place alone would do for a job."""
         queue, snapshot = self.queue, self._snapshot
         if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
             return False
         size, playing = queue.kind.size, snapshot.shares.engines[engine.account] * engine.size
-        is_last_place = max(playing / queue.members, size) <= math.ceil(engine.size) + ROUNDING
-        is_further_job = queue.is_single_job and snapshot.shares.is_running(queue)
+        place = math.ceil(engine.size) + ROUNDING
+        is_last_place = max(playing / queue.members, size) <= place
         # What jobs without GPUs count for can change with the engine's very start.
-        is_doubtful = not queue.kind.demand.has_gpu or (self.harm_to(engine.account) or 0) >= Harm.BELOW_SHARE
-        is_needed = is_last_place or (is_further_job and is_doubtful)
-        return engine.size > size or (is_needed and not is_backfill)
+        is_small_job = queue.is_single_job and (size <= place or not queue.kind.demand.has_gpu)
+        return engine.size > size or ((is_last_place or is_small_job) and not is_backfill)
 
     def _is_catching_up(self, engine: Occupant) -> bool:
         """Return whether its owner's other engines have had more. After a stop, it would soon stop those again."""
