@@ -29,7 +29,7 @@ from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.decide.reservations import has_checkpoint
-from ringraft.state.queue.scheduling.policy import OPERATOR
+from ringraft.state.queue.scheduling.policy import OPERATOR, able_workers
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
 from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.games import TRAINING
@@ -168,10 +168,11 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         most_ms = UNREADY_MS_MAX if queue.key in snapshot.memory.trainer_unready_since_ms else WAIT_MS_MAX
         return f"{message}; other workers with room can have it in {_span(most_ms)}, or once that one is drained"
     if len(workers) < queue.members:
-        closed = snapshot.memory.contacts.closed
-        besides = f" (unhealthy or shutting down: {_names(snapshot, closed)})" if closed else ""
+        closed = _closed_to(snapshot, queue)
+        besides = f" (unhealthy or shutting down: {_names(snapshot, closed)}; see ringraft status)" if closed else ""
+        count = f"only {len(workers)}" if workers else "none"
         return (
-            f"only {len(workers)} of the workers that could run it are in service and claim work{besides}: "
+            f"{count} of the workers that could run it are in service and claim work{besides}: "
             "start another, or see which are down or drained (ringraft node list) or limited (ringraft work limits)"
         )
     if is_suspect(queue.kind.demand.requirements) and all(worker.room.load.suspects for worker in workers):
@@ -209,6 +210,12 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     if (why := _why_kept(snapshot, search, slow, openings)) is None:
         return _why_no_room(snapshot, queue, work_id, openings)
     return why + _about_other_ends(snapshot, queue, openings)
+
+
+def _closed_to(snapshot: Snapshot, queue: Queue) -> set[str]:
+    """Return the workers that could run the item, and have stopped claiming."""
+    closed = snapshot.memory.contacts.closed
+    return closed.intersection(able_workers(snapshot.tables, queue.key.shape) if closed else ())
 
 
 def _about_other_ends(snapshot: Snapshot, queue: Queue, openings: Iterable[Opening]) -> str:
@@ -846,11 +853,11 @@ def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:
             openings = filter(None, (search.on(worker) for search in searches for worker in workers))
             waits = [Length.JOB if _awaits_others(one, queue) else one.awaits for one in openings] or waits
         own_length = Length.TRAINING if TRAINING in running_types else Length.SHORT
-        if workers and min(waits, default=Length.JOB) > (own_length if running_types else 0):
-            wanted = _wanted_worker(snapshot, snapshot.tables.items.get(queue.first_id))
-            return (
-                f"its {work_type} waits for {'a lease' if queue.lacks_leases else wanted}: {why_waits(snapshot, queue)}"
-            )
+        could_run = workers or _closed_to(snapshot, queue)
+        if could_run and min(waits, default=Length.JOB) > (own_length if running_types else 0):
+            item = snapshot.tables.items.get(queue.first_id)
+            wanted = "a lease" if queue.lacks_leases else _wanted_worker(snapshot, item)
+            return f"its {work_type} waits for {wanted}: {why_waits(snapshot, queue)}"
     return None
 
 

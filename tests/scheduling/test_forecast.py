@@ -78,3 +78,10 @@ def test_a_gang_with_a_target_node_is_not_told_to_start_more_workers():
     gang = NewItem("job", b"\x80", "gang", target_node="w1", gang_size=2, gang_timeout_ms=MINUTE_MS)
     run = played([TWO, TWO], [], (), ops.Add(gang), hours=0.1)
     assert "add it again without a target_node" in run.leader.why("gang")
+
+
+def test_a_loop_names_the_unhealthy_worker_that_it_needs():
+    running = [long_job("alice", model="A100"), long_job("alice", model="H100")]
+    run = played([Machine(1), Machine(1, "H100")], running, [replace(ENGINES[0], model="H100", from_ms=1)], hours=0.1)
+    run.leader.scheduler.run(run.leader.tables, run.now_ms, closed=["w1", "w2"])
+    assert "(unhealthy or shutting down: w2;" in why_loop_waits(view(run), "loop-game")
