@@ -15,7 +15,7 @@ from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Demand, Length, Occupant, Room
 from ringraft.scheduling.usage import CPU, HOUR_MS
 from ringraft.scheduling.workers import JOB_FACTOR, Fleet, Stage, Worker
-from ringraft.state.matching import may_take_rarer_gpu
+from ringraft.state.matching import may_take_rarer_gpu, need_of
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.records import Reservation
 from ringraft.state.training.continuous import SELFPLAY
@@ -167,7 +167,14 @@ def _barred_stages(worker: Worker, stages: Iterable[Stage], job: Demand, joined_
     """Return the stages that fit beside its jobs, but only without this one. By default a fraction joins a job."""
     room = worker.room_beside_jobs()
     fitting = (one for one in stages if worker.name in one.workers and room.fits(one.demand))
-    return [one for one in fitting if room.would_delay(job, one.demand, joined_gpu)]
+    barred = [one for one in fitting if room.would_delay(job, one.demand, joined_gpu)]
+    if not (barred and need_of(job.requirements).fraction) or room.shared_gpu_for(job) is not None:
+        return barred
+    # A stage can join a fraction's GPU once the worker has reported its model.
+    placed = [
+        job.on_model(name) for name in room.load.free_models(job.requirements, room.capabilities, COMMAND_VERSION)
+    ]
+    return [one for one in barred if not placed or any(room.would_delay(each, one.demand) for each in placed)]
 
 
 def has_model_of_stage(worker: Worker, occupant: Occupant, job: Demand) -> bool:

@@ -258,3 +258,11 @@ def test_no_gpu_idles_for_a_last_room_while_the_shares_keep_a_job_from_the_other
     elsewhere, further = replace(long_job("carol", model="V100"), count=3), long_job("carol", from_ms=20 * MINUTE_MS)
     run = played([Machine(4, "A100,H100"), Machine(3, "V100")], [elsewhere, further], [loop], hours=0.5)
     assert [lease.start_ms for lease in run.history.starts if lease.work == further] == [20 * MINUTE_MS]
+
+
+@pytest.mark.parametrize(("weight", "gpus"), [(30, 1.5), (100, 1.75)])
+def test_the_last_room_of_small_engines_on_a_mixed_worker_is_no_whole_gpu(weight, gpus):
+    loop = Loop("game", warm_up_ms=5 * MINUTE_MS, model="A100", play_gpus=0.25, training_gpus=0.25)
+    jobs = replace(long_job("bob", 0.25, weight=weight, from_ms=20 * MINUTE_MS), count=8)
+    run = played([Machine(2, "A100,T4", slots=12)], [jobs], [loop], hours=3)
+    assert sum(lease.gpus for lease in run.history.starts if lease.work == jobs) == gpus
