@@ -243,6 +243,11 @@ class Queue:
         return priority_at(self.peek(self.served + self.awaiting)[0])
 
     @property
+    def is_beyond_quota(self) -> bool:
+        """Whether it must wait for a lease. It then keeps no worker from other submitters."""
+        return self.lacks_leases and not self.may_take_leases
+
+    @property
     def is_single_job(self) -> bool:
         return self.members == 1 and self.kind.length is Length.JOB
 

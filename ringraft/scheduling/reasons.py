@@ -499,6 +499,8 @@ def _about_preemption(snapshot: Snapshot, work_id: str, workers: Iterable[Worker
 def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     queue, reservation = hold
     message = f"{_names(snapshot, reservation.workers)} {'are' if queue.members > 1 else 'is'} reserved for {whom}"
+    if reservation.awaits and queue.is_beyond_quota:
+        message += " (beyond its quota, so other submitters' work can still start there)"
     it = "it" if whom == "it" else "that item"
     if not reservation.awaits and (revoked := snapshot.revoked_before(hold)):
         return f"{message}: {_about_revoked(revoked, it)}"

@@ -476,7 +476,7 @@ class Worker:
         """Return whether one queue's first item, on any or on this model, would make another's start later here."""
         if large.kind.account[0] == CPU and small.kind.demand.has_gpu:
             return False
-        if large.lacks_leases and not large.may_take_leases and small.key.shape.submitter != large.key.shape.submitter:
+        if large.is_beyond_quota and small.key.shape.submitter != large.key.shape.submitter:
             return False
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self.capabilities) and large.kind.demand.has_gpu:
             return True

@@ -85,3 +85,13 @@ def test_a_loop_names_the_unhealthy_worker_that_it_needs():
     run = played([Machine(1), Machine(1, "H100")], running, [replace(ENGINES[0], model="H100", from_ms=1)], hours=0.1)
     run.leader.scheduler.run(run.leader.tables, run.now_ms, closed=["w1", "w2"])
     assert "(unhealthy or shutting down: w2;" in why_loop_waits(view(run), "loop-game")
+
+
+def test_a_gang_beyond_its_quota_is_told_that_others_can_start_on_its_workers():
+    gang, other = job("alice", 2, members=2, priority=50, from_ms=1), long_job("bob", from_ms=HOUR_MS)
+    jobs = (long_job("alice", 0), gang, job("alice", priority=50, from_ms=2), other)
+    run, reasons = Run(World((TWO, TWO), jobs, (), 2 * HOUR_MS, commands=(quota("alice", 2),))), set()
+    run.play(lambda: reasons.update(run.leader.why(one) for one, work in run.waiting.items() if work is gang))
+    reserved = [one for one in reasons if "reserved for it" in one]
+    assert reserved and all("other submitters' work can still start there" in one for one in reserved)
+    assert run.history.starts[-1].work == other
