@@ -171,9 +171,8 @@ def _barred_stages(worker: Worker, stages: Iterable[Stage], job: Demand, joined_
     if not (barred and need_of(job.requirements).fraction) or room.shared_gpu_for(job) is not None:
         return barred
     # A stage can join a fraction's GPU once the worker has reported its model.
-    placed = [
-        job.on_model(name) for name in room.load.free_models(job.requirements, room.capabilities, COMMAND_VERSION)
-    ]
+    models = room.load.free_models(job.requirements, room.capabilities, COMMAND_VERSION)
+    placed = [job.on_model(name) for name in models]
     return [one for one in barred if not placed or any(room.would_delay(each, one.demand) for each in placed)]
 
 

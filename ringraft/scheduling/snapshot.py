@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import operator
 from bisect import insort
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
@@ -292,7 +291,7 @@ class Snapshot:
         if worker.name == self._claiming:
             return max(wanted) - max(usable)
         # A kind that fits beside those jobs has not started, for example at its quota. So each kind counts alone.
-        return max(map(operator.sub, wanted, usable))
+        return max(most - now for most, now in zip(wanted, usable, strict=True))
 
     def workers_for(self, queue: Queue) -> list[Worker]:
         return [worker for worker in self.candidates_for(queue) if worker.suits(queue)]

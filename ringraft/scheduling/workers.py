@@ -351,9 +351,8 @@ class Worker:
             self.running.remove(occupant)
             self.items = [item for item in self.items if item is not ended]
         self._future = None
-        self.open_claim = OpenClaim(
-            Claim(self.name, None, self.room.slots, None, None), self.fleet.log_ms, self._tables.index
-        )
+        claim = Claim(self.name, None, self.room.slots, None, None)
+        self.open_claim = OpenClaim(claim, self.fleet.log_ms, self._tables.index)
 
     @cached_property
     def running(self) -> list[Occupant]:
