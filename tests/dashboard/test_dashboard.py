@@ -452,7 +452,8 @@ async def test_a_training_is_rolled_back_after_a_dry_run_and_forked(page, tmp_pa
         assert (await ok(ask.get("/datasets/hex5:again")))["excluded"]["games"] == 10
         await page.click("#branches a")
         await page.until("location.hash === '#/run/hex5_2p'")
-        await page.click(".tabs a[href$=models]")
+        # The fork's page, with its own tabs, stays until the next one has loaded.
+        await page.click(".tabs a[href$='/hex5_2p?tab=models']")
         await page.shows("#branches", "hex5: again at generation 4")
         await page.screenshot(tmp_path / "branches.png")
         await page.width(390)
