@@ -287,7 +287,9 @@ def work_without_workers(tables: Tables) -> Iterator[Problem]:
         name, needs = demand["work_type"], " ".join(_needs(demand))
         cause = f"{counted(demand['count'], f'{name} item')} cannot run{needs and f' ({needs})'}: {demand['detail']}"
         fix = "start a worker that can; see what the others have with ringraft node list"
-        if tables.pools:
+        if demand["target_node"]:
+            fix = "start that node, or add them again with another target_node or none; see ringraft node list"
+        elif tables.pools:
             fix = "see whether a pool rents a machine for that with ringraft pool list"
         yield Problem(Kind.NO_WORKER, name, WARNING, cause, fix, _pending(name))
 

@@ -97,7 +97,7 @@ def _outcome_of(snapshot: Snapshot, queue: Queue, end: End, trial: Trial) -> Out
         takers = [own]
     elif trial.kept_for is not None:
         takers = [trial.kept_for]
-    elif RoomSearch(trial.after, own).can_start(worker):
+    elif RoomSearch(trial.after, own).can_start(worker) and (own.members == 1 or trial.starts):
         takers = [own]  # With the next claim.
     elif barring := [hold.queue for hold in blocking_holds(worker, own) if hold.queue is not own]:
         takers = barring[:1]  # What starts there only fills that wait.

@@ -95,3 +95,9 @@ def test_a_gang_beyond_its_quota_is_told_that_others_can_start_on_its_workers():
     reserved = [one for one in reasons if "reserved for it" in one]
     assert reserved and all("other submitters' work can still start there" in one for one in reserved)
     assert run.history.starts[-1].work == other
+
+
+def test_a_gang_is_told_of_the_loop_that_gets_one_of_its_workers():
+    jobs = (long_job("carol", members=2), job("carol", members=2, from_ms=2))
+    run = played([Machine(1), Machine(1, "H100")], jobs, [replace(ENGINES[0], model="A100", from_ms=1)], hours=2)
+    assert "admin goes first" in why(run)

@@ -176,7 +176,8 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
             Nullable(Array(NODE_ID, limits.excluded_nodes_max)), "These nodes may not run the item."
         ),
         "avoided_nodes": Field(
-            Nullable(Array(NODE_ID, AVOIDED_NODES_MAX)), "These nodes get the item only if no other one takes it."
+            Nullable(Array(NODE_ID, AVOIDED_NODES_MAX)),
+            "These nodes get the item only if no other one takes it. It waits for busy ones as a retry does.",
         ),
         "rerun_of": Field(
             Nullable(RERUN_OF), "The finished item of the same work type and group that this one replaces."

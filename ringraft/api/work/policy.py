@@ -36,6 +36,7 @@ from ringraft.state.queue.decide.share import BOUNDS
 from ringraft.state.queue.scheduling.policy import EVERY_NODE, EVERYBODY, OPERATOR, WEIGHT_DEFAULT, share_of
 from ringraft.state.records import ShareRecord
 from ringraft.state.tables import Tables
+from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.view import rfc3339
 
 WRITTEN = ("idempotency_mismatch", "conflict", "queue_full")
@@ -233,6 +234,8 @@ async def set_limits(call: Call) -> Set:
 def _limit_warnings(tables: Tables, keys: Collection[tuple[str, str]]) -> Iterator[str]:
     yield from names.node_warnings(tables, (node_id for node_id, _ in keys))
     yield from names.type_warnings(tables, (work_type for _, work_type in keys))
+    if any(work_type == PLAN_TYPE for _, work_type in keys):
+        yield "no limit holds the steps of loops and gauntlets, which the leader takes; ringraft work pause plan does"
 
 
 async def lift_quarantine(call: Call) -> QuarantineLifted:

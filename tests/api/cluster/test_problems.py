@@ -55,6 +55,11 @@ async def test_a_follower_gives_the_leaders_list_with_the_worst_first(cluster, c
         assert (await api.get("/problems?consistency=stale"))[0] == 409
 
 
+async def test_no_further_worker_is_advised_for_an_item_with_a_target_node(cluster, client):
+    cluster.append(Command(ops.Add(new_item(target_node="w9"))))
+    assert ["another target_node" in fix for (fix,) in await listed(client, "fix")] == [True]
+
+
 async def test_a_withdrawn_gpu_is_a_problem_until_it_is_offered_again(cluster, client, monkeypatch):
     membership = cluster.nodes["n1"].membership
     one = Member("w7", MemberState.ALIVE, 1, (), ("worker",), 0.1, {GPU_FAULT_KEY: "CUDA fails"})

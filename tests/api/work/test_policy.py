@@ -160,6 +160,8 @@ async def test_node_limits_count_the_leases_in_the_log(cluster: FakeCluster) -> 
         for bad in ({"limits": []}, {"limits": [{"work_type": "sync", "limit": -1}]}):
             status, body, _ = await leader.post("/work/limits", bad)
             assert (status, body["code"]) == (422, "invalid_field")
+        _, body, _ = await leader.post("/work/limits", {"limits": [{"work_type": "plan", "limit": 0}]})
+        assert body["warnings"] == [Naming("ringraft work pause plan")]
 
 
 async def test_a_config_in_quarantine_is_listed_and_lifted(cluster: FakeCluster) -> None:
