@@ -192,7 +192,7 @@ class Replica:
         self.applied_at_s = self._clock.monotonic_s()
         self.events.append(applied.events)
         memory, contacts = self.scheduler.memory, self.scheduler.memory.contacts
-        has_contacts = contacts.engines or contacts.claims or contacts.absent
+        has_contacts = contacts.engines or contacts.claims or contacts.absent or memory.ledger.holdings.held
         if memory.proposals or memory.reservations or has_contacts or machine.tables.shares:
             self.scheduler.applied(entry, applied)
         revoked, freed = self.scheduler.revoked, None

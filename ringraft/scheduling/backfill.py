@@ -53,6 +53,10 @@ def _would_overtake(worker: Worker, queue: Queue, own: Reservation | None, other
     earlier = other.reservation
     if queue is other.queue or not earlier.is_stopping or (own is not None and earlier.first_log_ms > own.first_log_ms):
         return False
+    if worker.name in worker.fleet.revoked:
+        room, wanted = worker.room_beside_revoked(earlier.stops), worker.demand_of(*other)
+        if room.fits(wanted) and room.would_delay(worker.demand_of(queue, own), wanted):
+            return True
     later = [own] if own is not None else [held for _, held in worker.holds if held.first_log_ms > earlier.first_log_ms]
     if not any(one.token in held.stops for held in later for one in worker.running):
         return False

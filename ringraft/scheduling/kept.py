@@ -154,7 +154,9 @@ def _has_other_place(fleet: Fleet, job: Queue, *, must_be_open: bool) -> bool:
 
 
 def _is_held_against(worker: Worker, queue: Queue) -> bool:
-    return any(hold.queue is not queue for hold in blocking_holds(worker, queue))
+    """A training that waits for its trainer behind a job soon moves, to the very room that is at stake."""
+    others = (hold for hold in blocking_holds(worker, queue) if hold.queue is not queue)
+    return any(other.only_worker is None or held.awaits < Length.JOB for other, held in others)
 
 
 def count_barred_stages(worker: Worker, job: Demand) -> int:

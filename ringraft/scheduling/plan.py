@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from ringraft.scheduling.backfill import has_passed
+from ringraft.scheduling.backfill import blocking_holds, has_passed
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.preemption import RoomSearch, has_free_room, has_long_turn
 from ringraft.scheduling.queues import Queue, is_loop
@@ -336,6 +336,8 @@ class _Planner:
                 if reservation := self._reserver.on(worker, queue, has_turn=has_turn, is_passed=is_passed):
                     if reservation.awaits == Length.JOB and self._waits_for_long_turn(queue, worker):
                         continue
+                    if self._ends_before_turn_of(later, Hold(queue, reservation)):
+                        continue
                     earlier = passed[:position]
                     rest = passed[position + self._hold_in_turn(queue, reservation, earlier) :]
                     passed[:] = *earlier, *rest
@@ -349,6 +351,18 @@ class _Planner:
             return False
         is_larger = worker.footprint_of(job) > job.kind.footprint
         return is_larger and snapshot.memory.ledger.lead_over(*rivals_of(own, other)) > 0
+
+    def _ends_before_turn_of(self, job: Queue, hold: Hold) -> bool:
+        """A gang behind a rival's gangs loses its place at each one's start, for as long as it owes them time."""
+        (gang, reservation), shares = hold, self._snapshot.shares
+        ahead = (one for name in reservation.workers for one in blocking_holds(self._snapshot.fleet[name], gang))
+        for rival in (one.queue for one in ahead if gang.members > 1 and one.queue.members > 1):
+            if rival.kind.account != gang.kind.account and rival.kind.account[0] == gang.kind.account[0]:
+                own, other = rivals_of(gang.kind.account, rival.kind.account)
+                owed_ms = self._snapshot.memory.ledger.lead_over(own, other) * shares.weights[other] / rival.size
+                if shares.expected_item_ms(job) <= min(owed_ms, rival.count * shares.expected_item_ms(rival)):
+                    return True
+        return False
 
     def _waits_for_long_turn(self, engine: Queue, worker: Worker) -> bool:
         smaller = (one for one in self._snapshot.fleet.engine_queues if one.size < engine.size and worker.suits(one))

@@ -17,6 +17,7 @@ from ringraft.scheduling.usage import CPU, GPU, SUBMITTER
 from ringraft.scheduling.workers import Fleet, Hold, Worker
 from ringraft.state.queue.decide.reservations import has_checkpoint
 from ringraft.state.queue.scheduling.policy import leases_left, share_of
+from ringraft.state.records import Item, source_of
 from ringraft.state.training.continuous import SELFPLAY
 
 URGENT_MAX: Final = 8
@@ -30,15 +31,17 @@ class Quotas:
         """For each submitter with a quota, its most urgent queue that could run and has nothing running."""
         self._behind_play: set[Queue] = set()
         """Those of them that need no GPU, and whose lease self-play would take. So they keep it from no GPU work."""
-        self._uploads: dict[str, int] = {}
+        self._idle_play: dict[str, Queue] = {}
+        """The same among its loops and campaigns on GPUs. Their priorities count only against jobs without GPUs."""
+        self._uploads: dict[str, list[Item]] = {}
         self._fitting: dict[Queue, bool] = {}
         self._beside_jobs: dict[Queue, list[Worker]] = {}
 
     def mark(self, queues: Collection[Queue], running: Container[Kind]) -> None:
         """Set ``lacks_leases`` and ``may_take_leases``."""
         for queue in queues:
-            lacking = queue.members - leases_left(self._tables, submitter := queue.key.shape.submitter)
-            queue.lacks_leases = lacking > 0 and lacking > self._count_uploads(submitter)
+            lacking = queue.members - leases_left(self._tables, queue.key.shape.submitter)
+            queue.lacks_leases = lacking > 0 and lacking > self._count_uploads(queue)
         if not self._tables.shares:
             return
         reserved = {one.queue for one in self._tables.logged_reservations}
@@ -49,6 +52,9 @@ class Quotas:
                 self._first[submitter] = queue
                 if queue.kind.account[0] == CPU and not self._outranks_play(queue, queues):
                     self._behind_play.add(queue)
+            if queue.key.source and queue.kind.demand.has_gpu and not queue.is_throttled:
+                if self._fleet.kinds.capacity.places(self._tables, queue.key.shape).workers:
+                    self._idle_play.setdefault(submitter, queue)
             if queue.lacks_leases and (is_reserved or (is_first and self._outranks_play(queue, queues))):
                 # A training may have backfilled a lease, so it does not cost a reserved item its workers.
                 queue.may_take_leases = self._are_within_reach(queue, Length.TRAINING if is_reserved else Length.SHORT)
@@ -120,7 +126,7 @@ class Quotas:
         lacking = queue.members + sum(one.members for one in earlier) - self._free(queue)
         if lacking <= 0:
             return 0
-        return max(0, lacking - self._count_stopping(submitter) - self._count_uploads(submitter))
+        return max(0, lacking - self._count_stopping(submitter) - self._count_uploads(queue))
 
     def earlier_than(self, queue: Queue, *, is_reserved: bool = False) -> list[Queue]:
         """Return the queue of each item for which leases are kept from this one.
@@ -148,10 +154,16 @@ class Quotas:
             is_due = is_due or (first.is_cpu_step and is_play)  # It has no share of the GPUs to win a lease with.
             if first.priority > queue.priority or (is_peer and is_due) or self._would_take_back(first, queue):
                 earlier.append(first)
+        play = self._idle_play.get(submitter, queue)
+        if play.priority > queue.priority and self._follows_loops(queue) and play not in earlier:
+            earlier += () if self._shares.is_running(play) else [play]
         if queue.is_loop_step or (queue.key.source and queue.kind.length <= Length.SHORT):
             # Games and a loop's trainings backfill a lease as they do a worker.
             return [one for one in earlier if one is queue or not self._is_behind_jobs(one)]
         return earlier
+
+    def _follows_loops(self, job: Queue) -> bool:
+        return job.kind.account[0] == CPU and not job.key.source and not is_late(job, self._fleet.log_ms)
 
     def _keeps_lease_from(self, hold: Hold, queue: Queue) -> bool:
         """More urgent work passes a reservation that waits. A loop's priority does not count against a job."""
@@ -223,11 +235,15 @@ class Quotas:
         held = (name for _, reservation in self._holds if reservation.stops for name in reservation.workers)
         return sum(item.spec.submitter == submitter for item in self._fleet.items_with(self.decided_stops(), held))
 
-    def _count_uploads(self, submitter: str) -> int:
-        if submitter not in self._uploads:
+    def _count_uploads(self, queue: Queue) -> int:
+        """Count the leases that come free for the queue in a moment. A loop keeps its own from less urgent CPU jobs."""
+        if (submitter := queue.key.shape.submitter) not in self._uploads:
             has_any = self._tables.indexes.leased_of.get(submitter, 0) > count_running(self._tables, submitter)
             contacts, log_ms = self._fleet.contacts, self._fleet.log_ms
             items = (self._tables.item(one.work_id) for one in (contacts.exits.values() if has_any else ()))
             own = (item for item in items if item is not None and item.is_leased and item.spec.submitter == submitter)
-            self._uploads[submitter] = sum(contacts.has_just_exited(item.exited_token, log_ms) for item in own)
-        return self._uploads[submitter]
+            self._uploads[submitter] = [item for item in own if contacts.has_just_exited(item.exited_token, log_ms)]
+        uploads = self._uploads[submitter]
+        if uploads and self._follows_loops(queue):
+            return sum(item.priority <= queue.priority or not is_loop(source_of(item.spec)) for item in uploads)
+        return len(uploads)

@@ -14,7 +14,7 @@ from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.plan import Plan, plan
 from ringraft.scheduling.revoked import RevokedPrograms
-from ringraft.scheduling.room import gpus_of
+from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
 from ringraft.scheduling.usage import SOURCE, levels_of
@@ -35,6 +35,9 @@ PROPOSAL_MS_MAX: Final = 3000
 RECORD_USAGE_MS: Final = 10_000
 REFUSALS_MAX: Final = 64
 """After this many waiting claims were refused since the last entry or round, only reserved workers are looked at."""
+INTERRUPTIONS: Final = {"WORK_RELEASED": 1, "WORK_EXPIRED": 1, "WORK_CANCELLED": 1, "WORK_RECLAIMED": -1}
+INTERRUPTIONS_MAX: Final = 1024
+"""The most that wait for a pass."""
 
 
 class Scheduler:
@@ -177,9 +180,22 @@ class Scheduler:
                     memory.contacts.note_exit(op.work_id, op.token, entry.log_ms)
             elif type(op) is Complete and op.token in memory.contacts.engines and isinstance(outcome, Done):
                 self._correct_charge(memory.contacts.engines.pop(op.token), op.result)
-        for event in applied.events if memory.reservations else ():
+        for event in (one for one in applied.events if one.type in INTERRUPTIONS and "token" in one.data):
+            if len(memory.interruptions) < INTERRUPTIONS_MAX:
+                memory.interruptions.append((event.data["work_id"], INTERRUPTIONS[event.type]))
             if event.type == "WORK_RELEASED" and event.data.get("reason") == PREEMPTED:
                 self._begin_stop(event.data["token"])
+
+    def _note_interruptions(self, snapshot: Snapshot) -> None:
+        for work_id, sign in self.memory.interruptions:
+            if (job := snapshot.tables.item(work_id)) is None or job.grant is None:
+                continue
+            shape, source = job.spec.shape, source_of(job.spec)
+            if (kind := snapshot.kinds.of(shape, source)).length is Length.JOB:
+                size = snapshot.kinds.size_on(job.grant.node_id.lower(), shape, source)
+                for one, own in zip(kind.charged, (size, kind.charged[-1].size), strict=False):
+                    self.memory.ledger.note_interruption(one.account, sign * own * (shape.gang_size or 1))
+        self.memory.interruptions.clear()
 
     # -- engines -----------------------------------------------------------------------------------------------
 
@@ -336,6 +352,7 @@ class Scheduler:
             tables, memory, self.revoked, log_ms, to_copy, claiming=claiming, is_item_ending=is_item_ending
         )
         memory.ledger.note_work(snapshot.shares.weights)
+        self._note_interruptions(snapshot)
         memory.waiting_since_ms = {key: queue.since_log_ms for key, queue in snapshot.queues.items()}
         memory.queued_since_ms = {key: memory.queued_since_ms.get(key, log_ms) for key in snapshot.queues}
         affinity.note_loops(snapshot)

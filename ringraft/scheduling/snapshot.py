@@ -69,6 +69,8 @@ class Memory:
     trainer_unready_since_ms: dict[QueueKey, int] = field(default_factory=dict)
     loop_places: dict[str, LoopPlace] = field(default_factory=dict)
     capacity: Capacity = field(default_factory=Capacity)
+    interruptions: list[tuple[str, int]] = field(default_factory=list)
+    """The ids of the items whose runs were cut short since the last pass, each with 1; with -1 if that was undone."""
     backfilled: Counter[tuple[int, str]] = field(default_factory=Counter)
     """How many engines each reservation, by ``first_log_ms`` and worker, has let pass because it can stop them."""
 
@@ -379,7 +381,11 @@ class Snapshot:
                 waiting.update(below)  # At its quota, a submitter's kinds of work still wait for each other.
                 if self.quotas.left(queue, is_reserved=True) >= queue.members:
                     waiting.add(submitter)
-        return Holdings(held, self.shares.weights, waiting, largest)
+        unheard = defaultdict[Account, float](float)
+        for kind, count in (self._leases - self._live).items():
+            for level in levels_of(kind.account):
+                unheard[level] += count * kind.size
+        return Holdings(held, self.shares.weights, waiting, largest, unheard)
 
     def _exiting(self) -> Iterator[Kind]:
         """Yield the programs that still use their places without a lease, of the accounts that have other work."""

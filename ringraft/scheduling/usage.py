@@ -65,14 +65,16 @@ class Usage:
     started: float = 0.0
     held_ms: float = 0.0
     """The sizes of the recent items that it has started under this leader, and what those have held."""
+    interrupted: float = 0.0
+    """The part of ``started`` that was preempted, cancelled or lost. Those runs do not show how long an item takes."""
     item_ms: int = 0
     """What its items took under earlier leaders; 0 if none has ended."""
 
     def forget_old_items(self, held: float, size: float) -> None:
         """Keep the mean run time, and give it the weight of ``MEAN_ROUNDS`` items in each place at most."""
-        ended, most = self.started - held, MEAN_ROUNDS * max(held, size)
+        ended, most = self.started - self.interrupted - held, MEAN_ROUNDS * max(held, size)
         if ended > most:
-            self.started, self.held_ms = held + most, self.held_ms * most / ended
+            self.started, self.interrupted, self.held_ms = held + most, 0.0, self.held_ms * most / ended
         self.started = max(self.started, held)  # Earlier leaders, and claims without a choice, have started some.
 
 
@@ -85,6 +87,8 @@ class Holdings(NamedTuple):
     waiting: Set[Account] = frozenset()
     largest: Mapping[Account, int] = {}
     """The largest footprint among each one's running items."""
+    unheard: Mapping[Account, float] = {}
+    """The leases on workers that are down. They are neither held nor over."""
 
 
 class Ledger:
@@ -164,7 +168,14 @@ class Ledger:
             usage = self.accounts[level]
             usage.started_log_ms, usage.largest = self._log_ms, max(usage.largest, footprint)
             usage.started += count * size
-            usage.forget_old_items(self.holdings.held.get(level, 0), size)
+            usage.forget_old_items(self._leased(level), size)
+
+    def note_interruption(self, account: Account, size: float) -> None:
+        """A negative size takes one back, for a lease that has been reclaimed."""
+        for level in levels_of(account):
+            usage = self.accounts[level]
+            usage.started = max(usage.started, self._leased(level))
+            usage.interrupted = max(0.0, usage.interrupted + size)
 
     def expected_item_ms(self, account: Account, unknown_ms: int = HOUR_MS) -> int:
         """Return the account's run time for each item that has ended, and at least the age of its youngest.
@@ -177,9 +188,12 @@ class Ledger:
 
     def mean_item_ms(self, account: Account) -> int:
         """Return 0 if none has ended."""
-        usage = self.accounts[account]
-        ended = round(usage.started - self.holdings.held.get(account, 0), 6)
+        usage, leased = self.accounts[account], self._leased(account)
+        ended = round(usage.started - usage.interrupted - leased, 6)
         return max(1, round(usage.held_ms / ended)) if ended > 0 else usage.item_ms
+
+    def _leased(self, account: Account) -> float:
+        return self.holdings.held.get(account, 0) + self.holdings.unheard.get(account, 0)
 
     def may_take_days(self, account: Account) -> bool:
         """Return whether none of the account's items has ended yet, or they take ``LONG_JOB_MS`` or more."""

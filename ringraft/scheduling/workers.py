@@ -316,12 +316,17 @@ class Worker:
         """Return the items whose programs have lost their leases here, if they still have the room for this one."""
         if not (programs := self.fleet.revoked.get(self.name)):
             return []
-        room = self.room.without(one for one in self.running if one.token in stops)
-        for program in programs.values():
-            room.add(program.demand, program.shared_gpu)
+        room = self.room_beside_revoked(stops)
         if room.has_resources(demand) and (room.slots > 0 or self.open_claim is not None):
             return []
         return [program.work_id for program in programs.values()]
+
+    def room_beside_revoked(self, stops: Collection[int]) -> Room:
+        """Return what is free after these stops, while the programs that have lost their leases still run."""
+        room = self.room.without(one for one in self.running if one.token in stops)
+        for program in self.fleet.revoked.get(self.name, {}).values():
+            room.add(program.demand, program.shared_gpu)
+        return room
 
     @cached_property
     def gpus_within_reach(self) -> float:
@@ -480,7 +485,7 @@ class Worker:
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self.capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
-        if large.members > 1 and (awaited := self.members_of_awaited_gangs(large)):
+        if awaited := self._ending_before_turn(large):
             room, occupants = room.without(awaited), [one for one in occupants if one not in awaited]
         demand = self.demand_of(small).on_model(model or self.model_for(small))
         if self.gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
@@ -505,6 +510,16 @@ class Worker:
 
     def would_delay_any(self, queue: Queue, others: Iterable[Queue]) -> bool:
         return any(self.suits(other) and self.would_delay(queue, other) for other in others)
+
+    def _ending_before_turn(self, large: Queue) -> list[Occupant]:
+        """Return what ends before a reserved item can start, although it may not be in that item's way here."""
+        ending = self.members_of_awaited_gangs(large) if large.members > 1 else []
+        own = next((held for queue, held in self.holds if queue is large and held.awaits), None)
+        for first, held in self.holds_before(own) if own is not None and large.kind.length is Length.JOB else ():
+            is_first = held.awaits and first.kind.length is Length.JOB and first.priority >= large.priority
+            if is_first and self.room.without(self.occupants).would_delay(first.kind.demand, large.kind.demand):
+                ending += (one for one in self._surely_ending(first) if one in self.future()[1] and one not in ending)
+        return ending
 
     def members_of_awaited_gangs(self, gang: Queue) -> list[Occupant]:
         """Return what must end before a reserved gang has room on another of its workers, and so ends here too."""

@@ -4,10 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine
+from chaos.sim.scheduling.run import Run, requirements
+from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.problems.work import waiting_loops
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state import commands as ops
+from ringraft.state.model import NewItem
 from tests.scheduling.test_combinations import ENGINES, FOUR, job, long_job, played, why
 
 SWEEP = Jobs("alice", 9 * DAY_MS, from_ms=15 * MINUTE_MS)
@@ -266,3 +268,30 @@ def test_the_last_room_of_small_engines_on_a_mixed_worker_is_no_whole_gpu(weight
     jobs = replace(long_job("bob", 0.25, weight=weight, from_ms=20 * MINUTE_MS), count=8)
     run = played([Machine(2, "A100,T4", slots=12)], [jobs], [loop], hours=3)
     assert sum(lease.gpus for lease in run.history.starts if lease.work == jobs) == gpus
+
+
+def test_a_job_leaves_a_training_the_room_to_which_it_is_about_to_move():
+    loop = replace(ENGINES[0], training_gpus=2, training_ms=MINUTE_MS, generation_ms=4 * HOUR_MS)
+    world = World((Machine(2), Machine(2)), (), (loop,), 2 * HOUR_MS)
+    first = next(lease for lease in Run(world).play().starts if lease.work_type == "training")
+    pinned = NewItem("job", b"\x80", "pinned", requirements=requirements(1), target_node=first.worker)
+    jobs = long_job("alice")
+    run = Run(replace(world, span_ms=9 * HOUR_MS, later_commands=((first.end_ms + 1, ops.Add(pinned, by="alice")),)))
+    run.history.added["pinned"] = run.waiting["pinned"] = jobs
+
+    def add_while_training_waits():
+        if len(run.history.added) == 1 and run.leader.scheduler.memory.trainer_unready_since_ms:
+            run._add_job(jobs)
+            run._claim_everywhere()
+
+    starts = run.play(add_while_training_waits).starts
+    assert [lease.worker for lease in starts if lease.work == jobs] == [first.worker] * 2
+    assert sum(lease.work_type == "training" for lease in starts) > 2
+
+
+def test_a_second_reservation_counts_on_the_ends_that_the_first_waits_for():
+    small = Jobs("alice", 10 * MINUTE_MS, from_ms=2)
+    jobs = [long_job("alice", model="A100"), job("bob", 2, model="A100", from_ms=1), small, job("bob", 3, from_ms=3)]
+    run = played([Machine(4, "A100,H100")], jobs, [replace(ENGINES[0], model="A100")], hours=3)
+    assert len(run.leader.tables.logged_reservations) >= 2
+    assert starts_of(run, small) > 15

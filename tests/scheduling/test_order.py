@@ -434,3 +434,33 @@ def test_a_gangs_stops_are_spread_whichever_of_its_workers_has_a_choice(seed):
     machines = [Machine(2, "H100"), Machine(2, "A100,H100")]
     history = Run(World(machines, [gang], loops, HOUR_MS, 3 * MINUTE_MS), seed).play()
     assert sorted(stop.engine.work.name for stop in history.stops) == ["long", "short"]
+
+
+@pytest.mark.parametrize("upload_ms", [0, 300])
+def test_a_loop_that_waits_for_a_gpu_keeps_its_lease_from_less_urgent_cpu_jobs_for_an_hour(upload_ms):
+    loop, cpu_jobs = Loop("game", has_end=True, generation_ms=20 * MINUTE_MS), Jobs("admin", HOUR_MS, 0, priority=10)
+    jobs = [replace(cpu_jobs, from_ms=1), Jobs("bob", 10 * MINUTE_MS, from_ms=5 * MINUTE_MS)]
+    run = played([ONE], jobs, [loop], quota("", 1), hours=2, upload_ms=upload_ms)
+    assert HOUR_MS < min(lease.start_ms for lease in run.history.starts if lease.work == jobs[0])
+
+
+def test_short_jobs_use_a_gangs_worker_while_that_gang_makes_up_for_its_turn():
+    gang = NewItem("job", b"\x80", requirements=requirements(1), gang_size=2, gang_timeout_ms=MINUTE_MS)
+    jobs, adds = {}, []
+    for owner, minutes, excluded in (("alice", 3, ("w3", "w4")), ("bob", 25, ("w1", "w4"))):
+        for work_id in (f"{owner}{number}" for number in range(100)):
+            jobs[work_id] = Jobs(owner, minutes * MINUTE_MS, members=2)
+            adds.append(ops.Add(replace(gang, work_id=work_id, excluded_nodes=excluded), by=owner))
+    run = Run(World((ONE,) * 4, (Jobs("carol", 6 * MINUTE_MS),), (), 8 * HOUR_MS, commands=tuple(adds)))
+    run.history.added, run.waiting = dict(jobs), dict(jobs)
+    on_shared = [lease for lease in run.play().starts if lease.worker == "w3"]
+    assert sum(lease.end_ms - lease.start_ms for lease in on_shared) > 0.85 * 8 * HOUR_MS
+
+
+def test_a_later_preemption_does_not_take_the_gpu_that_an_earlier_one_has_freed():
+    low = Jobs("alice", 9 * DAY_MS, count=2, priority=10, has_checkpoints=True)
+    large, small = job("bob", 3, from_ms=MINUTE_MS), job("carol", from_ms=2 * MINUTE_MS)
+    fields = {"preempt_margin": 20, "report_ms": 6000, "exit_ms": 100_000}
+    run = played([FOUR], [low, large, small], [replace(ENGINES[0], from_ms=1)], hours=0.15, **fields)
+    _, second_ms = sorted(lease.end_ms for lease in run.history.starts[:2])
+    assert next(lease.start_ms for lease in run.history.starts if lease.work == small) >= second_ms + 100_000

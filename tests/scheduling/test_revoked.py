@@ -115,3 +115,27 @@ def test_the_time_until_the_exit_counts_for_the_share():
     leader.now_ms += 10_000
     leader.keep_up()
     assert leader.scheduler.memory.ledger.accounts["gpu", ""].recent_ms == pytest.approx(10_000)
+
+
+@pytest.mark.parametrize(
+    ("end", "seems_short"),
+    [
+        (lambda token: ops.Complete("old", token, b"\x80"), True),
+        (lambda token: ops.Release("old", token), False),
+        (lambda _: ops.Cancel("old"), False),
+        (lambda _: ops.NodeStatus("w1", 1, False), False),
+    ],
+)
+def test_a_run_that_is_cut_short_does_not_show_how_long_jobs_take(end, seems_short):
+    leader, token = running()
+    account = ("gpu", "", "job/", "")
+    leader.keep_up()
+    leader.now_ms += 10_000
+    leader.do(end(token))
+    if leader.scheduler.revoked.by_worker:
+        leader.do(renewal(token, has_exited=True))
+    for _ in range(3):
+        leader.keep_up()
+        assert leader.scheduler.memory.ledger.may_take_days(account) != seems_short
+        leader.now_ms += LEASE_MS
+        leader.do(ops.Tick())
