@@ -88,6 +88,11 @@ class Kind(StrEnum):
     CHECK_FAILED = "check_failed", Area.NODES, "One of the leader's checks has a bug, so its problems are not listed."
 
     NO_WORKER = "no_worker", Area.WORK, "[Items wait](../failures.md#work-waits) that no worker can run."
+    QUOTA_TOO_SMALL = (
+        "quota_too_small",
+        Area.WORK,
+        "Items wait that need more leases than their submitter's [quota](../queue.md#quotas) has.",
+    )
     QUARANTINE = (
         "quarantine",
         Area.WORK,

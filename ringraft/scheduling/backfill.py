@@ -54,8 +54,8 @@ def _would_overtake(worker: Worker, queue: Queue, own: Reservation | None, other
     if queue is other.queue or not earlier.is_stopping or (own is not None and earlier.first_log_ms > own.first_log_ms):
         return False
     if worker.name in worker.fleet.revoked:
-        room, wanted = worker.room_beside_revoked(earlier.stops), worker.demand_of(*other)
-        if room.fits(wanted) and room.would_delay(worker.demand_of(queue, own), wanted):
+        room, exiting = worker.room_beside_revoked(earlier.stops)
+        if room.would_delay_at_any_end(worker.demand_of(queue, own), worker.demand_of(*other), exiting):
             return True
     later = [own] if own is not None else [held for _, held in worker.holds if held.first_log_ms > earlier.first_log_ms]
     if not any(one.token in held.stops for held in later for one in worker.running):

@@ -9,6 +9,7 @@ from itertools import chain, islice
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.backfill import blocking_holds
+from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.copies import count_copies
 from ringraft.scheduling.forecast import ends_for, in_way_of, outcomes_for
 from ringraft.scheduling.kept import (
@@ -154,16 +155,20 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         return f"nothing is preempted for it while {name} goes first: wait, or start another worker"
     if work_id and _is_about_to_preempt(snapshot, queue, ""):
         return f"{queue.first_name(snapshot.tables)} goes first, and {ABOUT_TO_PREEMPT}"
-    if holds := _holds_of(queue, snapshot.holds):
+    able = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).workers
+    is_bound = queue.only_worker is not None and len(able) > 1
+    is_bound = is_bound and not (queue.lacks_leases or _more_urgent(snapshot, queue))
+    holds = _holds_of(queue, snapshot.holds)
+    if holds and not (is_bound and holds[0].reservation.awaits > Length.SHORT):
         hold = next((one for one in holds if one.reservation.item == work_id), holds[0])
         is_own = work_id in ("", hold.reservation.item)
         return about_reservation(snapshot, hold, "it" if is_own else f"{hold.reservation.item}, which goes first")
     workers = snapshot.workers_for(queue)
-    able = snapshot.memory.capacity.places(snapshot.tables, queue.key.shape).workers
-    if queue.only_worker is not None and len(able) > 1 and not (queue.lacks_leases or _more_urgent(snapshot, queue)):
-        trainer = _names(snapshot, [queue.only_worker])
+    if is_bound:
+        trainer = _names(snapshot, filter(None, [queue.only_worker]))
         message = f"it is kept for {trainer}, which has the files of its last training"
-        if awaited := _awaited_in(snapshot, queue, filter(None, map(RoomSearch(snapshot, queue).on, workers))):
+        on_trainer = filter(None, map(RoomSearch(snapshot, queue, holds[0].reservation if holds else None).on, workers))
+        if awaited := _awaited_in(snapshot, queue, on_trainer):
             message += f", and runs {listed(awaited)}"
         most_ms = UNREADY_MS_MAX if queue.key in snapshot.memory.trainer_unready_since_ms else WAIT_MS_MAX
         return f"{message}; other workers with room can have it in {_span(most_ms)}, or once that one is drained"
@@ -182,7 +187,8 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     ready, lacks_quota = [one for one in openings if not one.awaits], snapshot.quotas.left(queue) < queue.members
     slow = {one: hold for one in workers for hold in one.holds if _slow_victims(snapshot, hold)}
     # Who gets what another item's stops leave over is decided only after them.
-    slow |= {one.worker: hold for one in ready for hold in one.worker.holds if hold.reservation.stops and not one.stops}
+    held = ((one.worker, hold) for one in ready if not one.stops for hold in one.worker.holds)
+    slow |= {worker: hold for worker, hold in held if hold.reservation.stops or hold.reservation.is_stopping}
     ready = [one for one in ready if one.worker not in slow or has_free_room(one.worker, queue)]
     has_room, gets_leases = len(ready) >= queue.members, queue.may_take_leases
     if has_room and (gets_leases or queue.members == 1):
@@ -206,10 +212,19 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         message = f"no room is made for it beyond the quota of {_name(queue.kind.account[:SUBMITTER])}"
         if holder := _lease_holder(snapshot, queue):
             message += f", whose next lease is kept for {holder}"
+        elif leased := _leased_by(snapshot, queue):
+            message += f", which runs {listed(leased)}"
         return f"{message}; ringraft work shares sets the leases"
     if (why := _why_kept(snapshot, search, slow, openings)) is None:
         return _why_no_room(snapshot, queue, work_id, openings)
     return why + _about_other_ends(snapshot, queue, openings)
+
+
+def _leased_by(snapshot: Snapshot, queue: Queue) -> list[str]:
+    """Return the running items of the queue's submitter; none if the fleet is too large to look for them."""
+    names = snapshot.tables.indexes.leases
+    items = (item for name in (names if len(names) <= WORKERS_MAX else ()) for item in snapshot.fleet[name].items)
+    return sorted({item.spec.work_id for item in items if item.spec.submitter == queue.key.shape.submitter})
 
 
 def _closed_to(snapshot: Snapshot, queue: Queue) -> set[str]:
@@ -489,7 +504,9 @@ def _could_soon_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:
 def _about_preemption(snapshot: Snapshot, work_id: str, workers: Iterable[Worker]) -> str:
     item, margin = snapshot.tables.item(work_id), snapshot.tables.limits.preempt_margin
     jobs = (one.item for worker in workers for one in worker.running if one.length is Length.JOB)
-    if item is None or not margin or not (lower := [job for job in jobs if job and job.priority < item.priority]):
+    if item is None or not 0 < margin <= item.priority:
+        return ""
+    if not (lower := [job for job in jobs if job and job.priority < item.priority]):
         return ""
     rule = f"it preempts only jobs that have a checkpoint and a priority at least {margin} below its {item.priority}"
     advice = "; ringraft work priority changes that" if any(map(has_checkpoint, lower)) else ""
@@ -528,6 +545,9 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
         if exiting := sorted(item.spec.work_id for item in items if snapshot.fleet.is_exiting(item)):
             return f"{message}: {it} waits for {listed(exiting)} to exit, which can take the stage's grace_s"
+        for first in (other for one in workers for other in one.holds if other.rank() < hold.rank()):
+            if first.reservation.is_stopping and snapshot.revoked_before(first):
+                return f"{message}, but first {about_reservation(snapshot, first, first.reservation.item)}"
         is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
         if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
             return f"{message}: {it} waits for an exit or an upload that still counts against its quota or limit"

@@ -316,17 +316,17 @@ class Worker:
         """Return the items whose programs have lost their leases here, if they still have the room for this one."""
         if not (programs := self.fleet.revoked.get(self.name)):
             return []
-        room = self.room_beside_revoked(stops)
+        room, _ = self.room_beside_revoked(stops)
         if room.has_resources(demand) and (room.slots > 0 or self.open_claim is not None):
             return []
         return [program.work_id for program in programs.values()]
 
-    def room_beside_revoked(self, stops: Collection[int]) -> Room:
-        """Return what is free after these stops, while the programs that have lost their leases still run."""
-        room = self.room.without(one for one in self.running if one.token in stops)
+    def room_beside_revoked(self, stops: Collection[int]) -> tuple[Room, list[Occupant]]:
+        """Return what is free after these stops while the programs without leases still run, and those programs."""
+        room, exiting = self.room.without(one for one in self.running if one.token in stops), []
         for program in self.fleet.revoked.get(self.name, {}).values():
-            room.add(program.demand, program.shared_gpu)
-        return room
+            exiting.append(Occupant(program.demand, room.add(program.demand, program.shared_gpu), (), Length.SHORT))
+        return room, exiting
 
     @cached_property
     def gpus_within_reach(self) -> float:

@@ -27,6 +27,7 @@ from ringraft.problems import digests, files, nodes, storage, training, work
 from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
 from ringraft.problems.short_lives import of_short_lives
+from ringraft.scheduling.scheduler import Scheduler
 from ringraft.state import commands as ops
 from ringraft.state import records
 from ringraft.state.model import Command, Done
@@ -324,6 +325,17 @@ async def stuck_program(run):
     assert not list(work.stuck_programs(leader.scheduler.view(leader.tables, 500_000)))
     [problem] = work.stuck_programs(leader.scheduler.view(leader.tables, 700_000))
     assert "w1 has not reported the exit of old" in problem.cause
+    yield [problem]
+
+
+@example("quota_too_small")
+async def gang_beyond_its_quota(run):
+    await run.post("/work/add", work_type="render", gang={"size": 3})
+    commit(run, ops.SetShares((("", "leases", 3),)))
+    assert not list(work.small_quotas(Scheduler().view(run.tables, 0)))
+    commit(run, ops.SetShares((("", "leases", 2),)))
+    [problem] = listed(run, "quota_too_small")
+    assert "needs 3 leases, and admin may hold 2" in problem.cause
     yield [problem]
 
 

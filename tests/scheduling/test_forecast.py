@@ -53,6 +53,7 @@ def test_a_job_is_told_what_keeps_it_from_the_model_that_is_not_reserved():
 def test_a_loop_at_its_quota_waits_for_a_lease():
     run = played([FOUR], [long_job("admin")], [replace(ENGINES[0], from_ms=1)], quota("", 1), hours=0.3)
     assert why_loop_waits(view(run), "loop-game").startswith("its selfplay waits for a lease: ")
+    assert f"which runs {run.history.starts[0].work_id};" in why_loop_waits(view(run), "loop-game")
 
 
 @pytest.mark.parametrize("hours", [0.5, 1.5, 3])

@@ -11,6 +11,7 @@ from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from tests.scheduling.test_combinations import ENGINES, FOUR, job, long_job, played, why
+from tests.scheduling.test_forecast import view
 
 SWEEP = Jobs("alice", 9 * DAY_MS, from_ms=15 * MINUTE_MS)
 CPU_SWEEP = replace(SWEEP, gpus=0)
@@ -283,6 +284,7 @@ def test_a_job_leaves_a_training_the_room_to_which_it_is_about_to_move():
         if len(run.history.added) == 1 and run.leader.scheduler.memory.trainer_unready_since_ms:
             run._add_job(jobs)
             run._claim_everywhere()
+            assert "other workers with room can have it" in why_loop_waits(view(run), "loop-game")
 
     starts = run.play(add_while_training_waits).starts
     assert [lease.worker for lease in starts if lease.work == jobs] == [first.worker] * 2

@@ -464,3 +464,14 @@ def test_a_later_preemption_does_not_take_the_gpu_that_an_earlier_one_has_freed(
     run = played([FOUR], [low, large, small], [replace(ENGINES[0], from_ms=1)], hours=0.15, **fields)
     _, second_ms = sorted(lease.end_ms for lease in run.history.starts[:2])
     assert next(lease.start_ms for lease in run.history.starts if lease.work == small) >= second_ms + 100_000
+
+
+def test_a_later_preemption_waits_while_an_earlier_one_has_only_part_of_its_room():
+    low = [long_job("alice", priority=priority, has_checkpoints=True) for priority in (10, 15, 20)]
+    large, small = job("bob", 2, from_ms=1), job("carol", priority=60, from_ms=MINUTE_MS)
+    run, reasons = Run(World((Machine(3),), (*low, large, small), (), 5 * MINUTE_MS, 6000, preempt_margin=20)), []
+    exits_ms, revoke = iter((80_000, 100_000, 110_000)), run._revoke
+    run._revoke = lambda work_id, _: revoke(work_id, next(exits_ms))
+    run.play(lambda: run.now_ms == 102_000 and reasons.append(run.leader.why(list(run.history.added)[-1])))
+    assert run.history.starts[3].work == large
+    assert "but first w1 is reserved for" in reasons[-1] and "to exit" in reasons[-1]

@@ -29,7 +29,7 @@ MISMATCHES = {
 WORKER_STATES = {
     "down": "the worker is down",
     "node_draining": "the worker is drained",
-    "unhealthy": "the worker reports that it is unhealthy",
+    "unhealthy": "the worker is unhealthy or shutting down; see ringraft status",
     "out_of_service": "the worker is out of service for this work type; see ringraft node list",
     "failed_it": "the item failed on this worker, and waits for another",
     "avoided": "the item avoids this worker, and waits for another",
