@@ -12,12 +12,11 @@ from ringraft.base.setup_wait import setup_wait_in
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed
 from ringraft.scheduling import hangs, reasons
-from ringraft.scheduling.queues import is_loop
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.speeds import ran_ms, usual_ms
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.queue.decide import restarts
-from ringraft.state.queue.scheduling.policy import OPERATOR, is_quarantined, share_of
+from ringraft.state.queue.scheduling.policy import OPERATOR, is_allowed, is_quarantined, share_of
 from ringraft.state.records import ACTIVE, FAILED, PAUSED, Item, LoopRecord, ShapeKey, is_for_leader
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import awaits_selfplay, cycle_of, shape_of
@@ -268,17 +267,14 @@ def waiting_loops(snapshot: Snapshot) -> Iterator[Problem]:
             yield Problem(Kind.LOOP_WAITS, name, INFO, f"{name}: {why}", fix, page, snapshot.wall_ms - waited_ms)
 
 
-def small_quotas(snapshot: Snapshot) -> Iterator[Problem]:
+def small_quotas(tables: Tables) -> Iterator[Problem]:
     """The submitters with an item that their quota would not admit even if it ran alone. Loops list their own."""
-    tables = snapshot.tables
-    queues = (one for one in snapshot.queues.values() if one.lacks_leases and not is_loop(one.key.source))
-    largest = {one.key.shape.submitter: one for one in sorted(queues, key=lambda one: one.members)}
-    for submitter, queue in largest.items():
-        if (quota := share_of(tables, submitter, "leases")) is not None and queue.members > quota:
-            name = submitter or OPERATOR
-            cause = f"{queue.first_name(tables)} needs {counted(queue.members, 'lease')}, and {name} may hold {quota}"
-            fix = f"cancel it, or run ringraft work shares --set {name} --leases {queue.members}"
-            yield Problem(Kind.QUOTA_TOO_SMALL, name, WARNING, cause, fix, _pending(queue.key.shape.work_type))
+    barred = (key for key, shape in tables.indexes.shapes.items() if shape.count_of("") and not is_allowed(tables, key))
+    for submitter, shape in {one.submitter: one for one in sorted(barred, key=lambda one: one.gang_size)}.items():
+        name, needed, quota = submitter or OPERATOR, shape.gang_size or 1, share_of(tables, submitter, "leases")
+        cause = f"{shape.work_type} items of {name} need {counted(needed, 'lease')} each, and the quota is {quota}"
+        fix = f"cancel them, or run ringraft work shares --set {name} --leases {needed}"
+        yield Problem(Kind.QUOTA_TOO_SMALL, name, WARNING, cause, fix, _pending(shape.work_type))
 
 
 def full_queue(tables: Tables) -> Iterator[Problem]:

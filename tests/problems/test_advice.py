@@ -27,7 +27,6 @@ from ringraft.problems import digests, files, nodes, storage, training, work
 from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
 from ringraft.problems.short_lives import of_short_lives
-from ringraft.scheduling.scheduler import Scheduler
 from ringraft.state import commands as ops
 from ringraft.state import records
 from ringraft.state.model import Command, Done
@@ -332,10 +331,10 @@ async def stuck_program(run):
 async def gang_beyond_its_quota(run):
     await run.post("/work/add", work_type="render", gang={"size": 3})
     commit(run, ops.SetShares((("", "leases", 3),)))
-    assert not list(work.small_quotas(Scheduler().view(run.tables, 0)))
+    assert not list(work.small_quotas(run.tables))
     commit(run, ops.SetShares((("", "leases", 2),)))
     [problem] = listed(run, "quota_too_small")
-    assert "needs 3 leases, and admin may hold 2" in problem.cause
+    assert "of admin need 3 leases each, and the quota is 2" in problem.cause
     yield [problem]
 
 

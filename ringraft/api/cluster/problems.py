@@ -54,7 +54,7 @@ def of_work(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from work.long_reservations(snapshot)
     yield from work.stuck_programs(snapshot)
     yield from work.waiting_loops(snapshot)
-    yield from work.small_quotas(snapshot)
+    yield from work.small_quotas(tables)
     yield from work.quarantines(tables)
     yield from work.restarting_items(tables)
     yield from work.paused_campaigns(tables)
