@@ -16,7 +16,7 @@ from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.speeds import ran_ms, usual_ms
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.queue.decide import restarts
-from ringraft.state.queue.scheduling.policy import OPERATOR, is_allowed, is_quarantined, share_of
+from ringraft.state.queue.scheduling.policy import OPERATOR, is_quarantined, share_of
 from ringraft.state.records import ACTIVE, FAILED, PAUSED, Item, LoopRecord, ShapeKey, is_for_leader
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import awaits_selfplay, cycle_of, shape_of
@@ -269,12 +269,13 @@ def waiting_loops(snapshot: Snapshot) -> Iterator[Problem]:
 
 def small_quotas(tables: Tables) -> Iterator[Problem]:
     """The submitters with an item that their quota would not admit even if it ran alone. Loops list their own."""
-    barred = (key for key, shape in tables.indexes.shapes.items() if shape.count_of("") and not is_allowed(tables, key))
-    for submitter, shape in {one.submitter: one for one in sorted(barred, key=lambda one: one.gang_size)}.items():
+    waiting = (key for key, shape in tables.indexes.shapes.items() if shape.count_of("")) if tables.shares else ()
+    for submitter, shape in {one.submitter: one for one in sorted(waiting, key=lambda one: one.gang_size)}.items():
         name, needed, quota = submitter or OPERATOR, shape.gang_size or 1, share_of(tables, submitter, "leases")
-        cause = f"{shape.work_type} items of {name} need {counted(needed, 'lease')} each, and the quota is {quota}"
-        fix = f"cancel them, or run ringraft work shares --set {name} --leases {needed}"
-        yield Problem(Kind.QUOTA_TOO_SMALL, name, WARNING, cause, fix, _pending(shape.work_type))
+        if quota is not None and quota < needed:
+            cause = f"{shape.work_type} items of {name} need {counted(needed, 'lease')} each, and the quota is {quota}"
+            fix = f"cancel them, or run ringraft work shares --set {name} --leases {needed}"
+            yield Problem(Kind.QUOTA_TOO_SMALL, name, WARNING if quota else INFO, cause, fix, _pending(shape.work_type))
 
 
 def full_queue(tables: Tables) -> Iterator[Problem]:
