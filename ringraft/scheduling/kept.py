@@ -97,7 +97,7 @@ def stages_barred_by(worker: Worker, job: Queue) -> Iterator[Stage]:
             would_idle = worker.would_idle(worker.demand_of(job), stage)
             if must_follow_own_jobs(worker, job, stage):
                 yield stage
-            elif is_wanted and _has_other_place(fleet, job, must_be_open=would_idle):
+            elif is_wanted and _has_other_place(fleet, job, stage, must_be_open=would_idle):
                 yield stage
 
 
@@ -134,7 +134,7 @@ def must_follow_own_jobs(worker: Worker, job: Queue, stage: Stage) -> bool:
     return shares.would_exceed_share(job, fleet.kinds.capacity.places(fleet.tables, job.key.shape).gpus, stage.account)
 
 
-def _has_other_place(fleet: Fleet, job: Queue, *, must_be_open: bool) -> bool:
+def _has_other_place(fleet: Fleet, job: Queue, stage: Stage, *, must_be_open: bool) -> bool:
     """Return whether a job can wait for its workers where no job is in its way, and it takes no last room.
 
     If they ``must_be_open``, nothing may be in its way but engines that it may stop.
@@ -143,20 +143,21 @@ def _has_other_place(fleet: Fleet, job: Queue, *, must_be_open: bool) -> bool:
 
     def is_harmless(worker: Worker) -> bool:
         barred = _barred_stages(worker, fleet.scarce_stages(job.members), demand)
-        if any(_has_last_room(worker, stage, job.members) for stage in barred):
+        if any(_has_last_room(worker, one, job.members) for one in barred):
             return False
         if must_be_open and not worker.is_open_to(job, demand, *worker.future()):
             return False
-        return not _is_held_against(worker, job) and not would_crowd_engines(worker, job)
+        return not _is_held_against(worker, job, stage) and not would_crowd_engines(worker, job)
 
     roomy = (one for one in map(fleet.__getitem__, places.workers) if one.room_beside_jobs().fits(demand))
     return len(list(islice(filter(is_harmless, roomy), job.members))) == job.members
 
 
-def _is_held_against(worker: Worker, queue: Queue) -> bool:
-    """A training that waits for its trainer behind a job soon moves, to the very room that is at stake."""
-    others = (hold for hold in blocking_holds(worker, queue) if hold.queue is not queue)
-    return any(other.only_worker is None or held.awaits < Length.JOB for other, held in others)
+def _is_held_against(worker: Worker, job: Queue, stage: Stage) -> bool:
+    """Only a reservation for a job, or behind one, can last. That of the stage itself soon moves to its last room."""
+    others = (one for one in blocking_holds(worker, job) if one.queue is not job)
+    lasting = (other for other, held in others if Length.JOB in (other.kind.length, held.awaits))
+    return any(other.kind.demand != stage.demand for other in lasting)
 
 
 def count_barred_stages(worker: Worker, job: Demand) -> int:

@@ -333,7 +333,12 @@ class _Planner:
                 is_own = is_own and not (later.key.source or queue.key.source)
                 has_turn = is_own and not self._snapshot.shares.is_running(queue)
                 is_passed = later.kind.length is Length.JOB
-                if reservation := self._reserver.on(worker, queue, has_turn=has_turn, is_passed=is_passed):
+                reservation = self._reserver.on(worker, queue, has_turn=has_turn, is_passed=is_passed)
+                if reservation is None and queue.is_step_before(later):
+                    # A step may stop engines once its own self-play holds the share, which that is about to again.
+                    with self._snapshot.shares.adding(later.kind, 1):
+                        reservation = self._reserver.on(worker, queue)
+                if reservation is not None:
                     if reservation.awaits == Length.JOB and self._waits_for_long_turn(queue, worker):
                         continue
                     if self._ends_before_turn_of(later, Hold(queue, reservation)):

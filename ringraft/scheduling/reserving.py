@@ -115,6 +115,7 @@ class Reserver:
             own_left_ms = max(map(self._left_ms, own))
             new = [one for one in new if self._left_ms(one) <= own_left_ms]
             new = [one for one in new if not self.earlier_on(one.worker, queue, before)]
+        behind_jobs_ms = min((self._expected_ms(one) for one in own if one.awaits == Length.JOB), default=0)
 
         def preference(opening: Opening) -> tuple[object, ...]:
             is_own = opening.worker.name in before.workers
@@ -122,6 +123,8 @@ class Reserver:
                 return 0, not (is_own and before.is_stopping), *_by_cost(opening), not is_own
             if is_own:
                 return (3 if opening.age_ms >= stay_ms else 1), opening.age_ms
+            if opening.awaits < Length.JOB and self._expected_ms(opening) < behind_jobs_ms:
+                return 1, -1, opening.age_ms
             is_better = opening.age_ms < young_ms and not _follows_own(opening, queue)
             return (2 if is_better else 4), opening.awaits, opening.age_ms
 
@@ -149,6 +152,11 @@ class Reserver:
         jobs = (one for one in opening.ending if one.length is Length.JOB)
         mean_ms = self._snapshot.memory.ledger.mean_item_ms
         return max((abs(mean_ms(one.account) - one.age_ms) for one in jobs), default=0)
+
+    def _expected_ms(self, opening: Opening) -> int:
+        """Return how long the longest item in the way should take."""
+        ledger = self._snapshot.memory.ledger
+        return max((ledger.expected_item_ms(one.account) for one in opening.ending), default=0)
 
     def _next_candidates(self, queue: Queue, search_number: int) -> list[Worker]:
         names = self._snapshot.candidate_names(queue, self._asking)

@@ -297,3 +297,25 @@ def test_a_second_reservation_counts_on_the_ends_that_the_first_waits_for():
     run = played([Machine(4, "A100,H100")], jobs, [replace(ENGINES[0], model="A100")], hours=3)
     assert len(run.leader.tables.logged_reservations) >= 2
     assert starts_of(run, small) > 15
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_training_does_not_stay_behind_a_job_while_only_games_are_in_its_way_elsewhere(seed):
+    loop = Loop("game", training_gpus=2, generation_ms=4 * HOUR_MS)
+    world = World((Machine(2), Machine(2)), (long_job("alice"),), (loop,), 3 * HOUR_MS)
+    assert wait_of_first_training_ms(Run(world, seed)) < 13 * MINUTE_MS
+
+
+def test_a_training_is_not_passed_for_ever_by_its_loops_only_item_of_self_play():
+    loops = (Loop("game", training_gpus=2, generation_ms=HOUR_MS), Loop("other", warm_up_ms=MINUTE_MS))
+    assert wait_of_first_training_ms(Run(World((Machine(2),), (), loops, 3 * HOUR_MS))) < 20 * MINUTE_MS
+
+
+def wait_of_first_training_ms(run):
+    due_ms = []
+
+    def note_due():
+        waiting = run.leader.scheduler.memory.waiting_since_ms
+        due_ms.extend(since_ms for key, since_ms in waiting.items() if key.shape.work_type == "training")
+
+    return next(one.start_ms for one in run.play(note_due).starts if one.work_type == "training") - due_ms[0]
