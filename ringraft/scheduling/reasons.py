@@ -5,7 +5,9 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from itertools import chain, islice
+from typing import NamedTuple
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.backfill import blocking_holds
@@ -22,14 +24,14 @@ from ringraft.scheduling.kept import (
 from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch, has_free_room, has_long_turn
 from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
-from ringraft.scheduling.room import Length
+from ringraft.scheduling.room import Length, Occupant
 from ringraft.scheduling.shares import ROUNDING, account_beside, is_late, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SOURCE, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
-from ringraft.state.queue.decide.reservations import has_checkpoint
+from ringraft.state.queue.decide.reservations import is_preemptible
 from ringraft.state.queue.scheduling.policy import OPERATOR, able_workers
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
 from ringraft.state.training.continuous import is_continuous
@@ -38,6 +40,8 @@ from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing
 
 ABOUT_TO_PREEMPT = f"it preempts less urgent work once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
 WEIGHT_COMMANDS = {SUBMITTER: "ringraft work shares", KIND: "ringraft work weights"}
+ENGINES_MAX = 32
+"""A reason compares this many engines."""
 
 
 def standing_of(snapshot: Snapshot, item: Item) -> Standing:
@@ -271,8 +275,9 @@ def _why_kept(
         if is_held or (blocking and could_wait):
             hold = (blocking or worker.holds)[0]
             message = about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
-            on_others = _engine_reasons(snapshot, queue, [worker]) if any(worker.models_beside(queue, blocking)) else ()
-            return "; on the other model of GPU, ".join((message, *islice(on_others, 1)))
+            if any(worker.models_beside(queue, blocking)) and (why := _why_no_stop(snapshot, queue, [worker])):
+                message += f"; on the other model of GPU, {why}"
+            return message
         stopping = (hold for hold in worker.holds if hold.reservation.stops and hold.queue is not queue)
         if queue.is_loop_step and (first := next(stopping, None)) and worker.would_delay(first.queue, queue):
             return about_reservation(snapshot, first, f"{first.reservation.item}, whose turn it is")
@@ -331,7 +336,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         exiting = {one: one.item for one in worker.running if one.item and _was_told_to_stop(snapshot, one.item)}
         if exiting and not worker.holds and worker.room.without(exiting).fits(demand):
             return f"{_about_revoked(item.spec.work_id for item in exiting.values())}, and then for its turn"
-    if why := next(_engine_reasons(snapshot, queue, workers), None):
+    if why := _why_no_stop(snapshot, queue, workers):
         return why + _about_other_ends(snapshot, queue, openings)
     if has_resources and (full := [worker.name for worker in workers if _lacks_slot_for_gpu(queue, worker)]):
         message = f"GPUs are free on {_names(snapshot, full)}, but all slots there are in use"
@@ -349,7 +354,7 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         message += f" beside {listed(awaited)}"
     if any(_hides_gpus(worker, queue) for worker in workers):
         message += " (an item whose GPU model is not known counts against each model of a mixed worker)"
-    message += _about_preemption(snapshot, work_id, workers)
+    message += _about_preemption(snapshot, queue, work_id, workers)
     if all(worker.room.limits.get(demand.work_type, 1) <= 0 for worker in workers):
         message += f" (the limit for {demand.work_type} is reached too: see ringraft work limits)"
     if why := _about_turns(snapshot, queue, workers):
@@ -433,7 +438,13 @@ def _accounts_in_way(worker: Worker, queue: Queue) -> set[Account]:
 
 
 def _more_urgent(snapshot: Snapshot, queue: Queue) -> list[Queue]:
-    return [other for other in _rival_queues(snapshot, queue) if _outranks_source(other, queue)]
+    """Return the sources of its variant that go first, and want any room that it could get."""
+    places_of = partial(snapshot.memory.capacity.places, snapshot.tables)
+    urgent = (one for one in _rival_queues(snapshot, queue) if _outranks_source(one, queue))
+    urgent = (one for one in urgent if one.count > one.doubtful and not one.lacks_leases)
+    own = places_of(queue.key.shape)
+    covering = ((one, places_of(one.key.shape)) for one in urgent)
+    return [one for one, places in covering if places.gpus >= own.gpus and set(own.workers) <= set(places.workers)]
 
 
 def _outranks_source(other: Queue, queue: Queue) -> bool:
@@ -501,16 +512,26 @@ def _could_soon_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:
     return any(one.cost.priority >= 0 for one in cheapest)
 
 
-def _about_preemption(snapshot: Snapshot, work_id: str, workers: Iterable[Worker]) -> str:
+def _about_preemption(snapshot: Snapshot, queue: Queue, work_id: str, workers: list[Worker]) -> str:
     item, margin = snapshot.tables.item(work_id), snapshot.tables.limits.preempt_margin
     jobs = (one.item for worker in workers for one in worker.running if one.length is Length.JOB)
-    if item is None or not 0 < margin <= item.priority:
-        return ""
-    if not (lower := [job for job in jobs if job and job.priority < item.priority]):
+    if item is None or not 0 < margin <= item.priority or all(not job or job.priority >= item.priority for job in jobs):
         return ""
     rule = f"it preempts only jobs that have a checkpoint and a priority at least {margin} below its {item.priority}"
-    advice = "; ringraft work priority changes that" if any(map(has_checkpoint, lower)) else ""
+    now, at_best = (
+        sum(_fits_after_preemption(worker, queue, most) for worker in workers)
+        for most in (item.priority - margin, math.inf)
+    )
+    advice = "; ringraft work priority changes that" if now < queue.members <= at_best else ""
     return f" ({rule}, after {PREEMPT_AFTER_MS // 1000} s{advice})"
+
+
+def _fits_after_preemption(worker: Worker, queue: Queue, priority_max: float) -> bool:
+    saved = (
+        one for one in worker.running if one.item and one.item.priority <= priority_max and is_preemptible(one.item)
+    )
+    shorter = (one for one in worker.running if one.length < Length.JOB)
+    return worker.room.without({*saved, *shorter}).fits(queue.kind.demand)
 
 
 def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
@@ -727,70 +748,85 @@ def _in_the_way(search: RoomSearch, worker: Worker, shortest: Length, awaits: in
     return [one.item.spec.work_id for one in in_the_way if one.item is not None]
 
 
-def _engine_reasons(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> Iterator[str]:
-    """Yield why no engine is stopped for the queue, for each engine whose stop could make room."""
-    shares, search = snapshot.shares, RoomSearch(snapshot, queue, has_waited=True)
+class _Spared(NamedTuple):
+    """Why an engine is not stopped. Those that should give way sooner sort first."""
+
+    is_more_urgent: bool
+    wait_ms: float
+    why: str
+
+
+def _why_no_stop(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str | None:
+    """Explain why no engine is stopped. An item that needs only one is told of the one that gives way first."""
+    search = RoomSearch(snapshot, queue, has_waited=True)
     if queue.members > 1 and sum(_fits_after_stops(search, worker) for worker in workers) < queue.members:
-        return
-    for worker in workers:
-        engines = [one for one in worker.running if one.length is Length.ENGINE]
-        cannot_reserve = bool(queue.key.source) and search.on(worker) is None
-        for engine in engines if cannot_reserve or _fits_after_stops(search, worker) else ():
-            taker = account_beside(queue.kind.account, engine.account)
-            is_at_share = taker != engine.account and math.isinf(_excess_ms(snapshot, queue, engine.account))
-            if shares.runs_beside_gpus(queue):
-                yield "it needs no GPU, and items like it run, so no engine is stopped: wait for those, or add a worker"
-            elif queue.kind.account[0] == CPU and engine.account[0] == GPU:
-                lacks_slot = worker.room.has_resources(queue.kind.demand)
-                advice = "raise worker.slots" if lacks_slot else "ask for fewer CPUs or less memory,"
-                yield f"it needs no GPU, so it waits for room that no engine needs: {advice} or add a worker"
-            elif queue.cpu_rival is not None and _excess_ms(snapshot, queue, engine.account) <= 0:
-                own, rival = rivals_of(queue.kind.charged[-1].account, queue.cpu_rival)
-                yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
-            elif taker == engine.account:
-                if queue.is_loop_step:
-                    yield "it waits for its loop's running items, because stopping an engine would lose more"
-            elif engine.item is not None and search.would_be_preempted_by(engine.item):
-                yield _preempted_by(engine.item.spec.work_id)
-            elif shares.priority_over(queue, engine.account) < 0:
-                yield f"no engine is stopped for it: {_outranked_by(engine.account)}"
-            elif shares.spares_last_engine(queue, engine.account) and not is_at_share:
-                yield (
-                    f"{_name(engine.account)} keeps its last engine while items like this one run: "
-                    "wait for those, or start another worker"
-                )
-            elif search.needs_too_many(worker, engine):
-                own, rival = rivals_of(taker, engine.account)
-                yield (
-                    "it needs the CPUs or memory of several engines, so it waits for a long turn "
-                    f"unless it asks for less: {_compare(snapshot, own, rival)}"
-                )
-            elif shares.harm_of_stop(queue, engine.account) is not None:
-                if (left_ms := search.first_run_left_ms(engine)) > 0:
-                    yield f"an engine has just had its turn to start, and plays for {_span(left_ms)} first: wait"
-            elif shares.can_afford(queue, engine.account) and shares.pause_before_stop_ms(queue, engine.account) > 0:
-                own, rival = rivals_of(taker, engine.account)
-                span = _span(shares.pause_before_stop_ms(queue, engine.account))
-                message = f"its last training has used its part of those GPUs, so {_name(rival)} plays for {span}"
-                yield f"{message}{_advice(own)}"
-            else:
-                own, rival = rivals_of(taker, engine.account)
-                excess_ms = _excess_ms(snapshot, queue, engine.account)
-                rate = shares.standing(rival)[0] - shares.held[own] / shares.weights.get(own, 1)
-                if excess_ms <= 0 or math.isinf(excess_ms) or rate <= 0:
-                    yield f"no engine is stopped for it: {_compare(snapshot, own, rival)}"
-                else:
-                    span = _span(excess_ms / rate)
-                    if shares.is_running(queue):
-                        span += ", or until an item like it ends"
-                    cause = f"{_name(own)} has had its share, counting any games that were lost for it"
-                    if snapshot.memory.ledger.lead_over(own, rival) < 0:
-                        cause = f"with this item, {_name(own)} would hold more for its weight"
-                    if shares.waits_for_own_length(queue, engine.account):
-                        takes = _span(shares.expected_item_ms(queue))
-                        cause += f"; a job beyond a share first waits for as much GPU time as it should take ({takes})"
-                    message = f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped"
-                    yield f"{message}: {cause}{_advice(own)}"
+        return None
+    useful = (one for one in workers if (queue.key.source and not search.on(one)) or _fits_after_stops(search, one))
+    engines = ((worker, one) for worker in useful for one in worker.running if one.length is Length.ENGINE)
+    reasons = filter(None, (_why_spared(snapshot, search, *pair) for pair in engines))
+    compared = islice(reasons, ENGINES_MAX if queue.kind.footprint == 1 else 1)
+    soonest = min(compared, key=lambda one: (one.is_more_urgent, one.wait_ms), default=None)
+    return None if soonest is None else soonest.why
+
+
+def _why_spared(snapshot: Snapshot, search: RoomSearch, worker: Worker, engine: Occupant) -> _Spared | None:
+    """Return None if the engine may be stopped, or is the queue's own."""
+    shares, queue, lasting = snapshot.shares, search.queue, partial(_Spared, False, math.inf)
+    taker = account_beside(queue.kind.account, engine.account)
+    is_at_share = taker != engine.account and math.isinf(_excess_ms(snapshot, queue, engine.account))
+    if shares.runs_beside_gpus(queue):
+        return lasting(
+            "it needs no GPU, and items like it run, so no engine is stopped: wait for those, or add a worker"
+        )
+    if queue.kind.account[0] == CPU and engine.account[0] == GPU:
+        lacks_slot = worker.room.has_resources(queue.kind.demand)
+        advice = "raise worker.slots" if lacks_slot else "ask for fewer CPUs or less memory,"
+        return lasting(f"it needs no GPU, so it waits for room that no engine needs: {advice} or add a worker")
+    if queue.cpu_rival is not None and _excess_ms(snapshot, queue, engine.account) <= 0:
+        own, rival = rivals_of(queue.kind.charged[-1].account, queue.cpu_rival)
+        return lasting(f"no engine is stopped for it: {_compare(snapshot, own, rival)}")
+    if taker == engine.account:
+        why = "it waits for its loop's running items, because stopping an engine would lose more"
+        return lasting(why) if queue.is_loop_step else None
+    if engine.item is not None and search.would_be_preempted_by(engine.item):
+        return _Spared(True, math.inf, _preempted_by(engine.item.spec.work_id))
+    if shares.priority_over(queue, engine.account) < 0:
+        return _Spared(True, math.inf, f"no engine is stopped for it: {_outranked_by(engine.account)}")
+    if shares.spares_last_engine(queue, engine.account) and not is_at_share:
+        message = f"{_name(engine.account)} keeps its last engine while items like this one run"
+        return lasting(f"{message}: wait for those, or start another worker")
+    own, rival = rivals_of(taker, engine.account)
+    if search.needs_too_many(worker, engine):
+        message = "it needs the CPUs or memory of several engines, so it waits for a long turn unless it asks for less"
+        return lasting(f"{message}: {_compare(snapshot, own, rival)}")
+    if shares.harm_of_stop(queue, engine.account) is not None:
+        if (left_ms := search.first_run_left_ms(engine)) <= 0:
+            return None
+        why = f"an engine has just had its turn to start, and plays for {_span(left_ms)} first: wait"
+        return _Spared(False, left_ms, why)
+    if shares.can_afford(queue, engine.account) and (left := shares.pause_before_stop_ms(queue, engine.account)) > 0:
+        message = f"its last training has used its part of those GPUs, so {_name(rival)} plays for {_span(left)}"
+        return _Spared(False, left, f"{message}{_advice(own)}")
+    return _about_share(snapshot, queue, engine.account)
+
+
+def _about_share(snapshot: Snapshot, queue: Queue, victim: Account) -> _Spared:
+    shares, (own, rival) = snapshot.shares, rivals_of(account_beside(queue.kind.account, victim), victim)
+    excess_ms = _excess_ms(snapshot, queue, victim)
+    rate = shares.standing(rival)[0] - shares.held[own] / shares.weights.get(own, 1)
+    if excess_ms <= 0 or math.isinf(excess_ms) or rate <= 0:
+        return _Spared(False, math.inf, f"no engine is stopped for it: {_compare(snapshot, own, rival)}")
+    span = _span(excess_ms / rate)
+    if shares.is_running(queue):
+        span += ", or until an item like it ends"
+    cause = f"{_name(own)} has had its share, counting any games that were lost for it"
+    if snapshot.memory.ledger.lead_over(own, rival) < 0:
+        cause = f"with this item, {_name(own)} would hold more for its weight"
+    if shares.waits_for_own_length(queue, victim):
+        takes = _span(shares.expected_item_ms(queue))
+        cause += f"; a job beyond a share first waits for as much GPU time as it should take ({takes})"
+    message = f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped"
+    return _Spared(False, excess_ms / rate, f"{message}: {cause}{_advice(own)}")
 
 
 def _excess_ms(snapshot: Snapshot, queue: Queue, victim: Account) -> float:

@@ -102,3 +102,26 @@ def test_a_gang_is_told_of_the_loop_that_gets_one_of_its_workers():
     jobs = (long_job("carol", members=2), job("carol", members=2, from_ms=2))
     run = played([Machine(1), Machine(1, "H100")], jobs, [replace(ENGINES[0], model="A100", from_ms=1)], hours=2)
     assert "admin goes first" in why(run)
+
+
+def test_a_loop_is_told_of_its_turn_and_not_of_an_urgent_campaign_on_other_gpus():
+    def on(model, priority):
+        return replace(campaign(priority), order=replace(campaign(priority).order, requirements=requirements(1, model)))
+
+    campaigns = (1, on("H100", 90)), (1, on("A100", 50))
+    run = Run(World((Machine(1, "H100"), Machine(1)), (), tuple(ENGINES), 6 * HOUR_MS, later_commands=campaigns))
+    reasons = set()
+    run.play(lambda: run.now_ms > HOUR_MS and reasons.add(why_loop_waits(view(run), "loop-game")))
+    assert None in reasons and len(reasons) > 1
+    assert all("the turn of campaign c50" in reason for reason in reasons - {None})
+
+
+@pytest.mark.parametrize("has_checkpoints", [False, True])
+def test_a_higher_priority_is_advised_only_if_it_would_make_room(has_checkpoints):
+    running = [
+        long_job("bob", priority=10, has_checkpoints=True),
+        long_job("eve", priority=40, has_checkpoints=has_checkpoints),
+    ]
+    run = played([TWO], [*running, job("alice", 2, priority=50)], hours=2, preempt_margin=20)
+    assert "it preempts only" in why(run)
+    assert ("ringraft work priority" in why(run)) == has_checkpoints
