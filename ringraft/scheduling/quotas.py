@@ -11,7 +11,7 @@ from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.copies import count_copies
 from ringraft.scheduling.kept import room_for_loops
 from ringraft.scheduling.queues import Kind, Queue, count_running, is_loop, leases_over_quota
-from ringraft.scheduling.room import Length, Occupant
+from ringraft.scheduling.room import Length, Occupant, gpus_of
 from ringraft.scheduling.shares import Shares, is_late
 from ringraft.scheduling.usage import CPU, GPU, SUBMITTER
 from ringraft.scheduling.workers import Fleet, Hold, Worker
@@ -161,6 +161,17 @@ class Quotas:
             # Games and a loop's trainings backfill a lease as they do a worker.
             return [one for one in earlier if one is queue or not self._is_behind_jobs(one)]
         return earlier
+
+    def loop_before(self, job: Queue) -> str | None:
+        """Return a loop of a CPU job's submitter that has a lease on GPUs, and whose self-play is at least as urgent."""
+        leases = self._tables.indexes.loop_leases.items() if self._follows_loops(job) else ()
+        own = (ids for (shape, _, _), ids in leases if shape.submitter == job.key.shape.submitter)
+        items = (self._tables.items[work_id] for ids in own for work_id in islice(ids, 1))
+        for item in (one for one in items if gpus_of(one.spec.new.requirements)):
+            loop = self._tables.loops.get(source_of(item.spec))
+            if (loop.order.play.priority if loop and loop.order else item.priority) >= job.priority:
+                return source_of(item.spec)
+        return None
 
     def _follows_loops(self, job: Queue) -> bool:
         return job.kind.account[0] == CPU and not job.key.source and not is_late(job, self._fleet.log_ms)

@@ -25,9 +25,9 @@ from ringraft.scheduling.preemption import PREEMPT_AFTER_MS, Opening, RoomSearch
 from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, is_silent, with_places_beside_gpus
 from ringraft.scheduling.room import Length, Occupant
-from ringraft.scheduling.shares import ROUNDING, account_beside, is_late, rivals_of
+from ringraft.scheduling.shares import ROUNDING, account_beside, rivals_of
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import CPU, GPU, KIND, SOURCE, SUBMITTER, Account
+from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
@@ -111,12 +111,9 @@ def _next_lease(snapshot: Snapshot, queue: Queue) -> str:
 
 def _about_loops_leases(snapshot: Snapshot, job: Queue) -> str:
     """A job without GPUs has no share with which it could win the lease of a loop's stage."""
-    if job.key.source or job.kind.account[0] != CPU or snapshot.shares.is_running(job) or is_late(job, snapshot.log_ms):
+    if snapshot.shares.is_running(job) or (loop_id := snapshot.quotas.loop_before(job)) is None:
         return ""
-    own = (one for one in snapshot.shares.weights if one[:SUBMITTER] == (GPU, job.key.shape.submitter))
-    if (loop := next((one for one in own if len(one) == SOURCE and is_loop(one[-1])), None)) is None:
-        return ""
-    return f"{loop[-1]} gives up one only for a higher priority than its self-play's, or after an hour; wait"
+    return f"{loop_id} gives up one only for a higher priority than its self-play's, or after an hour; wait"
 
 
 def _rejection(snapshot: Snapshot, queue: Queue, worker: Worker) -> str | None:

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.sim.scheduling.run import Run, requirements
-from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Machine, World
+from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.scheduling import forecast
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.state import commands as ops
@@ -125,3 +125,16 @@ def test_a_higher_priority_is_advised_only_if_it_would_make_room(has_checkpoints
     run = played([TWO], [*running, job("alice", 2, priority=50)], hours=2, preempt_margin=20)
     assert "it preempts only" in why(run)
     assert ("ringraft work priority" in why(run)) == has_checkpoints
+
+
+def test_a_cpu_job_at_a_quota_is_not_told_of_a_loop_that_has_no_lease():
+    jobs = [long_job("admin", members=2), job("admin", 0, priority=80)]
+    run = played([TWO, TWO], jobs, [replace(ENGINES[0], from_ms=1)], quota("", 2), hours=1.5)
+    assert "wait for one to end" in why(run) and "loop-game" not in why(run)
+
+
+@pytest.mark.parametrize("priority", [10, 80])
+def test_a_cpu_job_is_told_of_the_loop_with_its_lease_only_if_it_is_less_urgent(priority):
+    cpu_job = job("admin", 0, priority=priority, from_ms=MINUTE_MS)
+    run = played([TWO], [cpu_job], [Loop("game")], quota("", 1), hours=0.1)
+    assert ("loop-game gives up one only" in why(run)) == (priority == 10)
