@@ -163,7 +163,7 @@ class Quotas:
         return earlier
 
     def loop_before(self, job: Queue) -> str | None:
-        """Return a loop of a CPU job's submitter that has a lease on GPUs, and whose self-play is at least as urgent."""
+        """Return a loop of a CPU job's owner that has a lease on GPUs, and whose self-play is at least as urgent."""
         leases = self._tables.indexes.loop_leases.items() if self._follows_loops(job) else ()
         own = (ids for (shape, _, _), ids in leases if shape.submitter == job.key.shape.submitter)
         items = (self._tables.items[work_id] for ids in own for work_id in islice(ids, 1))

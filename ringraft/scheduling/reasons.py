@@ -32,7 +32,7 @@ from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.decide.reservations import is_preemptible
-from ringraft.state.queue.scheduling.policy import OPERATOR, able_workers
+from ringraft.state.queue.scheduling.policy import OPERATOR, able_workers, leases_left
 from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
 from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.games import TRAINING
@@ -141,7 +141,11 @@ def _lease_holder(snapshot: Snapshot, queue: Queue) -> str:
     is_reserved, submitter = bool(_holds_of(queue, snapshot.holds)), queue.key.shape.submitter
     if snapshot.quotas.left(queue, is_reserved=is_reserved) >= queue.members:
         return ""
-    items = (one.first_name(snapshot.tables) for one in snapshot.quotas.earlier_than(queue, is_reserved=is_reserved))
+    earlier = snapshot.quotas.earlier_than(queue, is_reserved=is_reserved)
+    if leases_left(snapshot.tables, submitter) <= 0:
+        # The kind of item that frees a lease can then be first, unless another has reserved it.
+        earlier = [one for one in earlier if _holds_of(one, snapshot.holds)]
+    items = (one.first_name(snapshot.tables) for one in earlier)
     stages = (f"the next stage of {loop_id}" for loop_id in snapshot.quotas.keeping_loops(queue))
     copies = ["a copy of a slow item, until one run has won"] if count_copies(snapshot.tables, submitter) else []
     return next(chain(items, stages, copies), "")

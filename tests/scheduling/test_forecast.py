@@ -138,3 +138,9 @@ def test_a_cpu_job_is_told_of_the_loop_with_its_lease_only_if_it_is_less_urgent(
     cpu_job = job("admin", 0, priority=priority, from_ms=MINUTE_MS)
     run = played([TWO], [cpu_job], [Loop("game")], quota("", 1), hours=0.1)
     assert ("loop-game gives up one only" in why(run)) == (priority == 10)
+
+
+def test_a_lease_that_is_not_free_yet_is_not_said_to_be_kept_for_a_less_urgent_job():
+    jobs = [Jobs("admin", HOUR_MS, priority=90, count=3), job("admin", 0, priority=80, from_ms=1)]
+    run = played([TWO], jobs, [replace(ENGINES[0], from_ms=1)], quota("", 1), hours=0.3)
+    assert "kept for" not in why_loop_waits(view(run), "loop-game")
