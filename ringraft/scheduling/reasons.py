@@ -168,15 +168,9 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
         hold = next((one for one in holds if one.reservation.item == work_id), holds[0])
         is_own = work_id in ("", hold.reservation.item)
         return about_reservation(snapshot, hold, "it" if is_own else f"{hold.reservation.item}, which goes first")
-    workers = snapshot.workers_for(queue)
     if is_bound:
-        trainer = _names(snapshot, filter(None, [queue.only_worker]))
-        message = f"it is kept for {trainer}, which has the files of its last training"
-        on_trainer = filter(None, map(RoomSearch(snapshot, queue, holds[0].reservation if holds else None).on, workers))
-        if awaited := _awaited_in(snapshot, queue, on_trainer):
-            message += f", and runs {listed(awaited)}"
-        most_ms = UNREADY_MS_MAX if queue.key in snapshot.memory.trainer_unready_since_ms else WAIT_MS_MAX
-        return f"{message}; other workers with room can have it in {_span(most_ms)}, or once that one is drained"
+        return _about_trainer(snapshot, queue, holds)
+    workers = snapshot.workers_for(queue)
     if len(workers) < queue.members:
         closed = _closed_to(snapshot, queue)
         besides = f" (unhealthy or shutting down: {_names(snapshot, closed)}; see ringraft status)" if closed else ""
@@ -223,6 +217,16 @@ def why_waits(snapshot: Snapshot, queue: Queue, work_id: str = "") -> str:
     if (why := _why_kept(snapshot, search, slow, openings)) is None:
         return _why_no_room(snapshot, queue, work_id, openings)
     return why + _about_other_ends(snapshot, queue, openings)
+
+
+def _about_trainer(snapshot: Snapshot, training: Queue, holds: list[Hold]) -> str:
+    trainer = _names(snapshot, filter(None, [training.only_worker]))
+    message = f"it is kept for {trainer}, which has the files of its last training"
+    search = RoomSearch(snapshot, training, holds[0].reservation if holds else None)
+    if awaited := _awaited_in(snapshot, training, filter(None, map(search.on, snapshot.workers_for(training)))):
+        message += f", and runs {listed(awaited)}"
+    most_ms = UNREADY_MS_MAX if training.key in snapshot.memory.trainer_unready_since_ms else WAIT_MS_MAX
+    return f"{message}; other workers with room can have it in {_span(most_ms)}, or once that one is drained"
 
 
 def _leased_by(snapshot: Snapshot, queue: Queue) -> list[str]:
@@ -563,19 +567,7 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if queue.is_returning and reservation.awaits <= Length.SHORT:
         return f"{message}: {it} starts again when it has saved, or after its backoff"
     if not reservation.awaits:
-        workers = [snapshot.fleet[name] for name in reservation.workers]
-        items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
-        if exiting := sorted(item.spec.work_id for item in items if snapshot.fleet.is_exiting(item)):
-            return f"{message}: {it} waits for {listed(exiting)} to exit, which can take the stage's grace_s"
-        for first in (other for one in workers for other in one.holds if other.rank() < hold.rank()):
-            if first.reservation.is_stopping and snapshot.revoked_before(first):
-                return f"{message}, but first {about_reservation(snapshot, first, first.reservation.item)}"
-        is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
-        if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
-            return f"{message}: {it} waits for an exit or an upload that still counts against its quota or limit"
-        if silent := [one.name for one in workers if queue.members > 1 and is_silent(one, queue)]:
-            return f"{message}: {it} waits for a claim of {_names(snapshot, silent)}, at most for its gang.timeout_s"
-        return f"{message}, and {it} starts at the next claim"
+        return _about_start(snapshot, hold, message, it)
     if _is_about_to_preempt(snapshot, queue, reservation.item):
         return f"{message}: {it}{ABOUT_TO_PREEMPT.removeprefix('it')}"
     awaited = awaited_ids(snapshot, hold)
@@ -608,6 +600,24 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
     if (left_ms := max(map(search.first_run_left_ms, engines), default=0)) > 0:
         return f"{message} for an engine that has just had its turn to start, and plays for {_span(left_ms)} first"
     return f"{message} for the other work that runs or starts there: wait, or start another worker"
+
+
+def _about_start(snapshot: Snapshot, hold: Hold, message: str, it: str) -> str:
+    """Complete the message for a reservation whose room is made."""
+    queue, reservation = hold
+    workers = [snapshot.fleet[name] for name in reservation.workers]
+    items = (item for one in workers if not one.room.fits(queue.kind.demand) for item in one.items)
+    if exiting := sorted(item.spec.work_id for item in items if snapshot.fleet.is_exiting(item)):
+        return f"{message}: {it} waits for {listed(exiting)} to exit, which can take the stage's grace_s"
+    for first in (other for one in workers for other in one.holds if other.rank() < hold.rank()):
+        if first.reservation.is_stopping and snapshot.revoked_before(first):
+            return f"{message}, but first {about_reservation(snapshot, first, first.reservation.item)}"
+    is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
+    if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
+        return f"{message}: {it} waits for an exit or an upload that still counts against its quota or limit"
+    if silent := [one.name for one in workers if queue.members > 1 and is_silent(one, queue)]:
+        return f"{message}: {it} waits for a claim of {_names(snapshot, silent)}, at most for its gang.timeout_s"
+    return f"{message}, and {it} starts at the next claim"
 
 
 def _awaited_victims(snapshot: Snapshot, hold: Hold) -> list[Item]:
