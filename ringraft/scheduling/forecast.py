@@ -1,9 +1,9 @@
-"""Who gets the next room. Real passes answer that, each on a new snapshot in which one running item has ended."""
+"""Who gets the next room. Real passes answer that, each on a new snapshot in which running items have ended."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from itertools import islice
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from ringraft.scheduling import affinity, followers
@@ -13,7 +13,8 @@ from ringraft.scheduling.preemption import RoomSearch
 from ringraft.scheduling.queues import Queue
 from ringraft.scheduling.room import Length, Occupant, Room
 from ringraft.scheduling.snapshot import Snapshot, Trial
-from ringraft.scheduling.workers import Worker
+from ringraft.scheduling.workers import Hold, Worker
+from ringraft.state.records import Item
 
 ENDS_MAX: Final = 4
 """A forecast tries this many places that are free or could come free."""
@@ -77,15 +78,34 @@ def in_way_of(queue: Queue, worker: Worker) -> list[Occupant]:
     return [one for one in ending if not (lacks_gpu and worker.has_other_gpus(one.demand, demand))]
 
 
+def taker_of_reserved_room(snapshot: Snapshot, hold: Hold, awaited: Collection[str]) -> Queue | None:
+    """Return a queue that would get a reserved worker in the item's stead, once the awaited items have ended."""
+    queue, reservation = hold
+    worker = snapshot.fleet[reservation.workers[0]]
+    ended = [item for item in worker.items if item.spec.work_id in awaited]
+    if queue.members > 1 or (trial := _trial_after(snapshot, worker.name, ended)) is None:
+        return None
+    own, holds = trial.after.queues[queue.key], trial.after.fleet[worker.name].holds
+    if own in trial.starts or own.served > queue.served or any(one.queue is own for one in holds):
+        return None
+    takers = chain(trial.starts, (one.queue for one in holds))
+    return next((snapshot.queues[one.key] for one in takers if worker.would_delay(one, queue)), None)
+
+
 def _trial_of(snapshot: Snapshot, end: End) -> Trial | None:
-    key = end.worker.name, 0 if end.ended is None else end.ended.token, end.wait_ms
+    ended = [] if end.ended is None or end.ended.item is None else [end.ended.item]
+    return _trial_after(snapshot, end.worker.name, ended, end.wait_ms)
+
+
+def _trial_after(snapshot: Snapshot, name: str, ended: Sequence[Item], wait_ms: int = 0) -> Trial | None:
+    key = name, tuple(item.spec.id for item in ended), wait_ms
     if key not in snapshot.trials and len(snapshot.trials) < TRIALS_MAX:
-        after = snapshot.for_claim_of(end.worker.name)
+        after = snapshot.for_claim_of(name)
         affinity.note_loops(after)
         followers.keep_for_followers(after)
-        after.free(end.worker.name, None if end.ended is None else end.ended.item)
-        with after.memory.ledger.looking_ahead(end.wait_ms):
-            chosen = plan(after, claiming=end.worker.name)
+        after.free(name, ended)
+        with after.memory.ledger.looking_ahead(wait_ms):
+            chosen = plan(after, claiming=name)
         snapshot.trials[key] = Trial(after, chosen.starts, chosen.kept_for)
     return snapshot.trials.get(key)
 

@@ -341,7 +341,7 @@ class _Planner:
                 if reservation is not None:
                     if reservation.awaits == Length.JOB and self._waits_for_long_turn(queue, worker):
                         continue
-                    if self._ends_before_turn_of(later, Hold(queue, reservation)):
+                    if self._fills_wait_of_gang(later, Hold(queue, reservation)):
                         continue
                     earlier = passed[:position]
                     rest = passed[position + self._hold_in_turn(queue, reservation, earlier) :]
@@ -357,7 +357,7 @@ class _Planner:
         is_larger = worker.footprint_of(job) > job.kind.footprint
         return is_larger and snapshot.memory.ledger.lead_over(*rivals_of(own, other)) > 0
 
-    def _ends_before_turn_of(self, job: Queue, hold: Hold) -> bool:
+    def _fills_wait_of_gang(self, job: Queue, hold: Hold) -> bool:
         """A gang behind a rival's gangs loses its place at each one's start, for as long as it owes them time."""
         (gang, reservation), shares = hold, self._snapshot.shares
         ahead = (one for name in reservation.workers for one in blocking_holds(self._snapshot.fleet[name], gang))

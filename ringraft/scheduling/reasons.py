@@ -13,11 +13,12 @@ from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
 from ringraft.scheduling.backfill import blocking_holds
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.copies import count_copies
-from ringraft.scheduling.forecast import ends_for, in_way_of, outcomes_for
+from ringraft.scheduling.forecast import ends_for, in_way_of, outcomes_for, taker_of_reserved_room
 from ringraft.scheduling.kept import (
     is_only_for_engines,
     loop_barred_by,
     must_follow_own_jobs,
+    room_for_loops,
     stages_barred_by,
     would_crowd_engines,
 )
@@ -82,7 +83,10 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     others = (one for one in snapshot.queues.values() if one.kind.account != queue.kind.account)
     is_contested = is_full and any(worker.suits(one) for one in islice(others, QUEUES_MAX) for worker in suitable)
     full_ms = min((one.age_ms for worker in suitable for one in worker.running), default=0) if is_full else 0
-    return Standing(rejections, why, ahead, next_lease, is_full, is_preempting or has_stops, is_contested, full_ms)
+    rooms = (room_for_loops(worker, Length.SHORT) for worker in suitable)
+    lacks_resources = sum(room.has_resources(queue.kind.demand) for room in rooms) < queue.members <= len(suitable)
+    is_making_room = is_preempting or has_stops
+    return Standing(rejections, why, ahead, next_lease, is_full, is_making_room, is_contested, full_ms, lacks_resources)
 
 
 def _is_being_granted(snapshot: Snapshot, queue: Queue, item: Item) -> bool:
@@ -368,11 +372,13 @@ def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Itera
         return f"{message}: wait, cancel what is in the way, or start another worker"
     if hold := next((hold for worker in workers for hold in worker.holds), None):
         return f"{message}, and {about_reservation(snapshot, hold, f'{hold.reservation.item}, whose turn it is')}"
-    in_the_way = {account for worker in workers for account in _accounts_in_way(worker, queue)}
+    in_the_way = [one for worker in workers for one in in_way_of(queue, worker)]
     if not in_the_way and all(worker.running for worker in workers):
         return f"{message} beside the engines, which it may not stop now: wait, or start another worker"
-    if queue.kind.account[0] == CPU and any(account[0] == GPU for account in in_the_way):
+    if queue.kind.account[0] == CPU and any(one.account[0] == GPU for one in in_the_way):
         return f"{message}: work with GPUs goes first there, so wait for room beside that, or start another worker"
+    if work_ids := sorted({one.item.spec.work_id for one in in_the_way if one.item is not None}):
+        message += f" beside {listed(work_ids)}"
     return f"{message}: wait for running work to end, or start another worker"
 
 
@@ -586,7 +592,10 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         if (rival := _rival_that_passes(snapshot, hold)) is not None:
             comparison = _compare(snapshot, *rivals_of(queue.kind.account, rival.kind.account))
             return f"{message} for the end of {names}, but work that is below its share can go first: {comparison}"
-        if rival_name := _who_can_pass(snapshot, hold):
+        rival_name = _who_can_pass(snapshot, hold)
+        if not rival_name and (taker := taker_of_reserved_room(snapshot, hold, awaited)) is not None:
+            rival_name = taker.first_name(snapshot.tables)
+        if rival_name:
             names += f", but {rival_name} can get that room first"
             return f"{message} for the end of {names}: wait, cancel those, or start another worker"
         return f"{message} for the end of {names}: wait, cancel what is in the way, or start another worker"

@@ -109,8 +109,8 @@ class Snapshot:
         self.holds: list[Hold] = []
         self._leases_taken = Counter[str]()
         self._revoked, self._to_copy, self._claiming = revoked, to_copy, claiming
-        self.trials: dict[tuple[str, int, int], Trial] = {}
-        """By the worker, the token of the item that has ended there, and the wait for that (``forecast``)."""
+        self.trials: dict[tuple[str, tuple[str, ...], int], Trial] = {}
+        """By the worker, the ids of the items that have ended there, and the wait for that (``forecast``)."""
 
         memory.capacity.begin_pass(tables, memory.contacts.slots, memory.contacts.absent | memory.contacts.closed)
         shapes = defaultdict[ShapeKey, float](float)
@@ -159,12 +159,13 @@ class Snapshot:
         """Return a new snapshot of the same moment."""
         return Snapshot(self.tables, self.memory, self._revoked, self.log_ms, self._to_copy, claiming=name)
 
-    def free(self, name: str, ended: Item | None) -> None:
-        """Suppose that a worker claims, after an item's end there and on its other workers."""
-        names = (name,) if ended is None else ended.holders()
-        for worker in map(self.fleet.__getitem__, names):
-            worker.free(ended)
-        if ended is not None:
+    def free(self, name: str, items: Iterable[Item]) -> None:
+        """Suppose that a worker claims, after these items have ended there and on their other workers."""
+        self.fleet[name].free(None)
+        for ended in items:
+            names = ended.holders()
+            for worker in map(self.fleet.__getitem__, names):
+                worker.free(ended)
             self.shares.add(self.kinds.of(ended.spec.shape, source_of(ended.spec)), -len(names))
             self._leases_taken[ended.spec.submitter] -= len(names)
             for queue in (one for one in self.queues.values() if one.key.shape.submitter == ended.spec.submitter):

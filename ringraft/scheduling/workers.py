@@ -485,7 +485,7 @@ class Worker:
         if small.kind.demand.has_gpu and large.kind.size >= gpu_count(self.capabilities) and large.kind.demand.has_gpu:
             return True
         room, occupants = self.future()
-        if awaited := self._ending_before_turn(large):
+        if awaited := self._ending_before_start(large):
             room, occupants = room.without(awaited), [one for one in occupants if one not in awaited]
         demand = self.demand_of(small).on_model(model or self.model_for(small))
         if self.gets_other_gpus(demand, large.kind.demand) or self._leaves_fraction(demand, large.kind.demand):
@@ -511,7 +511,7 @@ class Worker:
     def would_delay_any(self, queue: Queue, others: Iterable[Queue]) -> bool:
         return any(self.suits(other) and self.would_delay(queue, other) for other in others)
 
-    def _ending_before_turn(self, large: Queue) -> list[Occupant]:
+    def _ending_before_start(self, large: Queue) -> list[Occupant]:
         """Return what ends before a reserved item can start, although it may not be in that item's way here."""
         ending = self.members_of_awaited_gangs(large) if large.members > 1 else []
         own = next((held for queue, held in self.holds if queue is large and held.awaits), None)

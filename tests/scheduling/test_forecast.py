@@ -144,3 +144,24 @@ def test_a_lease_that_is_not_free_yet_is_not_said_to_be_kept_for_a_less_urgent_j
     jobs = [Jobs("admin", HOUR_MS, priority=90, count=3), job("admin", 0, priority=80, from_ms=1)]
     run = played([TWO], jobs, [replace(ENGINES[0], from_ms=1)], quota("", 1), hours=0.3)
     assert "kept for" not in why_loop_waits(view(run), "loop-game")
+
+
+@pytest.mark.parametrize("gpus", [1, 2])
+def test_a_higher_limit_is_advised_only_if_the_resources_are_free(gpus):
+    limit = ops.SetNodeLimits((("*", "job", 1),))
+    run = played([TWO], [long_job("bob"), job("alice", gpus)], (), limit, hours=2)
+    assert "has reached its limit for job" in why(run)
+    assert ("raise the limit" in why(run)) == (gpus == 1)
+    assert ("too few free resources for it beside job-" in why(run)) == (gpus == 2)
+
+
+def test_a_reserved_job_is_told_of_the_training_that_gets_its_room():
+    loop = replace(ENGINES[0], training_gpus=2, generation_ms=HOUR_MS, from_ms=HOUR_MS)
+    in_the_way, further = Jobs("admin", 6 * HOUR_MS, count=1), replace(long_job("bob", 2, from_ms=1), count=2)
+    jobs = replace(long_job("admin", model="T4"), count=2), in_the_way, further
+    run = Run(World((TWO, TWO, *[Machine(1, "T4")] * 2), jobs, (loop,), 9 * HOUR_MS, 10 * MINUTE_MS))
+    reasons = set()
+    run.play(lambda: 3 * HOUR_MS < run.now_ms < 4 * HOUR_MS and reasons.add(why(run)))
+    assert any(lease.work_type == "training" for lease in run.history.starts) and further in run.waiting.values()
+    [reason] = reasons
+    assert "reserved for it" in reason and "the next training item of game_2p can get that room first" in reason

@@ -384,7 +384,11 @@ def _worker_reasons(
         message = f"every suitable worker that is up ({listed(full)}) has reached its limit for {new.work_type}"
         most = limit_of(tables, full[0].lower(), new.work_type)
         advice = "raise the limit, or start another worker" if most else "raise it with ringraft work limits"
-        advice = standing.why if standing and standing.is_making_room else advice
+        if standing and standing.is_making_room:
+            advice = standing.why
+        elif standing and standing.lacks_resources:
+            yield "WorkersBusy", standing.why
+            advice = "a higher limit alone would not start it"
         yield "QuotaExceeded", f"{message} ({most} at {full[0]}): {advice}"
     else:
         yield "WorkersUnhealthy", _why_unavailable(tables, new.work_type, rejections, unhealthy)

@@ -53,6 +53,8 @@ class Standing(NamedTuple):
     """Whether other kinds of work wait for those slots. Who gets the next one can depend on which item ends."""
     full_ms: int = 0
     """For how long none of those slots has changed hands."""
+    lacks_resources: bool = False
+    """Whether too few workers would have its GPUs, CPUs and memory even if no engine ran."""
 
 
 def listed(names: Sequence[str]) -> str:
