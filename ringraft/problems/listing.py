@@ -45,7 +45,7 @@ class ProblemList:
         self._polled: list[Sequence[Problem]] = []
         self._rechecks: list[Recheck] = []
         self._failing: set[str] = set()
-        self._first_seen_ms: dict[tuple[str, str], int] = {}
+        self._first_seen_ms: dict[tuple[str, str, str], int] = {}
         self._last: Sequence[Problem] = ()
         self._reused_until_s = 0.0
 
@@ -100,11 +100,12 @@ class ProblemList:
         for answer, recheck in zip(self._polled, self._rechecks, strict=True):
             found += recheck(self._tables(), answer) if answer else ()
         before, now_ms = self._first_seen_ms, self._clock.wall_ms()
-        self._first_seen_ms = {(key := (one.kind, one.subject)): before.get(key, now_ms) for one in found}
+        self._first_seen_ms = {(key := (one.kind, one.subject, one.case)): before.get(key, now_ms) for one in found}
         return [self._completed(one) for one in sorted(found, key=lambda one: RANKS[one.severity])]
 
     def _completed(self, one: Problem) -> Problem:
-        since_ms = self._first_seen_ms[one.kind, one.subject] if one.since_wall_ms is None else one.since_wall_ms
+        first_seen_ms = self._first_seen_ms[one.kind, one.subject, one.case]
+        since_ms = first_seen_ms if one.since_wall_ms is None else one.since_wall_ms
         return replace(one, cause=shortened(one.cause, CAUSE_CHARS_MAX), since_wall_ms=since_ms)
 
     def _read(self, name: str) -> list[Problem]:

@@ -88,6 +88,8 @@ class Problem:
     """If the state has no such time, the list fills in when this leader first saw the problem."""
     notice: Notice | None = None
     """None if receivers are not told."""
+    case: str = ""
+    """If one subject can have this kind of problem for several reasons: the reason. Another is seen anew."""
 
     @property
     def text(self) -> str:

@@ -68,9 +68,10 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
         notice: Notice | None = Notice("loop_failed", title, keys, settings.stuck_s)
         fix, since_ms = f"see ringraft loop status {run_or_id(tables, loop)}", None
         why, verdict = why_delayed(tables, loop), "is stuck"
+        case = "delayed" if why else ""
         waiting = [item for item in live if item.waiting and not setup_wait_in(item.waiting)]
         if not why and waiting:
-            why = f"its item {waiting[0].spec.work_id} is {waiting[0].waiting}"
+            why, case = f"its item {waiting[0].spec.work_id} is {waiting[0].waiting}", "item"
             notice = Notice("loop_failed", title, keys, settings.stuck_s, tuple(item.spec.id for item in waiting))
         if held := min((shape.type_and_variant for shape in due if is_quarantined(tables, shape)), default=None):
             (why, fix), since_ms = _quarantine(tables, held), tables.faults[held].since_wall_ms
@@ -85,7 +86,8 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
             why, fix = why.removesuffix(f"; {SEE_POOLS}"), SEE_POOLS
         if why:
             cause, page = f"{name} {verdict}: {why}", page_of("plan", "loop", name)
-            yield Problem(Kind.LOOP_STUCK, name, ERROR if held else WARNING, cause, fix, page, since_ms, notice)
+            severity = ERROR if held else WARNING
+            yield Problem(Kind.LOOP_STUCK, name, severity, cause, fix, page, since_ms, notice, case or why)
 
 
 def stalled_loops(tables: Tables, settings: NotifySettings, wall_ms: int) -> Iterator[Problem]:
@@ -298,8 +300,9 @@ def work_without_workers(tables: Tables) -> Iterator[Problem]:
         name, needs = demand["work_type"], " ".join(_needs(demand))
         cause = f"{counted(demand['count'], f'{name} item')} cannot run{needs and f' ({needs})'}: {demand['detail']}"
         fix = "start a worker that can; see what the others have with ringraft node list"
-        if demand["target_node"]:
-            fix = "start that node, or add them again with another target_node or none; see ringraft node list"
+        if target := demand["target_node"]:
+            start = "" if target.lower() in tables.nodes else "start that node, or "
+            fix = f"{start}add them again with another target_node or none; see ringraft node list"
         elif tables.pools:
             fix = "see whether a pool rents a machine for that with ringraft pool list"
         yield Problem(Kind.NO_WORKER, name, WARNING, cause, fix, _pending(name))

@@ -16,10 +16,11 @@ from ringraft.scheduling.capacity import WORKERS_MAX, demand_of
 from ringraft.scheduling.kept import room_for_loops
 from ringraft.scheduling.preemption import RoomSearch
 from ringraft.scheduling.queues import Queue, plays_in_rounds
+from ringraft.scheduling.reserving import QUEUES_MAX
 from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.snapshot import LoopPlace, Snapshot
-from ringraft.scheduling.usage import GAP_MS, HOUR_MS
-from ringraft.scheduling.workers import JOB_FACTOR, KeptRoom, Round, Stage
+from ringraft.scheduling.usage import GAP_MS, HOUR_MS, SUBMITTER
+from ringraft.scheduling.workers import JOB_FACTOR, KeptRoom, Round, Stage, Worker
 from ringraft.state.queue.decide import retries
 from ringraft.state.queue.scheduling.kept import is_well
 from ringraft.state.records import ACTIVE, CampaignOrder, LoopRecord, QueueKey, ShapeKey, source_of
@@ -60,7 +61,7 @@ def bind_trainings(snapshot: Snapshot) -> dict[QueueKey, int]:
         if not snapshot.fleet[trainer].suits(queue) or _is_behind_in_setup(snapshot.tables, key.shape, trainer):
             continue
         if not _is_making_room(snapshot, queue, trainer):
-            if _would_idle_behind_jobs(snapshot, queue, trainer):
+            if _would_idle_behind_jobs(snapshot, queue, trainer) or _would_pass_others(snapshot, queue, trainer):
                 continue
             unready_since_ms[key] = snapshot.memory.trainer_unready_since_ms.get(key, log_ms)
         is_elsewhere = any(hold.queue is queue and trainer not in hold.reservation.workers for hold in snapshot.holds)
@@ -94,6 +95,21 @@ def _would_idle_behind_jobs(snapshot: Snapshot, training: Queue, trainer: str) -
     jobs = (one for one in worker.running if one.length is Length.JOB)
     staying = [one for one in jobs if ledger.expected_item_ms(one.account) > UNREADY_MS_MAX]
     return not worker.room.without(one for one in worker.running if one not in staying).fits(training.kind.demand)
+
+
+def _would_pass_others(snapshot: Snapshot, training: Queue, trainer: str) -> bool:
+    """Return whether it would take the room of a submitter who holds less, although its owner's games have enough."""
+    own, standing = training.kind.account[:SUBMITTER], snapshot.shares.standing
+
+    def has_own_room(worker: Worker) -> bool:
+        games = (one for one in worker.occupants if one.length <= Length.SHORT and one.account[:SUBMITTER] == own)
+        return worker.room.without(games).fits(training.kind.demand)
+
+    waiting = (one for one in islice(snapshot.queues.values(), QUEUES_MAX) if not one.lacks_leases)
+    rivals = {one.kind.account[:SUBMITTER] for one in waiting if snapshot.fleet[trainer].suits(one)}
+    if not any(rival[0] == own[0] and standing(rival)[0] < standing(own)[0] for rival in rivals):
+        return False
+    return not has_own_room(snapshot.fleet[trainer]) and any(map(has_own_room, snapshot.workers_for(training)))
 
 
 def _is_behind_in_setup(tables: Tables, shape: ShapeKey, trainer: str) -> bool:

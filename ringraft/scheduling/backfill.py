@@ -28,10 +28,7 @@ def fits_beside_holds(worker: Worker, queue: Queue, own: Reservation | None = No
             return False
         if _would_overtake(worker, queue, own, hold):
             return False
-    blocking = blocking_holds(worker, queue, own)
-    if own is not None and own.gpu_name:
-        return not any(worker.would_delay(queue, hold.queue, model) for hold in blocking)
-    return not blocking
+    return not blocking_holds(worker, queue, own, model if own is not None and own.gpu_name else "")
 
 
 def _is_being_cleared(worker: Worker, shared_gpu: int | None) -> bool:
@@ -63,12 +60,20 @@ def _would_overtake(worker: Worker, queue: Queue, own: Reservation | None, other
     return worker.room.would_delay(queue.kind.demand, other.queue.kind.demand)
 
 
-def blocking_holds(worker: Worker, queue: Queue, own: Reservation | None = None) -> list[Hold]:
-    """Return the earlier holds that still wait here, and do not let the queue's first item pass."""
-    return [hold for hold in worker.holds_before(own) if hold.reservation.awaits and not _may_pass(worker, queue, hold)]
+def blocking_holds(worker: Worker, queue: Queue, own: Reservation | None = None, model: str = "") -> list[Hold]:
+    """Return the earlier holds that still wait here, and do not let the queue's first item pass (on this model)."""
+    waiting = (hold for hold in worker.holds_before(own) if hold.reservation.awaits)
+    return [hold for hold in waiting if not _may_pass(worker, queue, hold, model)]
 
 
-def _may_pass(worker: Worker, queue: Queue, hold: Hold) -> bool:
+def unbarred_models(worker: Worker, queue: Queue, own: Reservation | None = None) -> list[str]:
+    """Return the GPU models on which an item could pass all holds, if some bar it from the GPU that it would get."""
+    holds = blocking_holds(worker, queue, own)
+    names = worker.models_beside(queue, holds) if holds else ()
+    return [name for name in names if not blocking_holds(worker, queue, own, name)]
+
+
+def _may_pass(worker: Worker, queue: Queue, hold: Hold, model: str) -> bool:
     """It may if it should end before the awaited work (*backfill*), is more urgent, or has less of its share."""
     large, reservation = hold
     if large is queue:
@@ -81,11 +86,12 @@ def _may_pass(worker: Worker, queue: Queue, hold: Hold) -> bool:
     if _is_about_to_return(worker, hold) and worker.room.would_delay(queue.kind.demand, large.kind.demand):
         return False
     is_by_hand = queue.kind.length is Length.ENGINE and not queue.key.source  # It would be played to its end.
-    if (queue.kind.length < reservation.awaits and not is_by_hand) or not worker.would_delay(queue, large):
+    if (queue.kind.length < reservation.awaits and not is_by_hand) or not worker.would_delay(queue, large, model):
         return True
     if large.kind.footprint > 1:
         return False
-    return _fills_idle_gpu(worker, queue, hold) or _only_replaces_engines(worker, queue.kind.demand, large.kind.demand)
+    demand = queue.kind.demand.on_model(model)
+    return _fills_idle_gpu(worker, queue, hold) or _only_replaces_engines(worker, demand, large.kind.demand)
 
 
 def _fills_idle_gpu(worker: Worker, job: Queue, hold: Hold) -> bool:

@@ -123,6 +123,8 @@ def _outcome_of(snapshot: Snapshot, queue: Queue, end: End, trial: Trial) -> Out
         takers = barring[:1]  # What starts there only fills that wait.
     else:
         takers = [*trial.starts, *(hold.queue for hold in worker.holds if not hold.reservation.awaits)]
+        if worker.room.slots > 0:
+            takers = [one for one in takers if not worker.has_other_gpus(one.kind.demand, own.kind.demand)]
     return Outcome(end, [snapshot.queues[one.key] for one in dict.fromkeys(takers)])
 
 

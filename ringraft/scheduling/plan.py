@@ -59,6 +59,8 @@ class Plan:
     """The workers that did not claim what was reserved on them."""
     backfilled: Counter[tuple[int, str]] = field(default_factory=Counter)
     """What the starts add to ``Memory.backfilled``."""
+    fills_wait: bool = False
+    """Whether an engine gets room that a reservation keeps from jobs."""
 
 
 def plan(snapshot: Snapshot, *, claiming: str | None = None, reporting: str | None = None) -> Plan:
@@ -241,7 +243,8 @@ class _Planner:
     def _stoppers_of_engine(self, engine: Queue, queues: Iterable[Queue], claimer: Worker) -> list[Queue]:
         snapshot = self._snapshot
         if engine.is_restricted and snapshot.shares.is_passed_over(engine, engine.kind.account[:SUBMITTER]):
-            return []  # It goes first against the shares, and is safe during its first run.
+            # It goes first against the shares. During its first run, only a loop's step can stop it.
+            queues = [one for one in queues if one.is_loop_step]
         # A reservation that waits could move here, or lapse once the engine runs. So it counts as waiting work.
         waiting = (hold for hold in snapshot.holds if hold.reservation.awaits)
         movable = [hold for hold in waiting if hold.queue.kind.length is not Length.ENGINE and self._fits_claim(*hold)]
@@ -430,8 +433,9 @@ class _Planner:
             passed = list(self._claimer.holds_before(reservation))
             if any(self._ends_wait_before_backfill(hold, queue, self._claimer) for hold in passed):
                 return False
-            waiting = (hold.reservation for hold in passed if hold.reservation.awaits)
-            self._plan.backfilled.update((one.first_log_ms, self._claimer.name) for one in waiting)
+            waiting = [hold for hold in passed if hold.reservation.awaits]
+            self._plan.backfilled.update((held.first_log_ms, self._claimer.name) for _, held in waiting)
+            self._plan.fills_wait |= any(self._claimer.would_delay(queue, large) for large, _ in waiting)
         self._plan.members, self._plan.gpu_name = members, self._claimer.model_for(queue, reservation)
         self._plan.shared_gpu = self._claimer.demand_of(queue).shared_gpu
         self._wanted = 0 if _needs_own_claim(queue, self._claimer, reservation) else self._wanted - 1

@@ -13,7 +13,13 @@ from functools import cached_property, partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ringraft.scheduling.backfill import blocking_holds, fits_beside_holds, preemptible_jobs, would_miss_room
+from ringraft.scheduling.backfill import (
+    blocking_holds,
+    fits_beside_holds,
+    preemptible_jobs,
+    unbarred_models,
+    would_miss_room,
+)
 from ringraft.scheduling.kept import count_barred_stages, has_model_of_stage, is_kept_from, would_crowd_engines
 from ringraft.scheduling.queues import Queue, leases_over_quota
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
@@ -209,8 +215,7 @@ class RoomSearch:
         may_have_gpus = young_ms > 0 or worker.unpromised_gpus() + ROUNDING >= needed
         if not may_have_gpus:
             return False
-        holds = blocking_holds(worker, self.queue)
-        return not holds or any(worker.models_beside(self.queue, holds))
+        return not blocking_holds(worker, self.queue) or bool(unbarred_models(worker, self.queue))
 
     def least_cost(self, worker: Worker) -> Cost:
         """Return what the stops for a new reservation there would cost if it lacked only GPUs. That is quick."""
@@ -250,7 +255,7 @@ class RoomSearch:
         if is_kept_from(worker, self.queue, own):
             return None
         if holds := blocking_holds(worker, self.queue, own):
-            return self._on_other_model(worker, worker.models_beside(self.queue, holds)) or self._behind(worker, holds)
+            return self._on_other_model(worker, unbarred_models(worker, self.queue, own)) or self._behind(worker, holds)
         if own is not None and own.is_stopping and own.gpu_name:
             return self._on_other_model(worker, [own.gpu_name])
         if own is None:
@@ -574,6 +579,7 @@ class RoomSearch:
         queue, snapshot = self.queue, self._snapshot
         if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
             return False
+        is_backfill = is_backfill or (self.reservation is None and engine.token in snapshot.memory.fillers)
         size, playing = queue.kind.size, snapshot.shares.engines[engine.account] * engine.size
         place = math.ceil(engine.size) + ROUNDING
         is_last_place = max(playing / queue.members, size) <= place

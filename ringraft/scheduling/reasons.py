@@ -10,7 +10,7 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
-from ringraft.scheduling.backfill import blocking_holds
+from ringraft.scheduling.backfill import blocking_holds, unbarred_models
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.copies import count_copies
 from ringraft.scheduling.forecast import ends_for, in_way_of, outcomes_for, taker_of_reserved_room
@@ -284,7 +284,7 @@ def _why_kept(
         if is_held or (blocking and could_wait):
             hold = (blocking or worker.holds)[0]
             message = about_reservation(snapshot, hold, f"{hold.reservation.item}, whose turn it is")
-            if any(worker.models_beside(queue, blocking)) and (why := _why_no_stop(snapshot, queue, [worker])):
+            if unbarred_models(worker, queue) and (why := _why_no_stop(snapshot, queue, [worker])):
                 message += f"; on the other model of GPU, {why}"
             return message
         stopping = (hold for hold in worker.holds if hold.reservation.stops and hold.queue is not queue)

@@ -17,7 +17,7 @@ from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.shares import account_beside, set_weight_of
 from ringraft.scheduling.snapshot import Memory, Proposal, Snapshot
-from ringraft.scheduling.usage import SOURCE, levels_of
+from ringraft.scheduling.usage import HOUR_MS, SOURCE, levels_of
 from ringraft.scheduling.workers import NEXT_CLAIM_MS, OPEN_CLAIM_MS, EngineReport, OpenClaim, plays_to_end
 from ringraft.state.commands import Claim, Complete, GrantSuccessor, NodeStatus, Op, Renew, SetReservations, SetUsage
 from ringraft.state.model import Applied, Done, Entry, Epoch, WorkState
@@ -142,7 +142,8 @@ class Scheduler:
 
     def _note_starts(self, snapshot: Snapshot, workers: tuple[str, ...], chosen: Plan) -> None:
         memory, starts, log_ms = self.memory, chosen.starts, snapshot.log_ms
-        memory.proposals.append(Proposal(workers, Counter(queue.key for queue in starts), log_ms, chosen.shared_gpu))
+        counts = Counter(queue.key for queue in starts)
+        memory.proposals.append(Proposal(workers, counts, log_ms, chosen.shared_gpu, chosen.fills_wait))
         for queue, count in Counter(starts).items():
             for kind in queue.kind.charged:
                 size = queue.members * kind.size
@@ -165,6 +166,8 @@ class Scheduler:
                 own = next((one for one in memory.proposals if one.workers[0] == name), None)
                 if own is not None and (op.picks != () or op.copies):
                     memory.proposals.remove(own)
+                    if own.fills_wait and isinstance(outcome, Done):
+                        memory.fillers |= dict.fromkeys(outcome.value["tokens"], entry.log_ms)
                 memory.contacts.absent.discard(name)
                 if isinstance(outcome, Done) and outcome.value["claimed"]:
                     memory.contacts.claims.pop(name, None)
@@ -254,6 +257,8 @@ class Scheduler:
         """An engine goes on under a new token. If the other stops for an item have begun, its own stays decided."""
         memory = self.memory
         memory.contacts.engines[new] = memory.contacts.engines.pop(old)
+        if old in memory.fillers:
+            memory.fillers[new] = memory.fillers.pop(old)
         memory.reservations = tuple(
             one._replace(stops=tuple(sorted({*one.stops, new} - {old})))
             if one.is_stopping and old in one.stops
@@ -318,6 +323,10 @@ class Scheduler:
         }
         contacts.absent = {name for name in contacts.absent if name in tables.nodes and tables.nodes[name].is_up}
         contacts.slots = {name: slots for name, slots in contacts.slots.items() if name in tables.nodes}
+        fillers = self.memory.fillers.items()
+        self.memory.fillers = {
+            one: at_ms for one, at_ms in fillers if one in contacts.engines or log_ms - at_ms < HOUR_MS
+        }
         # Checking an engine's lease takes longer than keeping its report, so only the oldest few are checked.
         for token, report in sorted(contacts.engines.items(), key=lambda entry: entry[1].log_ms)[:WORKERS_MAX]:
             grants = (tables.items[work_id].grant for work_id in tables.indexes.leases.get(report.node_id, ()))

@@ -173,6 +173,7 @@ class Shares:
         best = min(groups)
         chosen = [queue for queue, group in zip(queues, groups, strict=True) if group == best]
         first = self._first_at(SUBMITTER, chosen, fitting)
+        first = self._step_behind_engines(first, chosen, fitting) or first
         if not (first.kind.demand.has_gpu or first.key.source):
             return self._first_without_gpus(first, queues, fitting)
         if not first.is_loop_step:
@@ -181,6 +182,15 @@ class Shares:
         alike = (one for one in chosen if class_of_shape(one.key.shape) == class_of_shape(first.key.shape))
         urgent = (one for one in alike if not one.key.source and one.priority > first.priority)
         return min(urgent, key=lambda queue: queue.place, default=first)
+
+    def _step_behind_engines(self, first: Queue, queues: Sequence[Queue], fitting: Collection[Queue]) -> Queue | None:
+        """Engines that wait for their turn let another submitter go first. Their owner's steps need not do so."""
+        owners = {one.key.shape.submitter for one in queues if one.is_loop_step} - {first.key.shape.submitter}
+        others = [one for one in queues if one.key.shape.submitter not in owners or self.turn_wait_ms(one) <= 0]
+        if len(others) == len(queues):
+            return None
+        step = self._first_at(SUBMITTER, others, fitting)
+        return step if step.is_loop_step else None
 
     def _first_without_gpus(self, first: Queue, queues: Sequence[Queue], fitting: Collection[Queue]) -> Queue:
         """A job without GPUs can count as GPU work. It then needs its turn among the CPU work too."""

@@ -33,6 +33,7 @@ class Proposal(NamedTuple):
     counts: Counter[QueueKey]
     log_ms: int
     shared_gpu: int | None = None
+    fills_wait: bool = False
 
 
 class LoopPlace(NamedTuple):
@@ -73,6 +74,8 @@ class Memory:
     """The ids of the items whose runs were cut short since the last pass, each with 1; with -1 if that was undone."""
     backfilled: Counter[tuple[int, str]] = field(default_factory=Counter)
     """How many engines each reservation, by ``first_log_ms`` and worker, has let pass because it can stop them."""
+    fillers: dict[int, int] = field(default_factory=dict)
+    """When engines began in the room of a reservation, by their tokens. They have had no turn of their own."""
 
     @classmethod
     def from_log(cls, tables: Tables, log_ms: int) -> Memory:

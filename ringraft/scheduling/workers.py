@@ -301,8 +301,10 @@ class Worker:
         if self.open_claim is not None:
             claimed_slots = self.open_claim.claim.max_items + len(starting)
             if claimed_slots > free_slots and self.node is not None and self.node.slots:
-                # A claim can overtake the report of an exit. Such a slot must not be given out without its GPU.
-                claimed_slots -= sum(one.demand.has_gpu or self.is_exiting(one) for one in self.running)
+                # A claim can overtake the report of an exit. Such a slot must not be given out without its resources.
+                claimed_slots -= sum(
+                    one.demand.has_gpu or one.demand.has_cpus_or_memory or self.is_exiting(one) for one in self.running
+                )
             free_slots = max(free_slots, claimed_slots)
         load = tables.indexes.loads.get(name)
         room = Room(self.capabilities, load.copy() if load else Load(), min(free_slots, room_for(tables, name)), limits)
@@ -634,7 +636,7 @@ class Worker:
         if not stages or not room.fits(demand):
             return None
         if is_fraction:
-            shared_gpu = room.shared_gpu_for(demand)
+            shared_gpu = self._gpu_to_join(room, demand)
             return None if shared_gpu is None else (demand._replace(shared_gpu=shared_gpu), stages[0])
         models = (self._model_beside(one, demand, [stage.demand for stage in stages]) for one in (self.room, room))
         model = next(filter(None, models), "") if self._takes_model_for(job) else ""
@@ -643,6 +645,12 @@ class Worker:
         held = demand.on_model(model)
         is_idle = self.would_idle(demand, stages[0]) and not self.is_open_to(job, held, self.room, self.running)
         return None if is_idle else (held, stages[0])
+
+    def _gpu_to_join(self, room: Room, demand: Demand) -> int | None:
+        """Return a shared GPU that has room for a fraction, if possible of a model that no reservation can use."""
+        reserved = self._rarer_than(demand, (queue.kind.demand for queue, _ in self.holds))
+        apart = map(demand.on_model, self._models_apart_from(reserved, demand, room.load)) if reserved else ()
+        return next((one for one in map(room.shared_gpu_for, (*apart, demand)) if one is not None), None)
 
     def would_idle(self, demand: Demand, stage: Stage) -> bool:
         """Return whether a stage's loop has no use now for a GPU that is kept from a job."""

@@ -3,6 +3,8 @@
 import pytest
 
 from ringraft.problems.work import stalled_loops
+from ringraft.state import commands as ops
+from ringraft.state.model import Command
 from tests.api.finishing import control
 from tests.api.training import test_rollback
 from tests.api.training.test_rollback import KEY, SIZES, TOY
@@ -158,3 +160,15 @@ async def test_a_trainer_that_always_needs_many_rounds_of_games_is_no_stall_once
         await run.post("/work/complete", **await run.report(await train_without_model(run, 7)))
     await train_without_model(run, 7)
     assert not stalls(run)
+
+
+async def test_a_loop_that_is_stuck_for_another_reason_is_dated_anew(run):
+    def dates():
+        run.api.node.clock.advance_ms(60_000)
+        return [one.since_wall_ms for one in run.api.node.service.problems.current() if one.kind == "loop_stuck"]
+
+    await run.start("endless")
+    [first] = dates()
+    assert dates() == [first]
+    run.api.node.cluster.append(Command(ops.PauseType("selfplay")))
+    assert dates() == [first + 120_000]

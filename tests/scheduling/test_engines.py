@@ -482,3 +482,14 @@ def test_a_loop_trains_while_a_gang_waits_for_an_item_that_is_played_to_its_end(
     fleet.done(ops.Add(new_item("gang", work_type="job", gang_size=2, gang_timeout_ms=REPORT_MS), by="carol"))
     fleet.run(5)
     assert fleet.holders() == {"training": 1}
+
+
+def test_a_claim_that_overtakes_an_exit_gets_no_slot_without_its_memory():
+    fleet = Fleet(0)
+    fleet.join("w", capabilities=msgpack.packb({"memory_gb": 32}), slots=1)
+    fleet.done(ops.Add(new_item(work_type="job", requirements=msgpack.packb({"memory_gb": 20}))))
+    [lease] = fleet.start("w", "job")
+    fleet.add_run("a")
+    assert fleet.claim_on("w") is None
+    fleet.done(ops.Complete(*lease, b"\x80"))
+    assert fleet.claim_on("w") is not None

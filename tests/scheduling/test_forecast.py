@@ -165,3 +165,9 @@ def test_a_reserved_job_is_told_of_the_training_that_gets_its_room():
     assert any(lease.work_type == "training" for lease in run.history.starts) and further in run.waiting.values()
     [reason] = reasons
     assert "reserved for it" in reason and "the next training item of game_2p can get that room first" in reason
+
+
+def test_above_a_lowered_quota_a_job_is_told_how_many_must_end():
+    jobs = [replace(long_job("alice"), count=3), job("alice")]
+    run = played([FOUR], jobs, hours=2, later_commands=((1, quota("alice", 1)),))
+    assert "a quota of 1 lease, and holds 3: wait for 3 of them to be freed" in why(run)

@@ -282,9 +282,9 @@ def test_a_job_leaves_a_training_the_room_to_which_it_is_about_to_move():
 
     def add_while_training_waits():
         if len(run.history.added) == 1 and run.leader.scheduler.memory.trainer_unready_since_ms:
+            assert "other workers with room can have it" in why_loop_waits(view(run), "loop-game")
             run._add_job(jobs)
             run._claim_everywhere()
-            assert "other workers with room can have it" in why_loop_waits(view(run), "loop-game")
 
     starts = run.play(add_while_training_waits).starts
     assert [lease.worker for lease in starts if lease.work == jobs] == [first.worker] * 2

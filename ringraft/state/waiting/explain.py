@@ -81,7 +81,7 @@ POSITION_SCAN_MAX = 10_000
 UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
 """The reasons that mean that a worker has no executor for an item."""
 
-MORE_WORKERS = re.compile("start another( worker)?|add a worker|start more workers")
+MORE_WORKERS = re.compile("start another( worker)?|add a worker|start more workers|start a suitable worker")
 """Advice that is of no use to an item with a ``target_node``."""
 
 UnhealthyWorkers = Mapping[str, str]
@@ -295,6 +295,9 @@ def _lease_reason(tables: Tables, one: Item, next_lease: str) -> str:
         return f"{message}, but the item needs {size}: raise the quota"
     if not most:
         return f"{message}: raise the quota"
+    if (held := tables.indexes.leased_of.get(one.spec.submitter, 0)) > most:
+        advice = next_lease or f"wait for {held - most + max(1, size)} of them to be freed"
+        return f"{message}, and holds {held}: {advice}, or raise the quota"
     if size > 1:
         left = max(0, leases_left(tables, one.spec.submitter, shape))
         advice = next_lease or "wait for other items to end"
@@ -358,7 +361,8 @@ def _worker_reasons(
         yield "NoMatchingWorker", f"{unsatisfiable_because(tables, one.spec.shape)}: {advice}"
     elif codes <= {"work_type", "target_node"}:
         message = f"its target_node {new.target_node} is not registered as a worker that offers {new.work_type}"
-        yield "Unsatisfiable", f"{message}: start that node, or add the item with another target_node"
+        advice = "give it an executor for that" if str(new.target_node).lower() in tables.nodes else "start that node"
+        yield "Unsatisfiable", f"{message}: {advice}, or add the item with another target_node"
     elif TOO_OLD in codes and not codes & TEMPORARY:
         older = [node_id for node_id, code in rejections.items() if code == TOO_OLD]
         release = max(FIRST_WITH_STATES, release_needed(tables, one.spec.shape))

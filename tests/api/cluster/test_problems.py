@@ -57,7 +57,12 @@ async def test_a_follower_gives_the_leaders_list_with_the_worst_first(cluster, c
 
 async def test_no_further_worker_is_advised_for_an_item_with_a_target_node(cluster, client):
     cluster.append(Command(ops.Add(new_item(target_node="w9"))))
-    assert ["another target_node" in fix for (fix,) in await listed(client, "fix")] == [True]
+    [(fix,)] = await listed(client, "fix")
+    assert fix.startswith("start that node, or add them again with another target_node")
+    cluster.append(Command(ops.RegisterNode("W9", 1, ("worker",), ("render",), b"", (), "0.8.0")))
+    cluster.clock.advance_ms(60_000)
+    [(fix,)] = await listed(client, "fix", subject=new_item().work_type)
+    assert fix.startswith("add them again with another target_node")
 
 
 async def test_a_withdrawn_gpu_is_a_problem_until_it_is_offered_again(cluster, client, monkeypatch):
