@@ -275,7 +275,7 @@ def small_quotas(tables: Tables) -> Iterator[Problem]:
     for submitter, shape in {one.submitter: one for one in sorted(waiting, key=lambda one: one.gang_size)}.items():
         name, needed, quota = submitter or OPERATOR, shape.gang_size or 1, share_of(tables, submitter, "leases")
         if quota is not None and quota < needed:
-            cause = f"{shape.work_type} items of {name} need {counted(needed, 'lease')} each, and the quota is {quota}"
+            cause = f"{shape.work_type} items of {name} need up to {counted(needed, 'lease')}, and the quota is {quota}"
             fix = f"cancel them, or run ringraft work shares --set {name} --leases {needed}"
             yield Problem(Kind.QUOTA_TOO_SMALL, name, WARNING if quota else INFO, cause, fix, _pending(shape.work_type))
 

@@ -142,7 +142,8 @@ def _has_other_place(fleet: Fleet, job: Queue, stage: Stage, *, must_be_open: bo
     demand, places = job.kind.demand, fleet.kinds.capacity.places(fleet.tables, job.key.shape)
 
     def is_harmless(worker: Worker) -> bool:
-        barred = _barred_stages(worker, fleet.scarce_stages(job.members), demand)
+        placed = demand.on_model(worker.model_for(job)) if worker.holds else demand
+        barred = _barred_stages(worker, fleet.scarce_stages(job.members), placed)
         if any(_has_last_room(worker, one, job.members) for one in barred):
             return False
         if must_be_open and not worker.is_open_to(job, demand, *worker.future()):

@@ -10,7 +10,7 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
-from ringraft.scheduling.backfill import blocking_holds, unbarred_models
+from ringraft.scheduling.backfill import blocking_holds, fits_beside_holds, unbarred_models
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.copies import count_copies
 from ringraft.scheduling.forecast import ends_for, in_way_of, outcomes_for, taker_of_reserved_room
@@ -279,7 +279,7 @@ def _why_kept(
         if worker in slow:
             return about_reservation(snapshot, slow[worker], f"{slow[worker].reservation.item}, whose turn it is")
         blocking = blocking_holds(worker, queue)
-        is_held = worker.holds and worker.fits_now(queue.kind.demand) and not has_free_room(worker, queue)
+        is_held = worker.holds and worker.fits_now(queue.kind.demand) and not fits_beside_holds(worker, queue)
         could_wait = _fits_after_stops(search, worker, Length.TRAINING) or len(openings) < queue.members
         if is_held or (blocking and could_wait):
             hold = (blocking or worker.holds)[0]
@@ -718,7 +718,7 @@ def _how_many(snapshot: Snapshot, hold: Hold, awaited: list[str]) -> str:
 
 
 def _how_many_on(worker: Worker, hold: Hold, awaited: list[str]) -> str:
-    demand = hold.queue.kind.demand
+    demand = worker.demand_of(hold.queue)
     shorter = (one for one in worker.running if one.length < hold.reservation.awaits)
     gone = (one for one in shorter if one.length is not Length.ENGINE or hold.queue.has_more_gpus_than(one))
     room = worker.room.without(gone)
@@ -756,7 +756,7 @@ def _awaited_on(search: RoomSearch, waits: Mapping[Worker, int]) -> list[str]:
 def _in_the_way(search: RoomSearch, worker: Worker, shortest: Length, awaits: int) -> list[str]:
     queue = search.queue
     gone = [one for one in worker.running if shortest <= one.length < awaits or search.may_stop(worker, one)]
-    demand, room = queue.kind.demand, worker.room.without(gone)
+    demand, room = worker.demand_of(queue), worker.room.without(gone)
     if room.fits(demand) and (queue.members > 1 or queue.lacks_leases or worker.room.fits(demand)):
         return []
     longest = [one for one in worker.running if one.length == awaits and one not in gone and search.competes(one)]
@@ -783,7 +783,9 @@ def _why_no_stop(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str
         return None
     useful = (one for one in workers if (queue.key.source and not search.on(one)) or _fits_after_stops(search, one))
     engines = ((worker, one) for worker in useful for one in worker.running if one.length is Length.ENGINE)
-    reasons = filter(None, (_why_spared(snapshot, search, *pair) for pair in engines))
+    decided = snapshot.quotas.decided_stops()
+    playing = ((worker, engine) for worker, engine in engines if engine.token not in decided)
+    reasons = filter(None, (_why_spared(snapshot, search, *pair) for pair in playing))
     compared = islice(reasons, ENGINES_MAX if queue.kind.footprint == 1 else 1)
     soonest = min(compared, key=lambda one: (one.is_more_urgent, one.wait_ms), default=None)
     return None if soonest is None else soonest.why

@@ -21,6 +21,7 @@ from ringraft.scheduling.queues import Kind, Queue, is_loop, plays_in_rounds
 from ringraft.scheduling.room import Length, gpus_of
 from ringraft.scheduling.usage import CPU, GPU, HOUR_MS, KIND, SOURCE, SUBMITTER, Account, Ledger, levels_of
 from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, share_of, weight_of
+from ringraft.state.queue.storage.indexes import seq_at
 from ringraft.state.records import CAMPAIGN_SOURCE, CampaignOrder, class_of_shape
 from ringraft.state.tables import Tables
 from ringraft.state.training.continuous import SELFPLAY
@@ -233,7 +234,7 @@ class Shares:
             satisfied.discard(behind)  # It gives up its room after each round, so it catches up only above its share.
         unserved = [head for account, head in heads.items() if self.held[account] <= ROUNDING and not head.lacks_leases]
 
-        def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], int, Account]:
+        def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], int, int, Account]:
             head = heads[account]
             is_owed = self._waits_behind_own_play(head) or (head.is_restricted and self.is_passed_over(head, account))
             if is_owed:
@@ -248,6 +249,7 @@ class Shares:
                 leads_ms[account],
                 self.standing(account),
                 head.since_log_ms,
+                seq_at(head.place),
                 account,
             )
 

@@ -557,13 +557,19 @@ class Worker:
         return gpus_of(small.requirements) + sum(size for size in sharers if size <= left) <= left
 
     def gets_other_gpus(self, small: Demand, large: Demand) -> bool:
-        """Return whether one item gets free GPUs or engines' GPUs, while all that another could use stay leased."""
+        """Return whether one item gets GPUs that are of no use to another, or all that are of use stay leased."""
         if not may_take_rarer_gpu(small.requirements, large.requirements, self.capabilities, COMMAND_VERSION):
-            return False
+            return self.has_other_gpus(small, large)
         room = self.room
+        if room.fits(small) and self._has_sharer_apart_from(large, room.shared_gpu_for(small)):
+            return True
         if not room.fits(small):
             room = room.without(one for one in self.running if one.length is Length.ENGINE)
         return room.fits_on_other_gpus(small, large)
+
+    def _has_sharer_apart_from(self, other: Demand, shared_gpu: int | None) -> bool:
+        sharers = (one for one in self.occupants if shared_gpu is not None and one.shared_gpu == shared_gpu)
+        return any(self.has_other_gpus(one.demand, other) for one in sharers)
 
     # -- which of its GPUs an item gets --------------------------------------------------------------------------
 
@@ -582,8 +588,7 @@ class Worker:
             return ""
         demand = self.demand_of(queue)
         if (joined := self.room.shared_gpu_for(demand)) is not None:
-            sharers = [one.demand for one in self.occupants if one.shared_gpu == joined]
-            is_apart = all(any(self.has_other_gpus(one, other) for one in sharers) for other in reserved)
+            is_apart = all(self._has_sharer_apart_from(other, joined) for other in reserved)
             if is_apart or demand.shared_gpu is not None:
                 return ""
         return self._model_beside(self.room, demand, spared)
@@ -636,8 +641,10 @@ class Worker:
         if not stages or not room.fits(demand):
             return None
         if is_fraction:
-            shared_gpu = self._gpu_to_join(room, demand)
-            return None if shared_gpu is None else (demand._replace(shared_gpu=shared_gpu), stages[0])
+            if (shared_gpu := self._gpu_to_join(room, demand)) is None:
+                return None
+            if not self._would_idle_for_shared_gpu(job, shared_gpu, stages[0]):
+                return demand._replace(shared_gpu=shared_gpu), stages[0]
         models = (self._model_beside(one, demand, [stage.demand for stage in stages]) for one in (self.room, room))
         model = next(filter(None, models), "") if self._takes_model_for(job) else ""
         if not model:
@@ -651,6 +658,16 @@ class Worker:
         reserved = self._rarer_than(demand, (queue.kind.demand for queue, _ in self.holds))
         apart = map(demand.on_model, self._models_apart_from(reserved, demand, room.load)) if reserved else ()
         return next((one for one in map(room.shared_gpu_for, (*apart, demand)) if one is not None), None)
+
+    def _would_idle_for_shared_gpu(self, job: Queue, shared_gpu: int, stage: Stage) -> bool:
+        """Return whether a job would have to wait for that GPU beside a free one, for which the loop has no use."""
+        demand, wanted = job.kind.demand, (queue.kind.demand for queue in stage.waiting if self.suits(queue))
+        if not self.room.fits(demand._replace(shared_gpu=NO_SHARED_GPU)) or any(map(self.room.fits, wanted)):
+            return False
+        reserved = (queue.kind.demand for queue, held in self.holds if held.awaits and queue is not job)
+        if not all(self._has_sharer_apart_from(one, shared_gpu) for one in reserved):
+            return True
+        return not self.is_open_to(job, demand._replace(shared_gpu=shared_gpu), self.room, self.running)
 
     def would_idle(self, demand: Demand, stage: Stage) -> bool:
         """Return whether a stage's loop has no use now for a GPU that is kept from a job."""

@@ -334,7 +334,7 @@ async def gang_beyond_its_quota(run):
     assert not list(work.small_quotas(run.tables))
     commit(run, ops.SetShares((("", "leases", 2),)))
     [problem] = listed(run, "quota_too_small")
-    assert "of admin need 3 leases each, and the quota is 2" in problem.cause
+    assert "of admin need up to 3 leases, and the quota is 2" in problem.cause
     yield [problem]
 
 

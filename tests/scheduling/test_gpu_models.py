@@ -7,7 +7,7 @@ import pytest
 from chaos.sim.scheduling.run import TIME_SPREAD, Run
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.state import commands as ops
-from tests.scheduling.test_combinations import H100, TWO, long_job, played, why
+from tests.scheduling.test_combinations import ENGINES, H100, TWO, long_job, played, why
 
 MIXED = Machine(3, "A100,H100,H100")
 ON_BOTH_MODELS = [long_job("alice", 0.25, model="H100"), long_job("alice", 0.5, model="A100")]
@@ -81,3 +81,30 @@ def test_an_engine_that_has_only_filled_a_wait_gives_way_at_its_next_report():
     [engine], [of_large], [of_small] = (leases_of(run, work) for work in (loop, large, small))
     assert engine.start_ms < of_large.start_ms and of_large.worker == "w2"
     assert of_small.start_ms <= of_large.start_ms + 5 * MINUTE_MS
+
+
+def test_a_fraction_for_one_model_passes_a_reservation_for_another_beside_many_jobs():
+    quarters = Jobs("erin", 70 * MINUTE_MS, 0.25, model="H100", count=12)
+    jobs = [quarters, long_job("alice", model="A100"), long_job("carol", 2, model="A100", from_ms=2)]
+    loop = Loop("game", warm_up_ms=3 * MINUTE_MS, model="A100", play_gpus=0.5, from_ms=1)
+    run = played([Machine(4, "A100,H100", slots=16)], jobs, [loop], hours=1.5)
+    ends_ms = sorted(lease.end_ms for lease in leases_of(run, quarters))
+    assert [lease.start_ms for lease in leases_of(run, quarters)[8:]] == ends_ms[:4]
+
+
+@pytest.mark.parametrize("is_loop_waiting", [False, True])
+def test_a_fraction_takes_a_free_gpu_rather_than_wait_for_a_shared_one_that_is_reserved(is_loop_waiting):
+    jobs = [long_job("carol", 0.25, model="H100"), Jobs("erin", HOUR_MS, model="A100", count=1)]
+    jobs += [] if is_loop_waiting else [long_job("bob", 2, model="H100", from_ms=2)]
+    fraction = long_job("dave", 0.25, from_ms=2 * HOUR_MS)
+    loop = Loop("game", warm_up_ms=3 * MINUTE_MS, model="H100", training_model="" if is_loop_waiting else "H100")
+    machine = replace(MIXED, gpus=2 if is_loop_waiting else 3)
+    run = played([machine], [*jobs, fraction], [replace(loop, from_ms=1)], hours=3)
+    assert [(lease.start_ms, lease.cards) for lease in leases_of(run, fraction)] == [(fraction.from_ms, (0,))]
+
+
+def test_a_job_is_not_told_that_work_for_another_model_goes_first():
+    jobs = [long_job("eve", model="A100"), long_job("carol", model="A100", from_ms=1)]
+    for_h100 = long_job("alice", model="H100", from_ms=HOUR_MS + 1)
+    run = played([MIXED], [*jobs, for_h100], [replace(ENGINES[0], model="H100")], hours=1.001)
+    assert for_h100 in run.waiting.values() and "alice" not in run.leader.why(next(iter(run.waiting)))

@@ -475,3 +475,14 @@ def test_a_later_preemption_waits_while_an_earlier_one_has_only_part_of_its_room
     run.play(lambda: run.now_ms == 102_000 and reasons.append(run.leader.why(list(run.history.added)[-1])))
     assert run.history.starts[3].work == large
     assert "but first w1 is reserved for" in reasons[-1] and "to exit" in reasons[-1]
+
+
+@pytest.mark.parametrize("names", [("alice", "bob"), ("bob", "alice")])
+def test_of_two_newcomers_that_are_first_seen_together_the_older_item_goes_first(names):
+    jobs = long_job(names[0], 2, from_ms=HOUR_MS), long_job(names[1], from_ms=HOUR_MS)
+    assert [lease.work for lease in played([Machine(2)], jobs, hours=2).history.starts] == [jobs[0]]
+
+
+def test_an_item_that_can_never_run_is_told_of_no_order():
+    run = played([ONE], [replace(long_job("alice", 2), count=2)], hours=1)
+    assert "can run it" in why(run) and "first" not in why(run)

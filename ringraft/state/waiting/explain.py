@@ -200,7 +200,8 @@ def why(
                 estimate_s = round(grants / grants_per_s, 1)
         is_explained = any(code != "QuotaExceeded" for code, _ in reasons)
         of_gang = list(_gang_reasons(tables, one, standing, is_explained=is_explained))
-        of_turn = [*_turn_reasons(one, competitors), *of_gang, *_order_reasons(position)]
+        is_runnable = standing is None or all(code != "Unsatisfiable" for code, _ in reasons)
+        of_turn = [*_turn_reasons(one, competitors), *of_gang, *(_order_reasons(position) if is_runnable else ())]
         if standing is not None and is_full and of_turn and not reasons and not of_gang:
             code, detail = of_turn[0]
             of_turn[0] = code, f"{detail}; {standing.why}"
