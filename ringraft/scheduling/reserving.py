@@ -393,9 +393,12 @@ def _first_openings(openings: Sequence[Opening], members: int) -> Sequence[Openi
     if members == 1 or all(one.awaits for one in first):
         return first
     awaited = {one.item.spec.id for opening in first for one in opening.ending if one.item is not None}
-    others = (opening for opening in openings[members:] if opening.ending)
-    alike = [opening for opening in others if all(one.item and one.item.spec.id in awaited for one in opening.ending)]
-    return sorted((*first, *alike), key=lambda one: not one.awaits)[:members]
+
+    def is_alike(opening: Opening) -> bool:
+        ending = [one for one in opening.ending if one.length is not Length.ENGINE] or opening.ending
+        return bool(ending) and all(one.item and one.item.spec.id in awaited for one in ending)
+
+    return sorted((*first, *filter(is_alike, openings[members:])), key=lambda one: not one.awaits)[:members]
 
 
 def _only_stop_engines(openings: Sequence[Opening]) -> bool:

@@ -372,9 +372,15 @@ class Shares:
         return last.began_log_ms + last.gpu_part * (last.took_ms + lost_ms) / part - self._log_ms
 
     def pause_before_stop_ms(self, step: Queue, victim: Account) -> float:
-        """Return for how much longer a training that is beyond its loop's share must spare another's engines."""
+        """Return for how much longer a training that is beyond its loop's share must spare another's engines.
+
+        For a loop's only engine, the pause begins with its start. Other work may have had the GPU until then.
+        """
         rivals = rivals_of(account_beside(step.kind.account, victim), victim)
-        return self._pause_left_ms(step, rivals[0], rivals, self.warm_up_ms(victim))
+        left_ms = self._pause_left_ms(step, rivals[0], rivals, self.warm_up_ms(victim))
+        if (last := step.last_training) is None or self.engines[victim] != 1:
+            return left_ms
+        return left_ms + max(0, self._usage[victim].started_log_ms - last.began_log_ms - last.took_ms)
 
     def _is_owed_slot(self, head: Queue, account: Account) -> bool:
         """Where slots are scarcer than CPUs, small jobs would take very long to catch up with one large job.

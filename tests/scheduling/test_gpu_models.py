@@ -7,7 +7,8 @@ import pytest
 from chaos.sim.scheduling.run import TIME_SPREAD, Run
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.state import commands as ops
-from tests.scheduling.test_combinations import ENGINES, H100, TWO, long_job, played, why
+from tests.scheduling.test_combinations import ENGINES, H100, TWO, long_job, played, quota, why
+from tests.scheduling.test_forecast import view
 
 MIXED = Machine(3, "A100,H100,H100")
 ON_BOTH_MODELS = [long_job("alice", 0.25, model="H100"), long_job("alice", 0.5, model="A100")]
@@ -53,6 +54,15 @@ def test_a_training_and_another_loops_engine_both_get_a_rare_gpu_beside_a_backlo
     assert run.history.gpu_ms[backlog] > 6 * HOUR_MS
 
 
+def test_a_training_that_is_due_soon_after_an_engines_turn_has_begun_lets_it_play():
+    anywhere = Loop("g", 80_000, training_ms=40_000, generation_ms=4 * MINUTE_MS, training_model="H100", match_gpus=0)
+    confined = Loop("h", warm_up_ms=35_000, model="H100")
+    backlog = Jobs("alice", 75_000, model="H100", from_ms=2 * MINUTE_MS)
+    run = played([H100, TWO], [backlog], [anywhere, confined], hours=0.7, report_ms=24_000)
+    turns_ms = [lease.end_ms - lease.start_ms for lease in leases_of(run, confined)[1:-1]]
+    assert len(turns_ms) >= 3 and min(turns_ms) > 2 * confined.warm_up_ms
+
+
 def test_fractions_fill_the_gpu_that_an_engine_of_an_unreserved_model_has_given_up():
     waiting = long_job("alice", 0.25, model="A100"), long_job("dave", model="A100", from_ms=1)
     backlog = replace(long_job("erin", 0.25, from_ms=20 * MINUTE_MS), count=20)
@@ -83,13 +93,12 @@ def test_an_engine_that_has_only_filled_a_wait_gives_way_at_its_next_report():
     assert of_small.start_ms <= of_large.start_ms + 5 * MINUTE_MS
 
 
-def test_a_fraction_for_one_model_passes_a_reservation_for_another_beside_many_jobs():
-    quarters = Jobs("erin", 70 * MINUTE_MS, 0.25, model="H100", count=12)
-    jobs = [quarters, long_job("alice", model="A100"), long_job("carol", 2, model="A100", from_ms=2)]
-    loop = Loop("game", warm_up_ms=3 * MINUTE_MS, model="A100", play_gpus=0.5, from_ms=1)
-    run = played([Machine(4, "A100,H100", slots=16)], jobs, [loop], hours=1.5)
-    ends_ms = sorted(lease.end_ms for lease in leases_of(run, quarters))
-    assert [lease.start_ms for lease in leases_of(run, quarters)[8:]] == ends_ms[:4]
+def test_a_fraction_for_one_model_delays_no_item_for_another_beside_many_jobs():
+    jobs = [replace(long_job("erin", 0.25, model="H100"), count=8), long_job("alice", model="A100", from_ms=1)]
+    loop = replace(ENGINES[0], model="A100", play_gpus=0.5, from_ms=2)
+    snapshot = view(played([Machine(4, "A100,H100", slots=16)], jobs, [loop], quota("erin", 7), hours=1))
+    quarter, engine = sorted(snapshot.queues.values(), key=lambda queue: queue.key.source)
+    assert len(snapshot.fleet["w1"].running) == 10 and not snapshot.fleet["w1"].would_delay(quarter, engine)
 
 
 @pytest.mark.parametrize("is_loop_waiting", [False, True])
@@ -104,7 +113,7 @@ def test_a_fraction_takes_a_free_gpu_rather_than_wait_for_a_shared_one_that_is_r
 
 
 def test_a_job_is_not_told_that_work_for_another_model_goes_first():
-    jobs = [long_job("eve", model="A100"), long_job("carol", model="A100", from_ms=1)]
+    jobs = [replace(long_job("eve", model="A100"), count=2), long_job("carol", 2, model="A100", from_ms=1)]
     for_h100 = long_job("alice", model="H100", from_ms=HOUR_MS + 1)
-    run = played([MIXED], [*jobs, for_h100], [replace(ENGINES[0], model="H100")], hours=1.001)
+    run = played([Machine(4, "A100,H100")], [*jobs, for_h100], [replace(ENGINES[0], model="H100")], hours=1.001)
     assert for_h100 in run.waiting.values() and "alice" not in run.leader.why(next(iter(run.waiting)))
