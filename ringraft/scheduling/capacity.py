@@ -165,7 +165,8 @@ def _gpus_taken(capabilities: bytes, slots: int, others: frozenset[Demand], dema
         beside_gpus, beside_all = (
             _fill(capabilities, slots, None, other, one)[0] for one in (demand.only_gpus(), demand)
         )
-        idled.append((beside_gpus - beside_all) * gpus_of(other.requirements))
+        if beside_gpus:
+            idled.append((beside_gpus - beside_all) * gpus_of(other.requirements))
     like_it, _ = _fill(capabilities, slots, None, demand, None)
     return min(gpus_of(demand.requirements) + min(idled, default=0), gpu_count(capabilities) / max(1, like_it))
 

@@ -616,10 +616,8 @@ def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, fl
     The leader's computed factors only divide what the variants without a set weight get together. A variant that
     is too new to have any counts as their mean. The same holds for the work types of ``campaign.mix_*``.
     """
-    known = [record.weight for (of, _), record in tables.factors.items() if of == "config"]
-    mean_factor = fmean(known) if known else WEIGHT_DEFAULT
     weights: dict[Account, float] = {}
-    with_factors: defaultdict[Account, dict[Account, float]] = defaultdict(dict)
+    with_factors: defaultdict[Account, list[Account]] = defaultdict(list)
     for source in sources:
         submitter, kind = source[:SUBMITTER], source[:KIND]
         weights[source] = set_weight_of(tables, source)
@@ -627,13 +625,29 @@ def weights_of(tables: Tables, sources: Collection[Account]) -> dict[Account, fl
             continue
         weights[submitter], weights[kind] = set_weight_of(tables, submitter), set_weight_of(tables, kind)
         work_type, _, variant = kind[-1].partition("/")
-        if tables.factors and (variant or source[-1]) and ("config", variant) not in tables.weights:
-            factor = tables.factors.get(("config", variant))
-            of_variant = mean_factor if factor is None else factor.weight
+        if tables.factors and (variant or source[-1]):
             is_mixed = ("type", work_type) in tables.factors and ("type", work_type) not in tables.weights
-            group = submitter if is_mixed else (*submitter, work_type)
-            with_factors[group][kind] = weight_of(tables, "type", work_type) * of_variant
-    for computed in with_factors.values():
-        scale = sum(weights[kind] for kind in computed) / sum(computed.values())
+            with_factors[submitter if is_mixed else (*submitter, work_type)].append(kind)
+    for kinds in with_factors.values():
+        computed = _computed_weights(tables, kinds)
+        scale = sum(weights[kind] for kind in kinds) / sum(computed.values())
         weights |= {kind: scale * weight for kind, weight in computed.items()}
     return weights
+
+
+def _computed_weights(tables: Tables, kinds: Collection[Account]) -> dict[Account, float]:
+    """Multiply each work type's weight by its variant's: the set one, or its factor beside the other unset ones."""
+    known = {name: record.weight for (of, name), record in tables.factors.items() if of == "config"}
+    mean_factor = fmean(known.values()) if known else WEIGHT_DEFAULT
+    names = {kind: kind[-1].partition("/")[::2] for kind in kinds}
+    unset = [
+        known.get(variant, mean_factor) for _, variant in names.values() if ("config", variant) not in tables.weights
+    ]
+    computed = {}
+    for kind, (work_type, variant) in names.items():
+        if (record := tables.weights.get(("config", variant))) is not None:
+            of_variant = record.weight / WEIGHT_DEFAULT
+        else:
+            of_variant = known.get(variant, mean_factor) / fmean(unset)
+        computed[kind] = weight_of(tables, "type", work_type) * of_variant
+    return computed

@@ -72,6 +72,14 @@ def test_a_work_types_set_weight_replaces_its_part_of_the_mix(leader, set_weight
     assert (weights[play] / weights[tournament], weights[match]) == pytest.approx((ratio, 1))
 
 
+def test_a_variants_set_weight_multiplies_with_the_mix(leader):
+    leader.done(ops.SetFactors((("selfplay", 60), ("tournament", 10)), ((HEX, 17, ()), (GO, 4, ()))))
+    leader.done(ops.SetWeights(configs=((HEX, 30),)))
+    kinds = [("gpu", "", name) for name in (f"selfplay/{HEX}", f"tournament/{HEX}", f"selfplay/{GO}")]
+    weights = weights_of(leader.tables, [(*kind, "") for kind in kinds])
+    assert [weights[kinds[0]] / weights[kind] for kind in kinds[1:]] == pytest.approx([6, 3])
+
+
 def test_two_experiments_of_a_variant_get_the_same_time(leader):
     leader.start_loop(9999, experiment="small")
     leader.start_loop(9999, "loop-2", experiment="large")

@@ -486,3 +486,10 @@ def test_of_two_newcomers_that_are_first_seen_together_the_older_item_goes_first
 def test_an_item_that_can_never_run_is_told_of_no_order():
     run = played([ONE], [replace(long_job("alice", 2), count=2)], hours=1)
     assert "can run it" in why(run) and "first" not in why(run)
+
+
+def test_a_job_counts_for_the_gpus_that_its_cpus_idle_also_beside_a_job_for_the_whole_machine():
+    greedy, rival = Jobs("alice", 20 * MINUTE_MS, cpus=16), Jobs("bob", 20 * MINUTE_MS, cpus=4)
+    whole = long_job("bob", 4, priority=10)
+    gpu_ms = played([FOUR], [greedy, rival, whole], hours=12).history.gpu_ms
+    assert gpu_ms[rival] == pytest.approx(4 * gpu_ms[greedy], rel=0.25)
