@@ -93,7 +93,7 @@ def stages_barred_by(worker: Worker, job: Queue) -> Iterator[Stage]:
         is_wanted = any(map(worker.suits, stage.waiting))
         if not (is_wanted or worker.name in stage.paused_on) or not _would_bar(worker, job, stage):
             continue
-        if _has_last_room(worker, stage, job.members):
+        if _has_last_room(worker, stage, job):
             would_idle = worker.would_idle(worker.demand_of(job), stage)
             if must_follow_own_jobs(worker, job, stage):
                 yield stage
@@ -109,10 +109,10 @@ def _would_bar(worker: Worker, job: Queue, stage: Stage) -> bool:
     return bool(_barred_stages(worker, [stage], demand, worker.room.gpu_for(demand)))
 
 
-def _has_last_room(worker: Worker, stage: Stage, members: int = 1) -> bool:
-    """A gang could also take the rooms on its other workers."""
-    others = (one for one in worker.fleet.rooms_for(stage) if one is not worker)
-    return len(list(islice(others, members))) < members
+def _has_last_room(worker: Worker, stage: Stage, job: Queue) -> bool:
+    """A gang could also take the rooms on its other workers, unless one of those is large enough for both."""
+    others = list(islice((one for one in worker.fleet.rooms_for(stage) if one is not worker), job.members))
+    return len(others) < job.members and all(one.suits(job) and _would_bar(one, job, stage) for one in others)
 
 
 def must_follow_own_jobs(worker: Worker, job: Queue, stage: Stage) -> bool:
@@ -144,7 +144,7 @@ def _has_other_place(fleet: Fleet, job: Queue, stage: Stage, *, must_be_open: bo
     def is_harmless(worker: Worker) -> bool:
         placed = demand.on_model(worker.model_for(job)) if worker.holds else demand
         barred = _barred_stages(worker, fleet.scarce_stages(job.members), placed)
-        if any(_has_last_room(worker, one, job.members) for one in barred):
+        if any(_has_last_room(worker, one, job) for one in barred):
             return False
         if must_be_open and not worker.is_open_to(job, demand, *worker.future()):
             return False

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Machine
+from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine
 from tests.scheduling.test_combinations import ONE, has_started, job, long_job, played
 
 SHORT_MS, LONG_MS = 25 * MINUTE_MS, 2 * HOUR_MS
@@ -86,3 +86,9 @@ def test_a_gang_that_waits_for_a_gang_is_not_told_of_the_jobs_that_fill_the_rest
     run = played([Machine(2), Machine(1)], [first, Jobs("a", 4 * MINUTE_MS, from_ms=2), second], hours=1)
     [work_id] = (work_id for work_id, one in run.waiting.items() if one == second)
     assert f"for the end of {run.history.starts[0].work_id}:" in run.leader.why(work_id)
+
+
+def test_a_long_gang_takes_a_small_worker_while_a_loop_keeps_room_on_a_large_one():
+    gangs = Jobs("dave", DAY_MS, members=2, count=2, weight=30, from_ms=HOUR_MS)
+    run = played([Machine(4), Machine(1), Machine(1)], [gangs], [Loop("game")], hours=2)
+    assert not run.waiting
