@@ -81,9 +81,10 @@ def in_way_of(queue: Queue, worker: Worker) -> list[Occupant]:
 def taker_of_reserved_room(snapshot: Snapshot, hold: Hold, awaited: Collection[str]) -> Queue | None:
     """Return a queue that would get a reserved worker in the item's stead, once the awaited items have ended."""
     queue, reservation = hold
-    worker = snapshot.fleet[reservation.workers[0]]
-    ended = [item for item in worker.items if item.spec.work_id in awaited]
-    if queue.members > 1 or (trial := _trial_after(snapshot, worker.name, ended)) is None:
+    workers = [snapshot.fleet[name] for name in reservation.workers]
+    ended = {item.spec.id: item for one in workers for item in one.items if item.spec.work_id in awaited}
+    worker = workers[0]
+    if (trial := _trial_after(snapshot, worker.name, list(ended.values()))) is None:
         return None
     own, holds = trial.after.queues[queue.key], trial.after.fleet[worker.name].holds
     if own in trial.starts or own.served > queue.served or any(one.queue is own for one in holds):

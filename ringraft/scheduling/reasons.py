@@ -275,7 +275,7 @@ def _why_kept(
                 return f"{name} keeps its room for a moment, until the work that follows {loop_id} is ready: wait"
             return f"{name} keeps its room for the next stage of {loop_id}: wait, or pause that loop"
         if (urgent := search.preemptor_for(worker)) is not None:
-            return _preempted_by(urgent.first_name(snapshot.tables))
+            return _preempted_by(snapshot, queue, urgent.first_name(snapshot.tables))
         if worker in slow:
             return about_reservation(snapshot, slow[worker], f"{slow[worker].reservation.item}, whose turn it is")
         blocking = blocking_holds(worker, queue)
@@ -811,7 +811,7 @@ def _why_spared(snapshot: Snapshot, search: RoomSearch, worker: Worker, engine: 
         why = "it waits for its loop's running items, because stopping an engine would lose more"
         return lasting(why) if queue.is_loop_step else None
     if engine.item is not None and search.would_be_preempted_by(engine.item):
-        return _Spared(True, math.inf, _preempted_by(engine.item.spec.work_id))
+        return _Spared(True, math.inf, _preempted_by(snapshot, queue, engine.item.spec.work_id))
     if shares.priority_over(queue, engine.account) < 0:
         return _Spared(True, math.inf, f"no engine is stopped for it: {_outranked_by(engine.account)}")
     if shares.spares_last_engine(queue, engine.account) and not is_at_share:
@@ -972,8 +972,14 @@ def _name(account: Account) -> str:
     return account[-1].removesuffix("/") or "the queue"
 
 
-def _preempted_by(name: str) -> str:
-    return f"{name} has a higher priority, and would preempt it at once: wait, or start another worker"
+def _preempted_by(snapshot: Snapshot, queue: Queue, name: str) -> str:
+    if queue.count <= 1:
+        return f"{name} has a higher priority, and would preempt it at once: wait, or start another worker"
+    message = f"{name} has a higher priority, and would preempt {queue.first_name(snapshot.tables)} at once"
+    return (
+        f"{message}, behind which the items with the same requirements wait: wait, start another worker, "
+        "or put one that has no checkpoint first with ringraft work priority"
+    )
 
 
 def _outranked_by(source: Account) -> str:

@@ -171,3 +171,14 @@ def test_above_a_lowered_quota_a_job_is_told_how_many_must_end():
     jobs = [replace(long_job("alice"), count=3), job("alice")]
     run = played([FOUR], jobs, hours=2, later_commands=((1, quota("alice", 1)),))
     assert "a quota of 1 lease, and holds 3: wait for 3 of them to be freed" in why(run)
+
+
+@pytest.mark.parametrize("priority", [20, 21])
+def test_a_job_behind_a_preempted_one_is_told_so_and_passes_it_by_priority(priority):
+    saved, urgent = long_job("bob", priority=20, has_checkpoints=True), Jobs("eve", HOUR_MS, priority=80, from_ms=1)
+    new = long_job("bob", priority=priority, from_ms=HOUR_MS)
+    run = played([TWO], [saved, urgent, new], hours=4, preempt_margin=20)
+    waiting = {jobs: work_id for work_id, jobs in run.waiting.items()}
+    assert (new in waiting) == (priority == 20)
+    if new in waiting:
+        assert f"would preempt {waiting[saved]} at once, behind which" in run.leader.why(waiting[new])
