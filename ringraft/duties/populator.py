@@ -130,10 +130,13 @@ class Populator(Duty):
 
     def _mix(self, tables: Tables, configs: Factors) -> dict[str, int]:
         settings, weights = self._settings, {config: weight for config, weight, _ in configs}
+        # The scheduler counts a set weight against the mean of the computed ones.
+        unset = [weight for config, weight in weights.items() if ("config", config) not in tables.weights]
+        scale = fmean(unset) / WEIGHT_DEFAULT if unset and tables.version >= SCHEDULER_SINCE else 1
         loads: dict[str, float] = {}
         for work_type, class_key in dict.fromkeys(key.type_and_variant for key in tables.classes):
             wanted = tables.weights.get(("config", class_key))
-            weight = wanted.weight if wanted is not None else weights.get(class_key, WEIGHT_DEFAULT)
+            weight = scale * wanted.weight if wanted is not None else weights.get(class_key, WEIGHT_DEFAULT)
             loads[work_type] = loads.get(work_type, 0) + weight / WEIGHT_DEFAULT
         shares = {
             "selfplay": settings.mix_selfplay,

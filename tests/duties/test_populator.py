@@ -180,6 +180,20 @@ async def test_the_mix_holds_for_a_tournament_that_comes_between_two_updates() -
     assert weights[play] / weights[tournament] == pytest.approx(6, rel=0.05)
 
 
+@pytest.mark.parametrize("weight", [3, 11, 30])
+async def test_the_mix_holds_beside_a_variants_set_weight(weight) -> None:
+    queue = Queue(limits=LONG)
+    kinds = [("selfplay", "hex5_2p"), ("selfplay", "go9_2p"), ("tournament", "go9_2p")]
+    for number, (work_type, variant) in enumerate(kinds):
+        campaign(queue, f"c{number}", work_type=work_type, class_key=variant)
+    queue.done(ops.SetWeights(configs=(("go9_2p", weight),)))
+    await populator(Log(queue)).run()
+    accounts = [("gpu", "", "/".join(kind)) for kind in kinds]
+    weights = weights_of(queue.machine.tables, [(*account, "") for account in accounts])
+    of_hex, of_go, of_tournament = (weights[account] for account in accounts)
+    assert (of_go / of_hex, (of_hex + of_go) / of_tournament) == pytest.approx((weight / 10, 6), rel=0.05)
+
+
 async def test_computed_weights_are_removed_when_the_last_campaign_ends() -> None:
     queue = Queue(limits=LONG)
     campaign(queue, "k")
