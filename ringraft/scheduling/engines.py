@@ -188,8 +188,13 @@ def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:
 
 
 def _from_queue(tables: Tables, item: Item) -> tuple[str, NewItem]:
-    """Return the id and the content of the first ready item that the engine can play. Raises _Unwanted."""
-    for _, work_id in islice(tables.indexes.ready_of(item.spec.shape, source_of(item.spec)), QUEUE_LOOKED_AT_MAX):
+    """Return the id and the content of the first ready item that the engine can play. Raises _Unwanted.
+
+    Those for which stops are decided come last. A job is preempted only while the named item still waits.
+    """
+    named = {one.item.lower() for one in tables.logged_reservations if one.stops}
+    ready = islice(tables.indexes.ready_of(item.spec.shape, source_of(item.spec)), QUEUE_LOOKED_AT_MAX)
+    for work_id in sorted((work_id for _, work_id in ready), key=named.__contains__):
         following = tables.items[work_id]
         is_alike = following.spec.new.group == item.spec.new.group and following.spec.campaign is None
         if is_alike and why_other_engine(tables, item, following.spec.new) is None:

@@ -10,6 +10,7 @@ from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.pools.demand import RunTimes, within_quota
 from ringraft.pools.waiting import Activity, survey
+from ringraft.scheduling import engines
 from ringraft.scheduling.engines import Engine
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.scheduling.usage import SUBMITTER, Holdings, Ledger
@@ -1908,3 +1909,21 @@ def test_jobs_and_engines_are_told_of_a_long_turn_while_it_lasts():
 
     run.play(watch)
     assert all("until they have caught up with admin" in one and "first" not in one for one in reasons[0])
+
+
+def test_an_engine_leaves_the_item_for_which_a_job_is_about_to_be_preempted():
+    run = played([TWO], [long_job("alice", priority=10, has_checkpoints=True)], preempt_margin=20, hours=1)
+    leader, [old] = run.leader, run.history.starts
+    declared = declaration.encode(declaration.Declaration(is_continuous=True))
+    leader.do(ops.AddGame("game", bytes(32), ("random",), (), declared, is_continuous=True))
+    for work_id in ("play", "second", "third"):
+        leader.do(ops.Add(NewItem("selfplay", b"\x80", work_id, class_key="game_2p", requirements=requirements(1))))
+    leader.do(ops.Renew("w1", (ops.LeaseRef(old.work_id, old.token, msgpack.packb({"files": ["ab"]})),)))
+    [lease] = leader.claim(ops.Claim("w1", None, 1, None, None))
+    leader.do(ops.Start(*lease))
+    leader.now_ms += MINUTE_MS
+    leader.keep_up()
+    engine = Engine(20, True, True, True, MINUTE_MS, 6)
+    decision = engines.decide(leader.tables, leader.scheduler, leader.tables.items["play"], engine, leader.now_ms)
+    leader.do(ops.GrantSuccessor(*lease, queued=decision.queued))
+    assert leader.do(ops.Renew("w1", (ops.LeaseRef(old.work_id, old.token),)))["leases"][0]["code"] == "preempted"
