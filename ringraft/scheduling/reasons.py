@@ -70,7 +70,8 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     held_for = {hold.queue.key.shape.submitter for worker in suitable for hold in worker.holds}
     has_turn = len(suitable) >= queue.members and not queue.lacks_leases and own.submitter not in held_for
     is_preempting = _is_about_to_preempt(snapshot, queue, item.spec.work_id)
-    has_turn = has_turn and not is_preempting
+    faces_preemption = all(map(partial(_would_be_preempted_on, RoomSearch(snapshot, queue)), suitable))
+    has_turn = has_turn and not (is_preempting or faces_preemption)
     ahead = tuple(key for key in dict.fromkeys(earlier) if key != own and (has_turn or key.submitter == own.submitter))
     why = why_waits(snapshot, queue, item.spec.work_id)
     if queue.kind.account[0] == GPU and not queue.kind.demand.has_gpu:
@@ -891,8 +892,16 @@ def _rival_queues(snapshot: Snapshot, queue: Queue) -> Iterator[Queue]:
         search, shared = RoomSearch(snapshot, other), (one for one in workers if _compete_on(one, queue, other))
         leases_min = 1 if other.may_take_leases else other.members
         gets_lease = snapshot.quotas.left(other) >= leases_min or _follows_own_job(other, queue, workers)
-        if has_members and gets_lease and any(not search.preemptor_for(one) for one in shared):
+        if has_members and gets_lease and any(not _would_be_preempted_on(search, one) for one in shared):
             yield other
+
+
+def _would_be_preempted_on(search: RoomSearch, worker: Worker) -> bool:
+    """Return whether priorities keep an item from a worker, whatever the shares."""
+    engines = (one.item for one in worker.running if one.length is Length.ENGINE and one.item is not None)
+    if any(map(search.would_be_preempted_by, engines)) and search.on(worker) is None:
+        return True
+    return search.preemptor_for(worker) is not None
 
 
 def _follows_own_job(rival: Queue, queue: Queue, workers: Iterable[Worker]) -> bool:
@@ -936,7 +945,9 @@ def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:
         could_run = workers or _closed_to(snapshot, queue)
         if could_run and min(waits, default=Length.JOB) > (own_length if running_types else 0):
             item = snapshot.tables.items.get(queue.first_id)
-            wanted = "a lease" if queue.lacks_leases else _wanted_worker(snapshot, item)
+            has_room = any(room_for_loops(one, Length.TRAINING).fits(queue.kind.demand) for one in workers)
+            lacks_lease = queue.is_beyond_quota or (queue.lacks_leases and has_room)
+            wanted = "a lease" if lacks_lease else _wanted_worker(snapshot, item)
             return f"its {work_type} waits for {wanted}: {why_waits(snapshot, queue)}"
     return None
 

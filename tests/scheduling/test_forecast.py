@@ -182,3 +182,16 @@ def test_a_job_behind_a_preempted_one_is_told_so_and_passes_it_by_priority(prior
     assert (new in waiting) == (priority == 20)
     if new in waiting:
         assert f"would preempt {waiting[saved]} at once, behind which" in run.leader.why(waiting[new])
+
+
+def test_a_preempted_job_is_not_told_that_the_shares_put_its_preemptor_first():
+    saved = long_job("bob", priority=20, has_checkpoints=True, weight=100)
+    run = played([TWO], [saved, Jobs("eve", HOUR_MS, priority=80, from_ms=1)], hours=2, preempt_margin=20)
+    reason = run.leader.why(next(work_id for work_id, jobs in run.waiting.items() if jobs == saved))
+    assert "would preempt it at once" in reason and "fair-share" not in reason
+
+
+def test_a_training_behind_a_job_waits_for_a_worker_although_its_engines_have_all_leases():
+    loop = replace(ENGINES[0], model="T4", training_model="A100", training_gpus=2, generation_ms=HOUR_MS, from_ms=1)
+    run = played([TWO, Machine(2, "T4")], [long_job("bob", model="A100")], [loop], quota("", 2), hours=3)
+    assert why_loop_waits(view(run), "loop-game").startswith("its training waits for a worker")
