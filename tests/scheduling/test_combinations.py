@@ -1927,3 +1927,15 @@ def test_an_engine_leaves_the_item_for_which_a_job_is_about_to_be_preempted():
     decision = engines.decide(leader.tables, leader.scheduler, leader.tables.items["play"], engine, leader.now_ms)
     leader.do(ops.GrantSuccessor(*lease, queued=decision.queued))
     assert leader.do(ops.Renew("w1", (ops.LeaseRef(old.work_id, old.token),)))["leases"][0]["code"] == "preempted"
+
+
+@pytest.mark.parametrize("command", [ops.Tick(), ops.DrainNode("w1"), ops.PauseType("job")])
+def test_no_job_is_preempted_between_a_drain_or_a_pause_and_the_next_pass(command):
+    run = played([ONE], [long_job("alice", priority=10, has_checkpoints=True)], preempt_margin=20, hours=1)
+    leader, [old] = run.leader, run.history.starts
+    renewal = ops.Renew("w1", (ops.LeaseRef(old.work_id, old.token),))
+    leader.do(ops.Add(NewItem("job", b"\x80", "urgent", priority=80, requirements=requirements(1)), by="bob"))
+    leader.now_ms += MINUTE_MS
+    leader.keep_up()
+    leader.do(command)
+    assert leader.do(renewal)["leases"][0]["ok"] == (command != ops.Tick())

@@ -21,6 +21,7 @@ from ringraft.state.queue.records import (
     Reservation,
     ReservationsRecord,
 )
+from ringraft.state.queue.scheduling.policy import is_drained
 from ringraft.state.queue.tables import QueueTables
 
 PREEMPTED = "preempted"
@@ -85,6 +86,8 @@ def with_preemptions(tables: QueueTables, renewal: Decision, at: EntryContext) -
 def _waiting_for(tables: QueueTables, reservation: Reservation) -> str | None:
     """Return the item that still wants the room. If its own has taken the room of a later one, that gets this."""
     item, queue = tables.item(reservation.item), reservation.queue
+    if queue.shape.work_type in tables.paused or any(is_drained(tables, name) for name in reservation.workers):
+        return None  # The leader's next pass ends this reservation.
     if item is None or item.is_ready:
         return reservation.item
     holders = set(item.holders())
