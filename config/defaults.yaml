@@ -112,7 +112,7 @@ campaign:
   kept_states_per_doubling: 1  # states kept each time the distance from the newest training doubles. cluster-wide
   schedules_max: 1000      # schedules kept. cluster-wide
   populate_s: 60           # how often the leader updates weights and checks queue depth and stop rules
-  pending_high: 500        # with this many runnable items that no user submitted, campaigns create items only for idle nodes
+  pending_high: 500        # with this many runnable items of admin, campaigns create items only for idle nodes
   pending_low: 200         # campaigns resume when that number has fallen to this; must be below pending_high
   mix_selfplay: 0.6        # self-play's share of the leases while campaigns run, among the types that have work
   mix_training: 0.3        # share of the leases for training

@@ -40,6 +40,10 @@ from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
 
 ABOUT_TO_PREEMPT = f"it preempts less urgent work once it has waited {PREEMPT_AFTER_MS // 1000} s: wait"
+THROTTLED = (
+    f"campaigns are held while many items of {OPERATOR} wait, and get only room that no other work wants: "
+    "wait, add those items with a developer's token, or raise campaign.pending_high and campaign.pending_low"
+)
 WEIGHT_COMMANDS = {SUBMITTER: "ringraft work shares", KIND: "ringraft work weights"}
 ENGINES_MAX = 32
 """A reason compares this many engines."""
@@ -334,6 +338,8 @@ def _is_rival_for(opening: Opening, earlier: Queue, later: Queue) -> bool:
 def _why_no_room(snapshot: Snapshot, queue: Queue, work_id: str, openings: Iterable[Opening]) -> str:
     """Explain the wait of an item from which no quota or reservation keeps a worker."""
     workers = snapshot.workers_for(queue)
+    if queue.is_throttled:
+        return THROTTLED
     if urgent := _more_urgent(snapshot, queue):
         return _outranked_by(max(urgent, key=lambda other: other.priority).kind.account)
     demand = queue.kind.demand
@@ -994,7 +1000,10 @@ def _preempted_by(snapshot: Snapshot, queue: Queue, name: str) -> str:
 
 
 def _outranked_by(source: Account) -> str:
-    return f"{_name(source)} has work of the same variant with a higher priority; wait for its end, or stop it"
+    message = f"{_name(source)} has work of the same variant with a higher priority"
+    if is_loop(source[-1]):
+        message += " (a variant's loops all rank as their most urgent one)"
+    return f"{message}; wait for its end, or stop it"
 
 
 def _compare(snapshot: Snapshot, own: Account, rival: Account) -> str:

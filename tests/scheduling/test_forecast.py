@@ -10,6 +10,8 @@ from ringraft.scheduling import forecast
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
+from ringraft.state.records import CAMPAIGN_SOURCE
+from ringraft.state.training import declaration
 from tests.scheduling.test_combinations import ENGINES, FOUR, TWO, campaign, job, long_job, played, quota, why
 
 MIXED = Machine(4, "A100,H100")
@@ -195,3 +197,11 @@ def test_a_training_behind_a_job_waits_for_a_worker_although_its_engines_have_al
     loop = replace(ENGINES[0], model="T4", training_model="A100", training_gpus=2, generation_ms=HOUR_MS, from_ms=1)
     run = played([TWO, Machine(2, "T4")], [long_job("bob", model="A100")], [loop], quota("", 2), hours=3)
     assert why_loop_waits(view(run), "loop-game").startswith("its training waits for a worker")
+
+
+def test_a_held_campaign_is_told_of_the_hold_and_not_of_the_weights():
+    later = (1, campaign(50)), (2, ops.HoldCampaigns(True, 500))
+    game = ops.AddGame("game", bytes(32), ("random",), (), declaration.encode(declaration.Declaration()))
+    run = played([TWO], [Jobs("admin", HOUR_MS)], (), game, hours=3, later_commands=later)
+    reason = why_loop_waits(view(run), f"{CAMPAIGN_SOURCE}c50")
+    assert "campaign.pending_high" in reason and "weights" not in reason
