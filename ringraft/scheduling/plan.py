@@ -28,7 +28,7 @@ from ringraft.scheduling.queues import Queue, is_loop
 from ringraft.scheduling.reserving import QUEUES_MAX, Reserver, has_asked_since
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import rivals_of
-from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.snapshot import Backfill, Snapshot
 from ringraft.scheduling.usage import KIND, SUBMITTER, Account, levels_of
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.model import Purpose
@@ -57,10 +57,7 @@ class Plan:
     timed_out: list[Reservation] = field(default_factory=list)
     absent: set[str] = field(default_factory=set)
     """The workers that did not claim what was reserved on them."""
-    backfilled: Counter[tuple[int, str]] = field(default_factory=Counter)
-    """What the starts add to ``Memory.backfilled``."""
-    fills_wait: bool = False
-    """Whether an engine gets room that a reservation keeps from jobs."""
+    backfill: Backfill | None = None
 
 
 def plan(snapshot: Snapshot, *, claiming: str | None = None, reporting: str | None = None) -> Plan:
@@ -433,15 +430,21 @@ class _Planner:
             passed = list(self._claimer.holds_before(reservation))
             if any(self._ends_wait_before_backfill(hold, queue, self._claimer) for hold in passed):
                 return False
-            waiting = [hold for hold in passed if hold.reservation.awaits]
-            self._plan.backfilled.update((held.first_log_ms, self._claimer.name) for _, held in waiting)
-            self._plan.fills_wait |= any(self._claimer.would_delay(queue, large) for large, _ in waiting)
+            if waiting := [hold for hold in passed if hold.reservation.awaits]:
+                self._note_backfill(queue, self._claimer, waiting)
         self._plan.members, self._plan.gpu_name = members, self._claimer.model_for(queue, reservation)
         self._plan.shared_gpu = self._claimer.demand_of(queue).shared_gpu
         self._wanted = 0 if _needs_own_claim(queue, self._claimer, reservation) else self._wanted - 1
         snapshot.start(queue, [self._claimer, *self._plan.members])
         starts.append(queue)
         return True
+
+    def _note_backfill(self, engine: Queue, claimer: Worker, waiting: list[Hold]) -> None:
+        before = self._plan.backfill or Backfill(frozenset(), False, self._snapshot.log_ms)
+        self._plan.backfill = before._replace(
+            passed=before.passed | {hold.reservation.first_log_ms for hold in waiting},
+            is_in_way=before.is_in_way or any(claimer.would_delay(engine, hold.queue) for hold in waiting),
+        )
 
     def _may_join_claim(self, queue: Queue, claimer: Worker, reservation: Reservation | None = None) -> bool:
         """A claim grants single items, or copies, or one gang, or one item with its GPU."""

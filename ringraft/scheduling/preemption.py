@@ -330,7 +330,7 @@ class RoomSearch:
             return Opening(worker, room, lacks_lease=self.lacking_leases > 0)
         has_begun = self.reservation is not None and self.reservation.is_stopping
         if demand.has_cpus_or_memory and not has_begun:
-            occupants = self._affordable(worker, room, occupants, backfill_since_ms)
+            occupants = self._affordable(room, occupants, backfill_since_ms)
         costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
         if queue.kind.length is Length.JOB:
             self._note_barred_gpus(worker, occupants, costs)
@@ -368,11 +368,9 @@ class RoomSearch:
         """Return whether the shares allow the stop of this engine, but not of all those that the item needs."""
         room, occupants = worker.future()
         is_in_way = engine in occupants and self.queue.kind.demand.has_cpus_or_memory
-        return is_in_way and engine not in self._affordable(worker, room, occupants, None)
+        return is_in_way and engine not in self._affordable(room, occupants, None)
 
-    def _affordable(
-        self, worker: Worker, room: Room, occupants: list[Occupant], since_ms: int | None
-    ) -> list[Occupant]:
+    def _affordable(self, room: Room, occupants: list[Occupant], since_ms: int | None) -> list[Occupant]:
         """An item may need the CPUs or memory of several engines. Leave out the loops that need not give so many."""
         queue, shares = self.queue, self._snapshot.shares
         engines = [one for one in occupants if one.length is Length.ENGINE and self.harm_to(one.account) is not None]
@@ -384,10 +382,10 @@ class RoomSearch:
             return occupants
         harm_to = partial(shares.harm_of_stop, queue, is_reserved=self.reservation is not None, lost=lost)
         spared = {one.account for one in stops if harm_to(one.account) is None}
-        safe = [one for one in engines if one.account in spared and not self._is_backfill(worker, one, since_ms)]
+        safe = [one for one in engines if one.account in spared and not self._is_backfill(one, since_ms)]
         safe = [one for one in safe if self.reservation is None or one.token not in self.reservation.stops]
         others = [one for one in occupants if one not in safe]
-        return self._affordable(worker, room, others, since_ms) if safe else occupants
+        return self._affordable(room, others, since_ms) if safe else occupants
 
     def _note_barred_gpus(self, worker: Worker, occupants: Sequence[Occupant], costs: dict[Occupant, Cost]) -> None:
         """A job avoids the GPUs that a training depends on, and a job for a fraction those that have no job yet."""
@@ -436,7 +434,7 @@ class RoomSearch:
         if (own := self.reservation) is not None:
             if own.is_stopping:
                 return True  # Its own stops may free the leases.
-            if own.awaits and self._snapshot.memory.backfilled[own.first_log_ms, own.workers[0]]:
+            if own.awaits and self._snapshot.memory.is_backfilled(own):
                 return True  # An engine that fills its wait may have the lease.
             if self._snapshot.quotas.keeping_loops(self.queue):
                 return True  # That lease is given out when the loop's next stage is ready.
@@ -502,11 +500,11 @@ class RoomSearch:
             assert self.reservation is not None
             is_decided = self.reservation.is_stopping or self.harm_to(occupant.account) is not None
         engine_harm = Harm.DECIDED if is_decided else self.harm_to(occupant.account)
-        is_backfill = self._is_backfill(worker, occupant, backfill_since_ms)
+        is_backfill = self._is_backfill(occupant, backfill_since_ms)
         if is_backfill and self.competes(occupant) and not self._is_further_engine_like(occupant):
             # An engine that has not passed the reservation has had a turn of its own.
             is_safe = not backfill_since_ms and self.first_run_left_ms(occupant) > 0
-            has_passed = (backfill_since_ms, worker.name) in snapshot.memory.backfilled
+            has_passed = snapshot.memory.has_passed(occupant.token, backfill_since_ms)
             if has_passed or (self._is_larger_than(occupant) and not is_safe):
                 return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if not is_decided and self._has_counted_on(worker, occupant):
@@ -536,16 +534,14 @@ class RoomSearch:
         """Return whether later items of the queue get what its stops leave over, and so count as held already."""
         return any(queue is self.queue and not (held.awaits or held.stops) for queue, held in worker.holds)
 
-    def _is_backfill(self, worker: Worker, engine: Occupant, since_ms: int | None) -> bool:
+    def _is_backfill(self, engine: Occupant, since_ms: int | None) -> bool:
         """Return whether an engine has passed the reservation. Others that started since then had their own turn."""
         memory, started_ms = self._snapshot.memory, self._started_log_ms(engine)
         if since_ms is None or started_ms < since_ms:
             return False
         if not since_ms or engine.item is None or started_ms < memory.contacts.since_log_ms:
             return True
-        engines = (one for one in worker.running if one.length is Length.ENGINE)
-        younger = sum((self._started_log_ms(one), one.token) > (started_ms, engine.token) for one in engines)
-        return younger < memory.backfilled[since_ms, worker.name]
+        return memory.has_passed(engine.token, since_ms)
 
     def would_be_preempted_by(self, engine: Item) -> bool:
         """Return whether the rest of a stopped engine's games would take the place back from the job."""
@@ -579,7 +575,8 @@ class RoomSearch:
         queue, snapshot = self.queue, self._snapshot
         if queue.is_loop_step or snapshot.shares.priority_over(queue, engine.account):
             return False
-        is_backfill = is_backfill or (self.reservation is None and engine.token in snapshot.memory.fillers)
+        if self.reservation is None and (start := snapshot.memory.backfills.get(engine.token)) is not None:
+            is_backfill = is_backfill or start.is_in_way
         size, playing = queue.kind.size, snapshot.shares.engines[engine.account] * engine.size
         place = math.ceil(engine.size) + ROUNDING
         is_last_place = max(playing / queue.members, size) <= place

@@ -143,7 +143,7 @@ class Scheduler:
     def _note_starts(self, snapshot: Snapshot, workers: tuple[str, ...], chosen: Plan) -> None:
         memory, starts, log_ms = self.memory, chosen.starts, snapshot.log_ms
         counts = Counter(queue.key for queue in starts)
-        memory.proposals.append(Proposal(workers, counts, log_ms, chosen.shared_gpu, chosen.fills_wait))
+        memory.proposals.append(Proposal(workers, counts, log_ms, chosen.shared_gpu, chosen.backfill))
         for queue, count in Counter(starts).items():
             for kind in queue.kind.charged:
                 size = queue.members * kind.size
@@ -166,8 +166,8 @@ class Scheduler:
                 own = next((one for one in memory.proposals if one.workers[0] == name), None)
                 if own is not None and (op.picks != () or op.copies):
                     memory.proposals.remove(own)
-                    if own.fills_wait and isinstance(outcome, Done):
-                        memory.fillers |= dict.fromkeys(outcome.value["tokens"], entry.log_ms)
+                    if own.backfill is not None and isinstance(outcome, Done):
+                        memory.backfills |= dict.fromkeys(outcome.value["tokens"], own.backfill)
                 memory.contacts.absent.discard(name)
                 if isinstance(outcome, Done) and outcome.value["claimed"]:
                     memory.contacts.claims.pop(name, None)
@@ -257,8 +257,8 @@ class Scheduler:
         """An engine goes on under a new token. If the other stops for an item have begun, its own stays decided."""
         memory = self.memory
         memory.contacts.engines[new] = memory.contacts.engines.pop(old)
-        if old in memory.fillers:
-            memory.fillers[new] = memory.fillers.pop(old)
+        if old in memory.backfills:
+            memory.backfills[new] = memory.backfills.pop(old)
         memory.reservations = tuple(
             one._replace(stops=tuple(sorted({*one.stops, new} - {old})))
             if one.is_stopping and old in one.stops
@@ -323,9 +323,9 @@ class Scheduler:
         }
         contacts.absent = {name for name in contacts.absent if name in tables.nodes and tables.nodes[name].is_up}
         contacts.slots = {name: slots for name, slots in contacts.slots.items() if name in tables.nodes}
-        fillers = self.memory.fillers.items()
-        self.memory.fillers = {
-            one: at_ms for one, at_ms in fillers if one in contacts.engines or log_ms - at_ms < HOUR_MS
+        backfills = self.memory.backfills.items()
+        self.memory.backfills = {
+            token: one for token, one in backfills if token in contacts.engines or log_ms - one.log_ms < HOUR_MS
         }
         # Checking an engine's lease takes longer than keeping its report, so only the oldest few are checked.
         for token, report in sorted(contacts.engines.items(), key=lambda entry: entry[1].log_ms)[:WORKERS_MAX]:
@@ -373,9 +373,6 @@ class Scheduler:
         memory.reservations = chosen.reservations
         memory.ledger.holdings = snapshot.holdings(chosen.starts)
         memory.contacts.absent |= chosen.absent
-        if backfilled := memory.backfilled + chosen.backfilled:
-            held = {(one.first_log_ms, name) for one in chosen.reservations for name in one.workers}
-            memory.backfilled = Counter({key: count for key, count in backfilled.items() if key in held})
         self._timed_out += chosen.timed_out
 
 

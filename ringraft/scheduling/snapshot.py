@@ -25,6 +25,16 @@ from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source
 from ringraft.state.tables import Tables
 
 
+class Backfill(NamedTuple):
+    """The start of an engine beside reservations that wait. They let it pass because they can stop it."""
+
+    passed: frozenset[int]
+    """Their ``first_log_ms``."""
+    is_in_way: bool
+    """Whether it has got room that they keep from jobs. It has then had no turn of its own."""
+    log_ms: int
+
+
 class Proposal(NamedTuple):
     """The choice in a claim that is on its way through the log."""
 
@@ -33,7 +43,7 @@ class Proposal(NamedTuple):
     counts: Counter[QueueKey]
     log_ms: int
     shared_gpu: int | None = None
-    fills_wait: bool = False
+    backfill: Backfill | None = None
 
 
 class LoopPlace(NamedTuple):
@@ -72,15 +82,21 @@ class Memory:
     capacity: Capacity = field(default_factory=Capacity)
     interruptions: list[tuple[str, int]] = field(default_factory=list)
     """The ids of the items whose runs were cut short since the last pass, each with 1; with -1 if that was undone."""
-    backfilled: Counter[tuple[int, str]] = field(default_factory=Counter)
-    """How many engines each reservation, by ``first_log_ms`` and worker, has let pass because it can stop them."""
-    fillers: dict[int, int] = field(default_factory=dict)
-    """When engines began in the room of a reservation, by their tokens. They have had no turn of their own."""
+    backfills: dict[int, Backfill] = field(default_factory=dict)
+    """By the token of the item that each engine fills."""
 
     @classmethod
     def from_log(cls, tables: Tables, log_ms: int) -> Memory:
         recorded = tables.ledgers[""].accounts if tables.ledgers else ()
         return cls(tables.logged_reservations, Ledger(recorded, log_ms), contacts=Contacts(log_ms))
+
+    def has_passed(self, token: int, first_log_ms: int | None) -> bool:
+        """Return whether an engine has started as backfill of that reservation."""
+        return token in self.backfills and first_log_ms in self.backfills[token].passed
+
+    def is_backfilled(self, reservation: Reservation) -> bool:
+        starts = (*self.backfills.values(), *(proposal.backfill for proposal in self.proposals))
+        return any(one is not None and reservation.first_log_ms in one.passed for one in starts)
 
 
 class Trial(NamedTuple):
