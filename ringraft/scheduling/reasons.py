@@ -308,7 +308,8 @@ def _why_last_room(snapshot: Snapshot, search: RoomSearch, worker: Worker) -> st
     if (stages := list(stages_barred_by(worker, job))) and not _needs_safe_engines(search, worker):
         outcome = "so it waits for its turn elsewhere: wait"
         if must_follow_own_jobs(worker, job, stages[0]):
-            outcome = "which no further job gets that may run for long: wait for its submitter's jobs to end"
+            owner = _name(job.kind.account[:SUBMITTER])
+            outcome = f"which no further job gets that may run for long: wait for the running jobs of {owner} to end"
     elif (held := worker.held_to(job)) and room.fits(job.kind.demand) and not room.fits(held[0]):
         stages, where = [held[1]], "another model of GPU" if held[0].shared_gpu is None else "a GPU that has jobs"
         outcome = f"so it waits for its turn on {where}: wait"
@@ -426,7 +427,9 @@ def _about_turns(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str
 
 def _how_long(snapshot: Snapshot, queue: Queue, earlier: Queue) -> str:
     if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
-        return f"until the engines are owed a long turn, or for {_span(wait_ms)} at most"
+        # The wait counts only while none of them plays.
+        limit = "" if snapshot.shares.is_running(queue) else f" (in {_span(wait_ms)}, less will do)"
+        return f"until the engines are owed a long turn{limit}"
     return f"for now, with {earlier.first_name(snapshot.tables)}" if earlier.first_id else "for now"
 
 

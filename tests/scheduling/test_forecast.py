@@ -6,6 +6,7 @@ import pytest
 
 from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
+from ringraft.problems.work import work_without_workers
 from ringraft.scheduling import forecast
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.state import commands as ops
@@ -205,3 +206,9 @@ def test_a_held_campaign_is_told_of_the_hold_and_not_of_the_weights():
     run = played([TWO], [Jobs("admin", HOUR_MS)], (), game, hours=3, later_commands=later)
     reason = why_loop_waits(view(run), f"{CAMPAIGN_SOURCE}c50")
     assert "campaign.pending_high" in reason and "weights" not in reason
+
+
+def test_the_same_items_of_two_submitters_are_one_problem():
+    run = played([TWO], [long_job("alice", 4), long_job("bob", 4)], hours=0.1)
+    [problem] = work_without_workers(run.leader.tables)
+    assert problem.cause.startswith("2 job items cannot run (gpu=4×any)")

@@ -17,7 +17,7 @@ MISMATCHES = {
     "release": "of a release that is too old for this game",
     "outlier": "whose match results are set aside",
     "secret": "without a required secret",
-    "gpu": "without a suitable GPU",
+    "gpu": "with too few suitable GPUs",
     "cpus": "with too few CPUs",
     "memory_gb": "with too little memory",
     "labels": "without the required labels",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ringraft.responses.work import Demand
 from ringraft.state.queue.scheduling.policy import offered_classes, unsatisfiable_because
+from ringraft.state.records import ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of, unmet_campaigns
 from ringraft.state.view import unpacked
@@ -34,7 +35,7 @@ def runnable_items(tables: Tables, submitter: str) -> int:
 
 def unmet_demands(tables: Tables) -> list[Demand]:
     """The work that no registered worker can run, largest first: ready items by requirements, and campaigns."""
-    found: list[Demand] = []
+    of_all_submitters: dict[ShapeKey, Demand] = {}
     checks_left = PAIR_CHECKS_MAX
     for key, shape in tables.indexes.shapes.items():
         if not shape.ready or key.work_type in tables.paused:
@@ -45,17 +46,17 @@ def unmet_demands(tables: Tables) -> list[Demand]:
                 continue
         reason = unsatisfiable_because(tables, key)
         if reason is not None:
-            found.append(
-                {
-                    "work_type": key.work_type,
-                    "config": key.variant,
-                    "count": len(shape.ready),
-                    "requirements": unpacked(key.requirements) or {},
-                    "target_node": key.target_node,
-                    "excluded_nodes": list(key.excluded_nodes),
-                    "detail": reason,
-                }
-            )
+            demand: Demand = {
+                "work_type": key.work_type,
+                "config": key.variant,
+                "count": 0,
+                "requirements": unpacked(key.requirements) or {},
+                "target_node": key.target_node,
+                "excluded_nodes": list(key.excluded_nodes),
+                "detail": reason,
+            }
+            of_all_submitters.setdefault(key._replace(submitter=""), demand)["count"] += len(shape.ready)
+    found = list(of_all_submitters.values())
     for campaign in unmet_campaigns(tables):
         order = campaign.order
         found.append(

@@ -21,7 +21,7 @@ def warning_for(**fields):
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [
-        ({"requirements": msgpack.packb({"gpu": "H100"})}, "2 without a suitable GPU"),
+        ({"requirements": msgpack.packb({"gpu": "H100"})}, "2 with too few suitable GPUs"),
         ({"requirements": msgpack.packb({"cpus": 4})}, "2 with too few CPUs"),
         ({"requirements": msgpack.packb({"memory_gb": 4})}, "2 with too little memory"),
         ({"requirements": msgpack.packb({"labels": {"zone": "a"}})}, "2 without the required labels"),

@@ -338,7 +338,7 @@ def test_cancelling_an_ended_loop_names_the_runs_that_go_on(node, run_at, state,
 def test_a_status_spells_out_why_workers_refuse(node, run_at):
     why = "none of the 1 registered workers can run it (refused 1 by gpu)"
     node.answers["GET", "/loop/status"] = (200, {"id": "l", "state": "running", "why": why})
-    assert "1 without a suitable GPU" in " ".join(run_at(node.address, "loop", "status", "l")[1].split())
+    assert "1 with too few suitable GPUs" in " ".join(run_at(node.address, "loop", "status", "l")[1].split())
 
 
 def test_a_wait_ends_with_the_void_games_of_the_final_match(node, run_at):

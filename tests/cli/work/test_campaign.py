@@ -119,5 +119,5 @@ def test_priorities_show_each_factors_points(node: FakeNode, run: Any) -> None:
 def test_unmet_requirements_are_spelled_out_except_in_json(node: FakeNode, run: Any) -> None:
     why = "none of the 2 registered workers can run it (refused 2 by gpu)"
     node.answers["GET", "/campaigns/k"] = (200, {**CAMPAIGN, "why": why})
-    assert "can run it (2 without a suitable GPU)" in run("campaign", "show", "k")[2]
+    assert "can run it (2 with too few suitable GPUs)" in run("campaign", "show", "k")[2]
     assert why in run("campaign", "show", "k", "--json")[1]

@@ -237,7 +237,7 @@ def test_exit_code_of_why_says_whether_the_item_is_blocked(
 @pytest.mark.parametrize(
     ("reason", "code", "lines"),
     [
-        ("Unsatisfiable", "gpu", ["w1 cannot run it: a worker without a suitable GPU (gpu)"]),
+        ("Unsatisfiable", "gpu", ["w1 cannot run it: a worker with too few suitable GPUs (gpu)"]),
         ("Unsatisfiable", "allow_code",
          ["w1 cannot run it: a worker without worker.allow_code or with other worker.work_types (allow_code)"]),
         ("WorkersBusy", "busy",
