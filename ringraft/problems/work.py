@@ -104,7 +104,7 @@ def stalled_loops(tables: Tables, settings: NotifySettings, wall_ms: int) -> Ite
 
 def _due_shapes(tables: Tables, loop: LoopRecord, live: list[Item]) -> set[ShapeKey]:
     """The shapes of the items that a loop has waiting, or would make now."""
-    shapes = {item.spec.shape for item in live if not item.is_leased and not is_for_leader(item.spec)}
+    shapes = {_lasting_shape(item) for item in live if not item.is_leased and not is_for_leader(item.spec)}
     if loop.order is not None and not loop.has_ended:
         train = loop.order.train
         tally = tables.tallies[campaign_id(train)]
@@ -113,6 +113,12 @@ def _due_shapes(tables: Tables, loop: LoopRecord, live: list[Item]) -> set[Shape
         if not train.trainer_plays:
             shapes.add(shape_of(tables, loop.order.play))
     return shapes
+
+
+def _lasting_shape(item: Item) -> ShapeKey:
+    """An item stops avoiding workers within a minute when no other is left, so those do not make a loop stuck."""
+    excluded = {name.lower() for name in item.spec.new.excluded_nodes}
+    return item.spec.shape._replace(excluded_nodes=tuple(filter(excluded.__contains__, item.spec.shape.excluded_nodes)))
 
 
 def why_due_items_wait(tables: Tables, loop: LoopRecord) -> str | None:

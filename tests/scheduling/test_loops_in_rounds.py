@@ -206,3 +206,12 @@ def test_a_loop_that_plays_on_cpus_keeps_its_gpu_during_a_gate_if_the_next_train
     leader.schedule()
     leader.finish(training)
     assert len(leader.start("w1", "job")) == (0 if has_games else 1)
+
+
+def test_a_loop_is_not_stuck_while_an_item_avoids_the_only_worker_that_is_left(leader):
+    leader.finish(leader.lease, 1)
+    leader.add_stage("evaluation", avoided_nodes=("w1",))
+    leader.done(ops.DrainNode("w2"))
+    assert why_due_items_wait(leader.tables, leader.tables.loops[LOOP]) is None
+    leader.done(ops.DrainNode("w1"))
+    assert "down or drained" in why_due_items_wait(leader.tables, leader.tables.loops[LOOP])
