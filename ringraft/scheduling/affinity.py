@@ -6,12 +6,13 @@ last place between two stages, because it has nothing in the queue then, and a j
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from itertools import islice
 from typing import Final
 
-from ringraft.scheduling import setups
+from ringraft.scheduling import setups, speeds
 from ringraft.scheduling.capacity import WORKERS_MAX, demand_of
 from ringraft.scheduling.kept import room_for_loops
 from ringraft.scheduling.preemption import RoomSearch
@@ -23,9 +24,10 @@ from ringraft.scheduling.usage import GAP_MS, HOUR_MS, SUBMITTER
 from ringraft.scheduling.workers import JOB_FACTOR, KeptRoom, Round, Stage, Worker
 from ringraft.state.queue.decide import retries
 from ringraft.state.queue.scheduling.kept import is_well
-from ringraft.state.records import ACTIVE, CampaignOrder, LoopRecord, QueueKey, ShapeKey, source_of
+from ringraft.state.records import ACTIVE, CampaignOrder, Item, LoopRecord, QueueKey, ShapeKey, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import cycle_of_loop, shape_of
+from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.placement import trainer_for, trainer_of_item
@@ -41,6 +43,8 @@ MATCHES_MS_MAX: Final = 600_000
 """During matches without GPUs, a GPU is kept at most this long, and from a job for a quarter of that job's length."""
 ENDING_MS_MAX: Final = 600_000
 """The room for a training is kept this long after a self-play item's end. That is a default item's length."""
+ENDING_ITEMS_MAX: Final = 16
+"""The end of a round is guessed from this many of its running items."""
 LEASES_READ_MAX: Final = 1024
 
 
@@ -216,10 +220,14 @@ def _follow_round(snapshot: Snapshot, loop_id: str, last: Round | None) -> Round
 
 def _count_places(tables: Tables, loop_id: str, shapes: Collection[ShapeKey]) -> Counter[str]:
     """Return how many of a loop's items of these shapes each worker runs."""
+    grants = (item.grant for item in _running_items(tables, loop_id, shapes))
+    return Counter(grant.node_id.lower() for grant in grants if grant is not None)
+
+
+def _running_items(tables: Tables, loop_id: str, shapes: Collection[ShapeKey]) -> Iterator[Item]:
     leased = (work_id for key, ids in tables.indexes.loop_leases.items() if key[0] in shapes for work_id in ids)
     items = map(tables.items.__getitem__, islice(leased, LEASES_READ_MAX))
-    grants = (item.grant for item in items if source_of(item.spec) == loop_id and not item.has_exited)
-    return Counter(grant.node_id.lower() for grant in grants if grant is not None)
+    return (item for item in items if source_of(item.spec) == loop_id and not item.has_exited)
 
 
 def _may_be_paused_after(tables: Tables, stage: str) -> bool:
@@ -278,14 +286,34 @@ def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, befor
     demand, able = demand_of(tables, training), snapshot.memory.capacity.places(tables, training).workers
     if gpus_of(demand.requirements) <= gpus_of(place.demand.requirements) and place.worker in able:
         return place._replace(ending_log_ms=ending_log_ms)  # The loop's last place is enough.
-    barred = Length.TRAINING if place.playing else Length.ENGINE
+    if (left_ms := _round_left_ms(snapshot, loop_id)) > place.playing * ENDING_MS_MAX:
+        return place._replace(ending_log_ms=ending_log_ms)  # The room would be given up before the training is due.
+    barred = Length.JOB if place.playing else Length.ENGINE
     for name in (trainer_for(tables, loop.key, training), place.worker):
         if demand.has_gpu and name in able and room_for_loops(snapshot.fleet[name], barred, loop_id).fits(demand):
             if snapshot.fleet.kept[place.worker].get(loop_id) == KeptRoom(place.demand):
                 del snapshot.fleet.kept[place.worker][loop_id]
-            snapshot.fleet.kept[name][loop_id] = KeptRoom(demand, barred)
+            snapshot.fleet.kept[name][loop_id] = KeptRoom(demand, barred, JOB_FACTOR * round(left_ms))
             break
     return place._replace(ending_log_ms=ending_log_ms)
+
+
+def _round_left_ms(snapshot: Snapshot, loop_id: str) -> float:
+    """Guess when a loop's running self-play ends. An overdue item should take as long again as it is overdue."""
+    tables, log_ms = snapshot.tables, snapshot.log_ms
+    shapes = [shape for shape, source in tables.indexes.running if source == loop_id]
+
+    def left_ms(item: Item) -> float:
+        assert item.grant is not None
+        if not is_continuous(tables, item):
+            usual_ms = speeds.usual_ms(tables, item)
+            return 0 if usual_ms is None else abs(usual_ms - speeds.ran_ms(item.grant, log_ms))
+        if item.spec.campaign is not None:
+            return 0  # An endless loop's engines all stop when it has enough games.
+        report = snapshot.memory.contacts.engines.get(item.grant.token)
+        return math.inf if report is None else abs(report.ends_log_ms - log_ms)
+
+    return max(map(left_ms, islice(_running_items(tables, loop_id, shapes), ENDING_ITEMS_MAX)), default=0)
 
 
 def _is_between_stages(snapshot: Snapshot, loop_id: str, worker: str) -> bool:

@@ -15,6 +15,7 @@ from typing import Final, Literal, NamedTuple
 from ringraft.scheduling.queues import is_paused, leases_over_quota
 from ringraft.scheduling.scheduler import Scheduler
 from ringraft.scheduling.shares import set_weight_of
+from ringraft.scheduling.speeds import ran_ms
 from ringraft.scheduling.usage import GPU
 from ringraft.scheduling.workers import plays_to_end
 from ringraft.state.model import COMPLETED, NewItem, Purpose
@@ -122,6 +123,10 @@ def _give_way(
     if not engine.has_room:
         return EngineDecision("keep")  # Its worker could not claim for a free slot either.
     taker = scheduler.taker_of(tables, item, engine.warm_up_ms, engine.worker_slots, log_ms, may_stop=may_stop)
+    if engine.games > 0 and item.spec.campaign is None:
+        assert item.grant is not None
+        left = max(planned_games(item), _games_with_missing(tables, item), engine.games) - engine.games
+        scheduler.note_round_end(item, log_ms + ran_ms(item.grant, log_ms) * left / engine.games)
     return None if taker is None else EngineDecision("stop", f"its slot goes to {taker}")
 
 

@@ -212,8 +212,10 @@ class Scheduler:
         before = memory.contacts.engines.get(token)
         if before is not None and before.stops_for:
             return before.stops_for
-        started_ms = (item.grant.started_log_ms or 0) if before is None else before.started_log_ms
-        memory.contacts.engines[token] = report = EngineReport(name, warm_up_ms, log_ms, started_ms)
+        known = before or EngineReport(name, 0, log_ms, item.grant.started_log_ms or 0)
+        memory.contacts.engines[token] = report = known._replace(
+            warm_up_ms=warm_up_ms, log_ms=log_ms, is_unwanted=False
+        )
         if name not in tables.nodes or not tables.nodes[name].slots:
             memory.contacts.slots[name] = worker_slots
         snapshot = self._snapshot(tables, log_ms, is_item_ending=may_stop and plays_to_end(tables, item))
@@ -234,6 +236,12 @@ class Scheduler:
         memory.contacts.engines[token] = report._replace(stops_for=taker_name, charged=(account, victim))
         memory.ledger.note_stop(account, victim.account, victim.size * warm_up_ms)
         return taker_name
+
+    def note_round_end(self, engine: Item, ends_log_ms: float) -> None:
+        """Call it after ``taker_of``."""
+        assert engine.grant is not None
+        reports, token = self.memory.contacts.engines, engine.grant.token
+        reports[token] = reports[token]._replace(ends_log_ms=ends_log_ms)
 
     def note_unwanted(self, engine: Item, log_ms: int) -> None:
         """An engine that stops anyway is the cheapest to take the place of."""

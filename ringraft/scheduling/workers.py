@@ -60,6 +60,8 @@ class EngineReport(NamedTuple):
     """Who has paid for that stop, and the engine's kind."""
     is_unwanted: bool = False
     """Whether it was told to stop for a reason of its own, such as a new version."""
+    ends_log_ms: float = math.inf
+    """When it should have played its part of a round. That is not known until its first games."""
 
 
 class Exit(NamedTuple):

@@ -26,10 +26,10 @@ def machine(cluster, name, gpus, slots=None, others=(), settings=()):
     cluster.player(name, *settings, types=TYPES, slots=slots or gpus)
 
 
-def play(cluster, engines, *words, name="go"):
+def play(cluster, engines, *words, name="go", training=ONE_GPU):
     game = cluster.add_engine(name, requirements=ONE_GPU) / "game.yaml"
     stages = yaml.safe_load(game.read_text())
-    stages["train"]["requirements"] = stages["match"]["requirements"] = ONE_GPU
+    stages["train"]["requirements"], stages["match"]["requirements"] = training, ONE_GPU
     game.write_text(yaml.safe_dump(stages))
     cluster.cli("game", "add", str(game.parent))
     loop = cluster.loop(name, "lead_games=0", *words or NEVER_TRAINS)
@@ -192,6 +192,18 @@ def test_the_other_engine_of_a_round_plays_the_rest_without_a_restart(go):  # no
     runs(go, "job")
     eventually(lambda: go.events("train"))
     assert len(go.events("start")) == 2 and 200 <= go.games() < 240
+
+
+@pytest.mark.long
+def test_a_stop_early_in_a_round_keeps_no_gpu_for_the_training(go):  # noqa: F811
+    machine(go, "w1", 2)
+    play(go, 2, "generations=1", "num_games=10000", "games_per_item=5000", training={"gpu": {"count": 2}})
+    eventually(lambda: len(go.events("file")) >= 4)
+    for name in ("first", "second"):
+        job(go, name, "--gpus", "1")
+        runs(go, name)
+        end(go, name)
+        go.final(name)
 
 
 @pytest.mark.long

@@ -493,3 +493,21 @@ def test_a_job_counts_for_the_gpus_that_its_cpus_idle_also_beside_a_job_for_the_
     whole = long_job("bob", 4, priority=10)
     gpu_ms = played([FOUR], [greedy, rival, whole], hours=12).history.gpu_ms
     assert gpu_ms[rival] == pytest.approx(4 * gpu_ms[greedy], rel=0.25)
+
+
+def test_no_gpu_is_kept_for_a_training_whose_last_games_have_just_begun():
+    loop = Loop("game", item_ms=40 * MINUTE_MS, training_gpus=2, generation_ms=2 * HOUR_MS, has_end=True)
+    run = played([TWO], [], [loop], hours=4)
+    second_round = [lease for lease in run.history.starts if lease.work_type == "selfplay"][3:6]
+    free_ms = max(lease.end_ms for lease in second_round[:2])
+    late = job("alice", from_ms=free_ms + 1)
+    starts = played([TWO], [late], [loop], hours=4).history.starts
+    assert [lease.start_ms for lease in starts if lease.work == late] == [free_ms + 1]
+
+
+def test_short_jobs_use_the_gpu_that_is_kept_for_a_training():
+    loop = Loop("game", item_ms=8 * MINUTE_MS, training_gpus=4, generation_ms=32 * MINUTE_MS, has_end=True)
+    starts = played([FOUR], [Jobs("alice", 1000, every_ms=MINUTE_MS)], [loop], hours=0.4).history.starts
+    ends_ms = sorted(lease.end_ms for lease in starts if lease.work_type == "selfplay")
+    assert any(lease.owner == "alice" and ends_ms[0] <= lease.start_ms < ends_ms[-1] for lease in starts)
+    assert [lease.start_ms - ends_ms[-1] < MINUTE_MS for lease in starts if lease.work_type == "training"] == [True]
