@@ -176,8 +176,6 @@ class Successor(TypedDict):
     """The reason for a stop."""
     item: WorkItem | None
     """The next item, which is leased to the same node."""
-    games: NotRequired[int]
-    """With ``keep``: the games that the item should reach, because its round lacks those of a stopped item."""
 
 
 class Started(TypedDict):

@@ -5,7 +5,6 @@ It is stopped if its games are no longer wanted, or if the plan gives its place 
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
@@ -17,8 +16,7 @@ from ringraft.scheduling.scheduler import Scheduler
 from ringraft.scheduling.shares import set_weight_of
 from ringraft.scheduling.speeds import ran_ms
 from ringraft.scheduling.usage import GPU
-from ringraft.scheduling.workers import plays_to_end
-from ringraft.state.model import COMPLETED, NewItem, Purpose
+from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.scheduling.policy import FreeCapacity, is_drained, is_quarantined, limit_of
@@ -27,7 +25,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import loops
 from ringraft.state.training.campaign_items import next_item
 from ringraft.state.training.campaigns import units_wanted
-from ringraft.state.training.continuous import SELFPLAY, games_counted, is_continuous, planned_games, why_other_engine
+from ringraft.state.training.continuous import SELFPLAY, is_continuous, planned_games, why_other_engine
 
 QUEUE_LOOKED_AT_MAX: Final = 256
 NOT_ACTIVE: Final = "its loop or campaign is paused or has ended"
@@ -56,8 +54,6 @@ class EngineDecision(NamedTuple):
     """The reason for a stop."""
     queued: str = ""
     """The id of a successor from the queue. Empty if the item's campaign creates it."""
-    games: int = 0
-    """With ``keep``: the games at which an item that has its own should ask again."""
 
 
 class _Unwanted(Exception):
@@ -71,8 +67,6 @@ def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log
             return _decide_early(tables, scheduler, item, engine, log_ms)
         _check_worker(tables, item)
         _check_quota(tables, item)
-        if (games := _games_with_missing(tables, item)) > engine.games:
-            return _give_way(tables, scheduler, item, engine, log_ms) or EngineDecision("keep", games=games)
         queued, following = _from_queue(tables, item) if item.spec.campaign is None else _report(tables, item, engine)
         is_other_model = _model_of(following) != _model_of(item.spec.new)
         if is_other_model and not engine.switches_models:
@@ -99,23 +93,6 @@ def _decide_early(tables: Tables, scheduler: Scheduler, item: Item, engine: Engi
     return _give_way(tables, scheduler, item, engine, log_ms, may_stop=may_stop) or EngineDecision("keep")
 
 
-def _games_with_missing(tables: Tables, item: Item) -> int:
-    """Return an item's games with its part of those that its round's stopped items lack; 0 if it gets none.
-
-    The loop would otherwise start engines again for them, after the round.
-    """
-    loop = loops.loop_of(tables, item)
-    step = None if loop is None or loop.state != ACTIVE else tables.items.get(loop.step)
-    if step is None or item.spec.id not in step.spec.dependencies or plays_to_end(tables, item):
-        return 0
-    played = [one for one in loops.awaited_by(tables, step) if loops.purpose_of(one) is Purpose.PLAY]
-    counted = ((one, games_counted(tables, one)) for one in played if one.state is COMPLETED)
-    missing = sum(planned_games(one) - games for one, games in counted if games is not None)
-    if missing <= 0 or any(one.is_ready for one in played):
-        return 0
-    return planned_games(item) + math.ceil(missing / sum(one.is_leased for one in played))
-
-
 def _give_way(
     tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log_ms: int, *, may_stop: bool = True
 ) -> EngineDecision | None:
@@ -125,7 +102,7 @@ def _give_way(
     taker = scheduler.taker_of(tables, item, engine.warm_up_ms, engine.worker_slots, log_ms, may_stop=may_stop)
     if engine.games > 0 and item.spec.campaign is None:
         assert item.grant is not None
-        left = max(planned_games(item), _games_with_missing(tables, item), engine.games) - engine.games
+        left = max(0, planned_games(item) - engine.games)
         scheduler.note_round_end(item, log_ms + ran_ms(item.grant, log_ms) * left / engine.games)
     return None if taker is None else EngineDecision("stop", f"its slot goes to {taker}")
 

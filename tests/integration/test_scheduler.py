@@ -195,6 +195,20 @@ def test_the_other_engine_of_a_round_plays_the_rest_without_a_restart(go):  # no
 
 
 @pytest.mark.long
+def test_the_engines_of_a_round_come_back_after_a_job(go):  # noqa: F811
+    machine(go, "w1", 4)
+    play(go, 4, "generations=1", "num_games=600", "games_per_item=150", "judge_games=2", "final_games=2")
+    eventually(lambda: len(go.events("file")) >= 12)
+    job(go, "job", "--gpus", "3")
+    runs(go, "job")
+    end(go, "job")
+    eventually(lambda: len(go.engines()) == 4)
+    assert not go.events("train")
+    eventually(lambda: go.events("train"))
+    assert 600 <= go.games() < 700
+
+
+@pytest.mark.long
 def test_a_stop_early_in_a_round_keeps_no_gpu_for_the_training(go):  # noqa: F811
     machine(go, "w1", 2)
     play(go, 2, "generations=1", "num_games=10000", "games_per_item=5000", training={"gpu": {"count": 2}})

@@ -2,6 +2,7 @@
 
 import msgpack
 
+from ringraft import __version__
 from ringraft.scheduling import upkeep
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
@@ -20,9 +21,10 @@ class Leader(Scheduled):
     def __init__(self):
         super().__init__(Limits(lease_default_ms=DAY_MS, lease_max_ms=DAY_MS, retention_ms=1 << 40))
 
-    def register(self, node, incarnation=1, slots=2):
+    def register(self, node, incarnation=1, slots=2, games=b""):
         capabilities = msgpack.packb({"gpus": [{"name": "a", "vram_gb": 24}] * slots})
-        self.done(ops.RegisterNode(node, incarnation, ("worker",), None, capabilities, (), "0.4.0", slots=slots))
+        version = __version__ if games else "0.4.0"
+        self.done(ops.RegisterNode(node, incarnation, ("worker",), None, capabilities, (), version, games, slots=slots))
 
     def start_loop(self, items, name="loop-1", has_lead=True, train=None, gates_max=8, **fields):
         """The loop trains after so many items. With a lead it starts no more, and so waits for the last ones."""

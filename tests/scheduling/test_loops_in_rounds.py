@@ -3,16 +3,19 @@
 import msgpack
 import pytest
 
+from chaos.sim.scheduling.run import OFFER
 from ringraft.problems.work import why_due_items_wait
 from ringraft.scheduling.affinity import MATCHES_MS_MAX, UNREADY_MS_MAX, UPLOAD_MS_MAX
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
 from ringraft.state import commands as ops
+from ringraft.state import invariants
 from ringraft.state.model import Origin, Purpose
 from ringraft.state.records import BackOff, Failures
-from ringraft.state.training import loops
+from ringraft.state.training import declaration, loops
+from ringraft.training.controller import surplus
 from tests.scheduling.leader import HEX, ITEM_MS, Leader, gpus
-from tests.state.support import new_item, played
+from tests.state.support import code, new_item, played
 
 LOOP = "loop-1"
 
@@ -215,3 +218,51 @@ def test_a_loop_is_not_stuck_while_an_item_avoids_the_only_worker_that_is_left(l
     assert why_due_items_wait(leader.tables, leader.tables.loops[LOOP]) is None
     leader.done(ops.DrainNode("w1"))
     assert "down or drained" in why_due_items_wait(leader.tables, leader.tables.loops[LOOP])
+
+
+@pytest.fixture
+def stopped():
+    """Three of a round's four engines were stopped after 20 of their 100 games."""
+    leader = Rounds(gpus(1))
+    declared = declaration.encode(declaration.Declaration(is_continuous=True))
+    leader.done(ops.AddGame("hex8", bytes(32), ("random",), (), declared, is_continuous=True))
+    leader.register("w1", slots=4, games=OFFER)
+    leader.add_stage("selfplay", 4, config=msgpack.packb({"num_games": 100, "seed": 1}))
+    *leases, leader.lease = leader.start("w1", count=4)
+    for lease in leases:
+        leader.finish(lease)
+    return leader
+
+
+def missing_games(leader):
+    return surplus.add_missing_games(leader.tables, leader.tables.loops[LOOP])
+
+
+def test_the_games_of_stopped_engines_become_items_of_their_round_once(stopped):
+    command = missing_games(stopped)
+    configs = [msgpack.unpackb(new.config) for new in command.items]
+    assert [config["num_games"] for config in configs] == [60] * 4
+    assert len({1, *(config["seed"] for config in configs)}) == 5
+    for _ in range(2):
+        stopped.done(command)
+    assert missing_games(stopped) is None
+    invariants.check(stopped.machine)
+    stopped.finish(stopped.lease, games=100)
+    leases = stopped.start("w1", count=4)
+    assert len(leases) == 4 and not loops.due_steps(stopped.tables, HEX, stopped.tables.wall_ms)
+    for lease in leases:
+        stopped.finish(lease, games=60)
+    assert loops.due_steps(stopped.tables, HEX, stopped.tables.wall_ms)
+    invariants.check(stopped.machine)
+
+
+def test_a_round_that_has_ended_gets_no_further_items(stopped):
+    command = missing_games(stopped)
+    stopped.finish(stopped.lease, games=100)
+    assert code(stopped.do(command)) == "conflict" and missing_games(stopped) is None
+
+
+def test_large_files_make_the_added_items_of_a_round_needless(stopped):
+    stopped.done(command := missing_games(stopped))
+    cancelled = surplus.cancel_surplus(stopped.tables, stopped.tables.items[stopped.lease[0]], 230)
+    assert {one.work_id for one in cancelled} == {new.work_id for new in command.items[2:]}

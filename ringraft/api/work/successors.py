@@ -44,8 +44,6 @@ async def successor(call: Call) -> Successor:
     _, verdict = _decide(call)
     if verdict.action == "stop":
         await replica.log_reservations()
-    if verdict.games:
-        return {"action": "keep", "why": None, "item": None, "games": verdict.games}
     if verdict.action != "next":
         return {"action": verdict.action, "why": verdict.why or None, "item": None}
     op = GrantSuccessor(body["work_id"], body["token"], call.principal.node_id, verdict.queued)

@@ -169,6 +169,18 @@ class TakeStep(Op):
         return OP_WEIGHT + 1 + len(self.spawn)
 
 
+@command("extend_round", since=13)
+class ExtendRound(Op):
+    """Add items to those that a loop's step waits for. The step is their parent. Result: ``{}``."""
+
+    work_id: str
+    revision: int
+    items: tuple[NewItem, ...]
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
+
+
 @command("fail_loop", since=9)
 class FailLoop(Op):
     """End a loop as failed, and cancel its items. Result: ``{}``."""

@@ -108,6 +108,12 @@ def awaited_by(tables: TrainingTables, step: Item) -> list[Item]:
     return [tables.items[work_id] for work_id in step.spec.dependencies if work_id in tables.items]
 
 
+def is_overruled(tables: TrainingTables, loop: LoopRecord, step: Item) -> bool:
+    """Return whether a user has set the best model since the loop's step was added. Its round then begins anew."""
+    choices = generations.ancestry_of(tables, loop.key).choices
+    return step.spec.id == loop.step and unpacked_map(step.spec.new.config).get("choices", 0) != choices
+
+
 def due_steps(tables: TrainingTables, key: str, wall_ms: int) -> list[Item]:
     """Return the steps of a run that wait for nothing but the leader."""
     if tables.version < CONTROLLER_SINCE or "plan" in tables.paused:

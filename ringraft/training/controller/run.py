@@ -17,6 +17,7 @@ from ringraft.training.controller import (
     safeguards,
     short_windows,
     steps,
+    surplus,
     versions,
     waiting_items,
 )
@@ -39,8 +40,8 @@ def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
         if reaction is not None:
             commands.append(reaction)
             troubled_loops.add(loop.loop_id)
-        elif (set_league := league.update(tables, loop)) is not None:
-            commands.append(set_league)
+        else:
+            commands += filter(None, (league.update(tables, loop), surplus.add_missing_games(tables, loop)))
     for step in steps.choose_steps(tables, key, now_wall_ms):
         if loops.loop_id_of(tables, step) not in troubled_loops:
             commands.append(steps.take_step(tables, step))

@@ -34,7 +34,7 @@ def rebind(tables: Tables, loop: LoopRecord) -> RebindItems | None:
 
 
 def _outdated(tables: Tables, loop: LoopRecord) -> Iterator[tuple[str, bytes]]:
-    settings, version = settings_of(loop), loops.game_version(tables, loop)
+    version = loops.game_version(tables, loop)
     has_new_needs = not unpacked_map(loop.changes).keys().isdisjoint(("requirements", "stage_requirements"))
     wanted: dict[str, tuple[bytes, bytes]] = {}
     for item in loops.live_items(tables, loop.loop_id):
@@ -42,13 +42,19 @@ def _outdated(tables: Tables, loop: LoopRecord) -> Iterator[tuple[str, bytes]]:
         if item.state is not PENDING or not (is_old or has_new_needs) or not is_of_loop(item.spec):
             continue
         if new.work_type not in wanted:
-            of_stage = (settings.stage_requirements or {}).get(STAGE_NAMES[new.work_type]) or {}
-            own = packed_requirements({**(settings.requirements or {}), **of_stage})
+            own = own_requirements(loop, new.work_type)
             wanted[new.work_type] = own, rebound(tables, new, own).requirements
         own, requirements = wanted[new.work_type]
         has_failed = item.spec.retries is not None and bool(item.spec.retries.failures)
         if (new.requirements != requirements or (is_old and has_failed)) and _can_follow(tables, item):
             yield item.spec.id, own
+
+
+def own_requirements(loop: LoopRecord, work_type: str) -> bytes:
+    """Return the requirements that a loop sets for a stage, besides those of its game."""
+    settings = settings_of(loop)
+    of_stage = (settings.stage_requirements or {}).get(STAGE_NAMES[work_type]) or {}
+    return packed_requirements({**(settings.requirements or {}), **of_stage})
 
 
 def _can_follow(tables: Tables, item: Item) -> bool:

@@ -57,8 +57,7 @@ class Succession:
                     return Answer()
                 await asyncio.sleep(jittered_s(RETRY_S))
             else:
-                stop = answer["why"] if answer["action"] == "stop" else None
-                return Answer(answer["item"], stop, answer.get("games", 0))
+                return Answer(answer["item"], answer["why"] if answer["action"] == "stop" else None)
 
     def hand_over(self, successor: dict[str, Any], engine: Engine | None) -> None:
         self._slot.hand_over(self._lease["token"], successor, engine, self._asked_s)

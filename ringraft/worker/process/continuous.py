@@ -68,8 +68,6 @@ class Answer(NamedTuple):
     successor: dict[str, Any] | None = None
     stop: str | None = None
     """Why the engine must stop. With neither field, the item goes on."""
-    games: int = 0
-    """The games that it should then reach, if those are more than its own."""
 
 
 class Succession(Protocol):
@@ -250,11 +248,11 @@ class ContinuousProgram(Program):
         report_s = min(report_interval_s(self._item, stream), limit_s / 2) if self._is_report else math.inf
         # A loop has the rest of an item played later, so its engine can give way before the item has its games.
         ask_s = stream.report_s if self._is_of_loop and self._succession and not self._is_report else report_s
-        ask_at_s, games = begun_s + ask_s, math.inf if self._is_report else self._num_games
+        ask_at_s = begun_s + ask_s
         while engine.exit_code is None or self._asking is not None:
             now_s = self._loop.time()
-            must_end = engine.is_full or (engine.has_data and now_s - begun_s >= min(report_s, limit_s))
-            is_due = must_end or (engine.has_data and engine.games >= games)
+            is_over = now_s - begun_s >= min(report_s, limit_s) or (not self._is_report and self._has_enough(engine))
+            is_due = engine.is_full or (engine.has_data and is_over)
             if is_due and due_since_s == math.inf:
                 due_since_s = ask_at_s = now_s
             # A stopping worker releases the successor, so this item must wait for the engine's last files.
@@ -267,10 +265,6 @@ class ContinuousProgram(Program):
                 ask_at_s = now_s + (min(ASK_AGAIN_S, report_s) if is_due else ask_s)
                 if answer.stop is not None:
                     self._stop(engine, answer.stop)
-                elif answer.games and must_end:
-                    self._stop(engine, "its item can take no more games")
-                elif answer.games:
-                    games, due_since_s = answer.games, math.inf
                 continue
             self._check_silence(engine)
             if engine.fault is not None or self._hang is not None:
@@ -294,6 +288,9 @@ class ContinuousProgram(Program):
         if is_overdue and not self._is_wait_noted:
             self._is_wait_noted = True
             self._log.note(Wait("waiting to send its games, so selfplay is suspended: the worker's uploads are behind"))
+
+    def _has_enough(self, engine: Engine) -> bool:
+        return engine.games >= self._num_games
 
     async def _ask(self, engine: Engine, *, is_due: bool) -> Answer:
         assert self._command is not None and self._command.stream is not None
@@ -340,7 +337,7 @@ class ContinuousProgram(Program):
             self._log.flush()
             try:
                 check_exit(self._command, engine.exit_code, self._log.last_line(LAST_LINE_CHARS_MAX), is_stopped=False)
-                if self._is_report or engine.games < self._num_games:
+                if self._is_report or not self._has_enough(engine):
                     raise ProgramFailed("selfplay exited with 0, but a continuous stage must play until it is stopped")
             except ProgramFailed as error:
                 engine.fault = raised(error)

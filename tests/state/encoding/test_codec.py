@@ -294,6 +294,7 @@ EVERY_OP_SINCE_13 = (
     ops.SaveCheckpoint("a", 4096, 2, output_files=(bytes(32),), output_bytes=7),
     *OF_SCHEDULER,
     ops.RebindItems("loop-1", 4, 2, (("train", b"\x80"),)),
+    ops.ExtendRound("loop-1.2", 4, (NewItem("selfplay", b"\x80", origin=Origin("loop-1", 1, Purpose.PLAY)),)),
     ops.ExplainLoss("w1", "OOMKilled", True, 5),
     ops.ClearSuspect("a", 4096),
     ops.Renew("w1", (ops.LeaseRef("a", 4096, gpu_name="T4"),)),

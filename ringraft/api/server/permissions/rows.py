@@ -276,6 +276,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.RentMachine: effects.INTERNAL,
     ops.ResealReceiver: effects.INTERNAL,
     ops.RebindItems: effects.INTERNAL,
+    ops.ExtendRound: effects.INTERNAL,
     ops.ResealSecret: effects.INTERNAL,
     ops.RetryLoop: effects.INTERNAL,
     ops.SealGames: effects.INTERNAL,

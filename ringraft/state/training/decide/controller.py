@@ -85,6 +85,22 @@ def _ended(step: Item, state: WorkState, end: End, error: str | None) -> Item:
     return step._replace(state=state, end=end, error=error, wake_log_ms=None, wake_wall_ms=None)
 
 
+@decides(ops.ExtendRound)
+def extend_round(tables: TrainingTables, op: ops.ExtendRound, at: EntryContext) -> Decision | Rejected:
+    step = tables.item(op.work_id)
+    if step is None or step.state is not WorkState.BLOCKED:
+        return OUTDATED
+    spec = step.spec
+    if op.revision != loops.revision_of(tables, key_of(spec.new), loops.loop_of(tables, step)):
+        return OUTDATED
+    added = NewItems(tables, at, spec.work_id, submitter=spec.submitter, trace=spec.trace, author=spec.author)
+    if (fault := added.plan(op.items, [""] * len(op.items))) is not None:
+        return fault
+    awaited = dict.fromkeys((*spec.new.depends_on, *(answer["work_id"] for answer in added.answers)))
+    waiting = step._replace(spec=replace(spec, new=replace(spec.new, depends_on=tuple(awaited))))
+    return Decision(Done({}), {**added.items, spec.id: waiting}, added.events, added=len(added.items))
+
+
 @decides(ops.FailLoop)
 def fail_loop(tables: TrainingTables, op: ops.FailLoop, at: EntryContext) -> Decision | Rejected:
     loop = unchanged_loop(tables, op.loop_id, op.revision, at)

@@ -22,7 +22,7 @@ from ringraft.state.queue.decide.item import cancelled, item_event_data, place
 from ringraft.state.queue.decide.retries import avoiding, with_all_attempts, with_retries
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import ACTIVE, PAUSED, Item
-from ringraft.state.training import changes, generations, loops
+from ringraft.state.training import changes, loops
 from ringraft.state.training import commands as ops
 from ringraft.state.training.datasets import COUNT_MAX, key_of
 from ringraft.state.training.decide import campaign
@@ -279,10 +279,9 @@ class LoopChanges:
             self.forget_worker_failures()
             self._release()
             self.emit("LOOP_RETRYING")
-        choices = generations.ancestry_of(self._tables, self.record.key).choices
         for step in self._live():
-            if step.spec.id == self.record.step and unpacked_map(step.spec.new.config).get("choices", 0) != choices:
-                continue  # A user has set the best model since, and the step begins its round anew.
+            if loops.is_overruled(self._tables, self.record, step):
+                continue
             for item in loops.awaited_by(self._tables, step):
                 if loops.could_not_start(item):
                     # After a wait the fault was everyone's, so no worker is avoided or blamed.
