@@ -135,7 +135,7 @@ def _rejection(snapshot: Snapshot, queue: Queue, worker: Worker) -> str | None:
         return None
     if worker.fits_now(queue.kind.demand):
         return GANG if worker.holds and worker.holds[0].queue.members > 1 else RESERVED
-    if worker.room.slots > 0 or _lacks_slot_for_gpu(queue, worker):
+    if worker.room.slots > 0:
         return BUSY
     # A slot that other work frees by itself is only a matter of turns.
     return BUSY if queue.only_worker or any(one.length is Length.ENGINE for one in worker.running) else None
@@ -418,8 +418,10 @@ def _about_turns(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str
             is_contested = is_contested and any(worker.would_delay(other, queue) for worker in workers)
             if is_contested and not shares.priority_over(queue, other.kind.account):
                 comparison = _compare(snapshot, own, rival)
-                if queue.kind.account not in in_the_way and _keeps_its_places(snapshot, queue, other):
+                if _keeps_its_places(snapshot, queue, other):
                     message = f"{_name(rival)} keeps its own places {_how_long(snapshot, queue, other)}"
+                    if queue.kind.account in in_the_way:
+                        message += f", so it waits for an item of {_name(own)} to end"
                     return f"{message}: {comparison}"
                 return f"it takes turns with {_name(rival)} as items end: {comparison}"
     return None
@@ -631,6 +633,10 @@ def _about_start(snapshot: Snapshot, hold: Hold, message: str, it: str) -> str:
     for first in (other for one in workers for other in one.holds if other.rank() < hold.rank()):
         if first.reservation.is_stopping and snapshot.revoked_before(first):
             return f"{message}, but first {about_reservation(snapshot, first, first.reservation.item)}"
+    full = (one for one in workers if not one.room.fits(queue.kind.demand))
+    for first in (other for one in full for other in one.holds if _awaited_victims(snapshot, other)):
+        stops = about_reservation(snapshot, first, first.reservation.item)
+        return f"{message}: {it} gets what the stops for another item leave over, and {stops}"
     is_at_limit = any(one.room.limits.get(queue.key.shape.work_type, 1) <= 0 for one in workers)
     if is_at_limit or snapshot.quotas.left(queue, is_reserved=True) < queue.members:
         return f"{message}: {it} waits for an exit or an upload that still counts against its quota or limit"

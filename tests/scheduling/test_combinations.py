@@ -822,7 +822,8 @@ def test_at_a_quota_an_urgent_job_preempts_one_of_its_owners(machine):
 def test_no_rival_is_said_to_go_first_while_ones_own_gpu_comes_back():
     jobs = [Jobs("alice", HOUR_MS, count=9), Jobs("bob", DAY_MS, count=3, from_ms=1)]
     run = played([TWO], jobs, hours=1.5)
-    assert "takes turns with bob" in (reason := run.leader.why(next(iter(run.waiting)))) and "first" not in reason
+    reason = run.leader.why(next(iter(run.waiting)))
+    assert "it waits for an item of alice to end" in reason and "first" not in reason
 
 
 def test_the_shown_shares_include_the_games_that_stops_have_lost():

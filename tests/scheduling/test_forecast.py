@@ -212,3 +212,22 @@ def test_the_same_items_of_two_submitters_are_one_problem():
     run = played([TWO], [long_job("alice", 4), long_job("bob", 4)], hours=0.1)
     [problem] = work_without_workers(run.leader.tables)
     assert problem.cause.startswith("2 job items cannot run (gpu=4×any)")
+
+
+def test_a_fraction_is_told_of_the_stop_whose_gpu_it_shares():
+    jobs = [job("alice", 0.5, from_ms=HOUR_MS + 1), job("bob", 0.5, from_ms=HOUR_MS + 1)]
+    reason, _ = run_until(World((TWO,), jobs, ENGINES, 2 * HOUR_MS, 10 * MINUTE_MS), HOUR_MS + 1)
+    assert "what the stops for another item leave over" in reason and "next claim" not in reason
+
+
+def test_a_job_that_lacks_only_a_slot_is_ready_and_is_told_of_the_free_gpus():
+    run = played([Machine(2, slots=2)], [replace(long_job("bob", 0), count=2), job("alice")], hours=1.5)
+    work_id, tables = list(run.waiting)[-1], run.leader.tables
+    [reason] = run.leader.machine.why(work_id, standing=standing_of(view(run), tables.items[work_id]))["reasons"]
+    assert reason["code"] == "Ready" and "GPUs are free on w1, but all slots" in reason["detail"]
+
+
+def test_a_job_whose_owner_holds_the_share_is_promised_no_turn_at_a_rivals_ends():
+    run = played([TWO], [long_job("alice"), Jobs("bob", MINUTE_MS, from_ms=1), job("alice")], hours=1.5)
+    reason = run.leader.why(next(work_id for work_id, jobs in run.waiting.items() if jobs.owner == "alice"))
+    assert "bob keeps its own places" in reason and "an item of alice to end" in reason

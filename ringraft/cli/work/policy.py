@@ -117,7 +117,12 @@ def _limit(word: str) -> dict[str, str | int | None]:
 @click.command()
 @click.option("--set", "submitter", metavar="NAME", help="The submitter to change, or '*' for the default.")
 @click.option("--weight", metavar="N", help="Scheduling weight relative to other submitters. Default: 10.")
-@click.option("--items", metavar="N", help="The submitter's maximum of unfinished items; more are refused.")
+@click.option(
+    "--items",
+    metavar="N",
+    help="The submitter's maximum of unfinished items; more are refused. Those that a running loop or "
+    "plan adds count too, but are never refused.",
+)
 @click.option("--leases", metavar="N", help="The submitter's maximum of running items; more wait.")
 @cluster_command
 async def shares(target: Target, submitter: str | None, **parts: str | None) -> None:

@@ -93,7 +93,7 @@ def extend_round(tables: TrainingTables, op: ops.ExtendRound, at: EntryContext) 
     spec = step.spec
     if op.revision != loops.revision_of(tables, key_of(spec.new), loops.loop_of(tables, step)):
         return OUTDATED
-    added = NewItems(tables, at, spec.work_id, submitter=spec.submitter, trace=spec.trace, author=spec.author)
+    added = NewItems(tables, at, spec.work_id, step)  # As the step's follow-ups, they pass a quota of items.
     if (fault := added.plan(op.items, [""] * len(op.items))) is not None:
         return fault
     awaited = dict.fromkeys((*spec.new.depends_on, *(answer["work_id"] for answer in added.answers)))
