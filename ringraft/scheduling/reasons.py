@@ -34,8 +34,8 @@ from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.decide.reservations import is_preemptible
 from ringraft.state.queue.scheduling.policy import OPERATOR, able_workers, leases_left
-from ringraft.state.records import Item, QueueKey, class_of_shape, source_of
-from ringraft.state.training.continuous import is_continuous
+from ringraft.state.records import ClassKey, Item, QueueKey, class_of_shape, source_of
+from ringraft.state.training.continuous import SELFPLAY, is_continuous
 from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
 
@@ -69,13 +69,14 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
         # A free slot that it does not get needs a reason, also if the other workers lack only a slot.
         rejections = {worker.name: BUSY for worker in suitable if worker.room.slots <= 0} | rejections
     own = class_of_shape(queue.key.shape)
-    earlier = (class_of_shape(other.key.shape) for other in _earlier_queues(snapshot, queue))
+    earlier = (_class_beside(queue, other) for other in _earlier_queues(snapshot, queue))
     # While a worker is reserved for its submitter, the order says nothing about what follows.
     held_for = {hold.queue.key.shape.submitter for worker in suitable for hold in worker.holds}
     has_turn = len(suitable) >= queue.members and not queue.lacks_leases and own.submitter not in held_for
     is_preempting = _is_about_to_preempt(snapshot, queue, item.spec.work_id)
     faces_preemption = all(map(partial(_would_be_preempted_on, RoomSearch(snapshot, queue)), suitable))
-    has_turn = has_turn and not (is_preempting or faces_preemption)
+    awaits_stops = all(any(hold.reservation.stops for hold in worker.holds) for worker in suitable)
+    has_turn = has_turn and not (is_preempting or faces_preemption or awaits_stops)
     ahead = tuple(key for key in dict.fromkeys(earlier) if key != own and (has_turn or key.submitter == own.submitter))
     why = why_waits(snapshot, queue, item.spec.work_id)
     if queue.kind.account[0] == GPU and not queue.kind.demand.has_gpu:
@@ -92,6 +93,12 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     lacks_resources = sum(room.has_resources(queue.kind.demand) for room in rooms) < queue.members <= len(suitable)
     is_making_room = is_preempting or has_stops
     return Standing(rejections, why, ahead, next_lease, is_full, is_making_room, is_contested, full_ms, lacks_resources)
+
+
+def _class_beside(queue: Queue, rival: Queue) -> ClassKey:
+    """To other work, all stages of a loop count as its self-play."""
+    key = class_of_shape(rival.key.shape)
+    return key._replace(work_type=SELFPLAY) if rival.is_loop_step and rival.key.source != queue.key.source else key
 
 
 def _is_being_granted(snapshot: Snapshot, queue: Queue, item: Item) -> bool:
@@ -575,7 +582,9 @@ def about_reservation(snapshot: Snapshot, hold: Hold, whom: str) -> str:
         if unstarted := _unstarted_engines(snapshot, victims):
             return f"{message}: {it} takes the place of {names}, but {_about_unstarted(unstarted)}"
         if reservation.is_stopping:
-            return f"{message}: the stops have begun, and {it} waits for {names} to stop at the next report or renewal"
+            # A new leader does not know which of them have been told.
+            message += f": the stops have begun, and {it} waits for {names} to exit"
+            return f"{message}; each is told at a report or renewal, and then has its grace_s"
         if rival_name := _who_can_pass(snapshot, hold):
             message += f", unless {rival_name} gets room there first"
         return f"{message}: {it} takes the place of {names} at the next report or renewal"
