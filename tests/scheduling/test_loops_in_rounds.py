@@ -256,6 +256,13 @@ def test_the_games_of_stopped_engines_become_items_of_their_round_once(stopped):
     invariants.check(stopped.machine)
 
 
+def test_a_round_gets_further_items_after_its_first_ones_have_ended(stopped):
+    stopped.done(missing_games(stopped))
+    stopped.finish(stopped.lease, games=100)
+    stopped.finish(stopped.start("w1", count=4)[0])
+    assert sum(msgpack.unpackb(new.config)["num_games"] for new in missing_games(stopped).items) == 40
+
+
 def test_a_round_that_has_ended_gets_no_further_items(stopped):
     command = missing_games(stopped)
     stopped.finish(stopped.lease, games=100)

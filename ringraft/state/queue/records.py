@@ -196,7 +196,8 @@ class ItemSpec:
     """The part of an item that is fixed when it is added.
 
     Two things change later, because they decide its shape: ``retries``, and the game's version of an item that was
-    added before its game was registered. A training's window also follows its dataset's exclusions.
+    added before its game was registered. A training's window also follows its dataset's exclusions, and a loop's step
+    can get further dependencies.
     """
 
     work_id: str

@@ -8,6 +8,7 @@ from typing import Any
 from ringraft.state.model import Epoch, Limits, WorkState
 from ringraft.state.queue.questions import Questions
 from ringraft.state.queue.records import (
+    SCHEDULER_SINCE,
     SEQS_PER_ENTRY,
     AgendaRecord,
     ClassKey,
@@ -137,13 +138,13 @@ class QueueTables(Questions):
     def dependency(self, spec: ItemSpec, name: str) -> Item | None:
         """The dependency of ``spec`` with this name; None if it was removed after the retention period.
 
-        A dependency was added no later than its dependent. A newer item with that name has reused the id of a removed
-        one, and waiting for it could create a cycle.
+        A dependency was added no later than its dependent, or as its child (``ExtendRound``). Another newer item with
+        that name has reused the id of a removed one, and waiting for it could create a cycle.
         """
         item = self.items.get(name)
-        if item is None or item.spec.seq // SEQS_PER_ENTRY > spec.seq // SEQS_PER_ENTRY:
-            return None
-        return item
+        if item is None or item.spec.seq // SEQS_PER_ENTRY <= spec.seq // SEQS_PER_ENTRY:
+            return item
+        return item if item.spec.parent == spec.work_id and self.version >= SCHEDULER_SINCE else None
 
     def dependency_state(self, spec: ItemSpec, name: str) -> WorkState | None:
         """The state of ``spec``'s dependency with this name; None if it was removed after the retention period."""

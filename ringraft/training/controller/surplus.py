@@ -71,11 +71,10 @@ def add_missing_games(tables: Tables, loop: LoopRecord) -> ExtendRound | None:
     if missing <= 0 or loops.is_overruled(tables, loop, step):
         return None
     _, shortest = max(lacking, key=lambda one: one[0])
-    size = max(map(planned_games, items))
-    if not any(item.is_ready for item in items):
-        # The running engines and those that start again should end at about the same time.
-        parts = sum(item.is_leased for item in items) + math.ceil(missing / size)
-        size = min(size, math.ceil(missing / min(parts, PARTS_MAX)))
+    # The running engines and those that start again should end at about the same time.
+    full_size = max(map(planned_games, items))
+    parts = sum(item.is_leased for item in items) + math.ceil(missing / full_size)
+    size = min(full_size, math.ceil(missing / min(parts, PARTS_MAX)))
     sizes = [min(size, missing - first) for first in range(0, missing, size)[:PARTS_MAX]]
     numbered = enumerate(sizes, len(step.spec.dependencies))
     added = (_like(shortest, loop, f"{step.spec.work_id}.play.{number}", games) for number, games in numbered)
