@@ -507,7 +507,7 @@ class RoomSearch:
             has_passed = snapshot.memory.has_passed(occupant.token, backfill_since_ms)
             if has_passed or (self._is_larger_than(occupant) and not is_safe):
                 return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
-        if not is_decided and self._has_counted_on(worker, occupant):
+        if not is_decided and self._has_begun_on(worker) and self.competes(occupant):
             return self._cost_of_engine(occupant, Harm.BELOW_SHARE if engine_harm is None else engine_harm)
         if engine_harm is None:
             return None
@@ -524,11 +524,10 @@ class RoomSearch:
         is_playing = own.account == engine.account or self._snapshot.shares.engines[own.account] > 0
         return own.length is Length.ENGINE and is_playing and own.size == engine.size
 
-    def _has_counted_on(self, worker: Worker, engine: Occupant) -> bool:
-        """An item whose stops begin first passes earlier reservations, and may still need what their stops free."""
+    def _has_begun_on(self, worker: Worker) -> bool:
+        """An item whose stops have begun may need more engines, because it counted on another item's stops."""
         own = self.reservation
-        earlier = (held for _, held in worker.holds if own and own.is_stopping and held.first_log_ms < own.first_log_ms)
-        return any(engine.token in held.stops for held in earlier)
+        return own is not None and own.is_stopping and worker.name in own.workers
 
     def _shares_its_stops(self, worker: Worker) -> bool:
         """Return whether later items of the queue get what its stops leave over, and so count as held already."""

@@ -227,6 +227,10 @@ def test_a_reserved_job_whose_lease_is_kept_for_a_training_is_not_said_to_be_nex
     assert Checker(with_engine_sizes(draw_combined(91022), 91022), 91022).check() == {}
 
 
+def test_an_item_whose_stops_have_begun_stops_the_further_engines_that_it_needs_there():
+    assert Checker(with_engine_sizes(draw_combined(970000), 970000), 970000).check() == {}
+
+
 def test_a_fraction_gets_free_room_on_a_reserved_worker_if_it_could_stop_an_engine_there():
     jobs = (Jobs("a", 5 * MINUTE_MS, from_ms=10 * MINUTE_MS), Jobs("b", 3 * MINUTE_MS, 0.5, from_ms=15 * MINUTE_MS))
     loop = Loop("game", warm_up_ms=3 * MINUTE_MS, play_gpus=0.5)
