@@ -454,14 +454,18 @@ class _Planner:
         return is_alike and not _needs_own_claim(queue, claimer, reservation)
 
     def _ends_wait_before_backfill(self, hold: Hold, engine: Queue, worker: Worker) -> bool:
-        """An engine's start can make stops fair, and would be one of them. The reservation gets the others at once."""
+        """Return whether a reservation has no wait here for an engine to fill, and would soon have it stopped.
+
+        It may move elsewhere. Or the engine's start would make stops fair, so it gets the others at once.
+        """
         snapshot, (queue, before) = self._snapshot, hold
         if not before.awaits or queue.kind.length is Length.ENGINE:
             return False
         snapshot.release(hold)
         with snapshot.shares.adding(engine.kind, _count_in_room_of(queue, engine, worker)):
             after = self._reserver.renewed(queue, before, search_number=snapshot.memory.rounds) or before
-        has_ended = bool(after.stops) and worker.name in after.workers and worker.would_delay(engine, queue)
+        has_ended = not after.stops if worker.name not in after.workers else bool(after.stops)
+        has_ended = has_ended and worker.would_delay(engine, queue)
         snapshot.hold(queue, after if has_ended else before)
         return has_ended
 

@@ -674,7 +674,8 @@ class Worker:
     def would_idle(self, demand: Demand, stage: Stage) -> bool:
         """Return whether a stage's loop has no use now for a GPU that is kept from a job."""
         wanted = [queue.kind.demand for queue in stage.waiting if self.suits(queue)]
-        is_free = self.room.fits(demand) and self.room.shared_gpu_for(demand) is None
+        is_fraction = need_of(demand.requirements).fraction > 0
+        is_free = self.room.fits(demand._replace(shared_gpu=NO_SHARED_GPU) if is_fraction else demand)
         return demand.has_gpu and (is_free or not wanted) and not any(map(self.room.fits, wanted))
 
     def is_open_to(self, job: Queue, demand: Demand, room: Room, occupants: Iterable[Occupant]) -> bool:

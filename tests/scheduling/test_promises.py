@@ -231,6 +231,14 @@ def test_an_item_whose_stops_have_begun_stops_the_further_engines_that_it_needs_
     assert Checker(with_engine_sizes(draw_combined(970000), 970000), 970000).check() == {}
 
 
+def test_no_engine_fills_the_wait_of_a_reservation_that_is_about_to_move():
+    assert Checker(draw_combined(970009), 970009).check() == {}
+
+
+def test_a_new_owners_fraction_gets_the_last_slot_beside_a_gpu_that_the_loop_cannot_use():
+    assert Checker(with_engine_sizes(draw_combined(980011), 980011), 980011).check() == {}
+
+
 def test_a_fraction_gets_free_room_on_a_reserved_worker_if_it_could_stop_an_engine_there():
     jobs = (Jobs("a", 5 * MINUTE_MS, from_ms=10 * MINUTE_MS), Jobs("b", 3 * MINUTE_MS, 0.5, from_ms=15 * MINUTE_MS))
     loop = Loop("game", warm_up_ms=3 * MINUTE_MS, play_gpus=0.5)
