@@ -186,7 +186,7 @@ def keep_loop_places(snapshot: Snapshot) -> dict[str, LoopPlace]:
         with_gpu = _keep_during_matches(snapshot, loop_id, place, known.get(loop_id, place))
         with_round = with_gpu._replace(round=_follow_round(snapshot, loop_id, known.get(loop_id, place).round))
         places[loop_id] = _keep_for_training(snapshot, loop_id, with_round, known.get(loop_id))
-        if tables.paused and _may_be_paused_after(tables, place.demand.work_type):
+        if tables.paused and _may_wait_for_pause(tables, loop_id, place.demand.work_type):
             for kept in snapshot.fleet.kept.values():
                 kept.pop(loop_id, None)
             snapshot.fleet.kept_leases.pop(loop_id, None)
@@ -230,10 +230,11 @@ def _running_items(tables: Tables, loop_id: str, shapes: Collection[ShapeKey]) -
     return (item for item in items if source_of(item.spec) == loop_id and not item.has_exited)
 
 
-def _may_be_paused_after(tables: Tables, stage: str) -> bool:
-    """Return whether a paused work type can keep a loop from going on. Any stage can follow a match."""
+def _may_wait_for_pause(tables: Tables, loop_id: str, stage: str) -> bool:
+    """Return whether a paused work type can keep a loop from going on after a stage. Any stage can follow a match."""
     following = {SELFPLAY: (SELFPLAY, TRAINING), TRAINING: ("evaluation",)}.get(stage, STAGES)
-    return not tables.paused.keys().isdisjoint(("plan", *following))
+    ready = (key.work_type for key, shape in tables.indexes.shapes.items() if shape.count_of(loop_id))
+    return not tables.paused.keys().isdisjoint(("plan", *following, *ready))
 
 
 def _keep_during_matches(snapshot: Snapshot, loop_id: str, place: LoopPlace, before: LoopPlace) -> LoopPlace:

@@ -69,6 +69,18 @@ def test_no_place_is_kept_for_a_stage_that_is_paused(leader, paused, granted):
     assert leader.gets("w1") == granted
 
 
+def test_no_place_is_kept_after_a_training_while_the_loops_games_are_paused(leader):
+    leader.finish(leader.lease, 1)
+    leader.add_stage("training", window=(0, 0, 5))
+    leader.advance(1)
+    [training] = leader.start("w1", "training")
+    leader.done(ops.PauseType("selfplay"))
+    leader.finish(training, 1)
+    assert leader.gets("w1") == []
+    leader.add_stage("selfplay")
+    assert leader.gets("w1") == ["job"]
+
+
 def test_the_last_place_is_kept_from_long_jobs_while_a_retry_waits_for_another_worker(leader):
     leader.done(ops.Fail(*leader.lease, "crashed"))
     for _ in range(10):
