@@ -303,12 +303,19 @@ class Scheduler:
             ledger.note_weight(account, set_weight_of(tables, account))
         self._adopt(snapshot, plan(snapshot))
         ledger.forget_idle()
-        commands = [*upgrade.free_kept_items(tables, log_ms), *self.unlogged_reservations(tables)]
+        freed = upgrade.free_kept_items(tables, log_ms)
+        return [*freed, *self.unlogged_reservations(tables), *self._unlogged_usage(tables, log_ms)]
+
+    def _unlogged_usage(self, tables: Tables, log_ms: int) -> list[Op]:
+        """Nothing is recorded while the fleet is not shared, so the last record before that has no waits."""
+        if tables.version < SCHEDULER_SINCE or log_ms - self._usage_log_ms < RECORD_USAGE_MS:
+            return []
+        ledger = self.memory.ledger
         is_shared = sum(len(account) == SOURCE for account in ledger.accounts) > 1 and bool(tables.indexes.running)
-        if is_shared and tables.version >= SCHEDULER_SINCE and log_ms - self._usage_log_ms >= RECORD_USAGE_MS:
-            self._usage_log_ms = log_ms
-            commands.append(SetUsage(ledger.to_record()))
-        return commands
+        if not (is_shared or any(one.waits for one in tables.ledgers.values())):
+            return []
+        self._usage_log_ms = log_ms
+        return [SetUsage(ledger.to_record(), self.memory.waits_to_record(log_ms) if is_shared else ())]
 
     def unlogged_reservations(self, tables: Tables) -> list[Op]:
         """Return the command that brings the log up to date, if it is behind."""

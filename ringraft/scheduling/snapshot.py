@@ -7,8 +7,9 @@ from bisect import insort
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
+from heapq import nlargest
 from itertools import filterfalse, islice
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
 from ringraft.scheduling.queues import Kind, Kinds, Queue, is_loop, waiting_queues
@@ -21,8 +22,10 @@ from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, level
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Round, Worker
 from ringraft.state.matching import need_of
 from ringraft.state.queue.scheduling.policy import is_drained
-from ringraft.state.records import Item, QueueKey, Reservation, ShapeKey, source_of
+from ringraft.state.records import Item, LedgerRecord, QueueKey, QueueWait, Reservation, ShapeKey, source_of
 from ringraft.state.tables import Tables
+
+RECORDED_WAITS_MAX: Final = 64
 
 
 class Backfill(NamedTuple):
@@ -67,7 +70,7 @@ class LoopPlace(NamedTuple):
 
 @dataclass(slots=True)
 class Memory:
-    """What the leader keeps between passes. The first two also go into the log."""
+    """What the leader keeps between passes. The reservations, the ledger and the waits also go into the log."""
 
     reservations: tuple[Reservation, ...] = ()
     ledger: Ledger = field(default_factory=Ledger)
@@ -87,8 +90,22 @@ class Memory:
 
     @classmethod
     def from_log(cls, tables: Tables, log_ms: int) -> Memory:
-        recorded = tables.ledgers[""].accounts if tables.ledgers else ()
-        return cls(tables.logged_reservations, Ledger(recorded, log_ms), contacts=Contacts(log_ms))
+        recorded = tables.ledgers.get("") or LedgerRecord(())
+        return cls(
+            tables.logged_reservations,
+            Ledger(recorded.accounts, log_ms),
+            contacts=Contacts(log_ms),
+            waiting_since_ms={one.queue: log_ms - one.waited_ms for one in recorded.waits},
+            queued_since_ms={one.queue: log_ms - one.queued_ms for one in recorded.waits},
+        )
+
+    def waits_to_record(self, log_ms: int) -> tuple[QueueWait, ...]:
+        """Return those of the queues that have waited longest."""
+        waits = (
+            QueueWait(key, log_ms - since_ms, log_ms - self.queued_since_ms[key])
+            for key, since_ms in self.waiting_since_ms.items()
+        )
+        return tuple(nlargest(RECORDED_WAITS_MAX, waits, key=lambda one: one.waited_ms))
 
     def has_passed(self, token: int, first_log_ms: int | None) -> bool:
         """Return whether an engine has started as backfill of that reservation."""

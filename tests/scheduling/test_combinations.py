@@ -706,6 +706,20 @@ def test_an_urgent_job_for_another_worker_is_no_reason_against_a_preemption():
     assert "it preempts less urgent work" in why(played([ONE, H100], jobs, hours=1.001, preempt_margin=20))
 
 
+@pytest.mark.parametrize("faults", [(), [(70 * MINUTE_MS, "leader")]], ids=["same leader", "new leader"])
+def test_a_due_training_does_not_pass_a_submitter_without_gpus_who_has_waited_longer(faults):
+    loop = replace(ENGINES[0], warm_up_ms=MINUTE_MS, training_gpus=2, generation_ms=HOUR_MS, from_ms=1)
+    held = [Jobs("alice", hours * HOUR_MS, count=1, model=model) for hours, model in ((2, "A100"), (9, "H100"))]
+    jobs = [*held, job("bob", 2, from_ms=5 * MINUTE_MS)]
+    run = played([TWO, Machine(2, "H100")], jobs, [loop], hours=3, report_ms=MINUTE_MS, faults=faults)
+    assert next(lease.owner for lease in run.history.starts if lease.gpus == 2) == "bob"
+
+
+def test_a_new_leader_goes_on_counting_the_hour_after_which_a_job_gets_an_engines_lease():
+    jobs, faults = [job("admin", 0, priority=50)], [(110 * MINUTE_MS, "leader")]
+    assert has_started(played([ONE], jobs, ENGINES, quota("", 1), hours=2.5, faults=faults))
+
+
 def test_a_new_leader_knows_that_stops_have_begun():
     run = played([ONE], [job("bob")], ENGINES, hours=1.3, exit_ms=HOUR_MS, faults=((77 * MINUTE_MS, "leader"),))
     assert "the stops have begun" in why(run)

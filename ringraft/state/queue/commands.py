@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringraft.state.model import GROUP_WEIGHT, OP_WEIGHT, FailureCause, NewItem, Op, Since, command, record
-from ringraft.state.queue.records import AccountUsage, QueueKey, Reservation
+from ringraft.state.queue.records import AccountUsage, QueueKey, QueueWait, Reservation
 
 
 @command("add", is_keyed=True)
@@ -422,9 +422,10 @@ class SetReservations(Op):
 
 @command("set_usage", since=13)
 class SetUsage(Op):
-    """Replace the recorded usage. Result: ``{}``."""
+    """Replace the recorded usage and waits. Result: ``{}``."""
 
     accounts: tuple[AccountUsage, ...]
+    waits: tuple[QueueWait, ...] = ()
 
 
 @command("tick")

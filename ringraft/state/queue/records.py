@@ -801,11 +801,20 @@ class AccountUsage(NamedTuple):
     item_ms: int = 0
 
 
+class QueueWait(NamedTuple):
+    """How long a queue has waited with nothing running, and how long it has had ready items."""
+
+    queue: QueueKey
+    waited_ms: int
+    queued_ms: int
+
+
 @stored("ledger", since=13)
 class LedgerRecord(Stored):
-    """The usage that the leader has last recorded, for the next leader and for display."""
+    """The usage and the waits that the leader has last recorded, for the next leader and for display."""
 
     accounts: tuple[AccountUsage, ...]
+    waits: tuple[QueueWait, ...] = ()
 
 
 @stored("fault", key=lambda one: (one.work_type, one.class_key))

@@ -57,6 +57,7 @@ from ringraft.state.records import (
     MemberKind,
     PoolOrder,
     QueueKey,
+    QueueWait,
     Recovery,
     Reservation,
     ResultSelection,
@@ -286,7 +287,7 @@ QUEUE = QueueKey(ShapeKey("selfplay", "nim_2p", b"\x80", "w1", ("w3",), 2, "ada"
 RESERVATION = Reservation(QUEUE, "b", ("w1", "w2"), 5, 9, 3, (4096,), True, 12)
 OF_SCHEDULER = (
     ops.SetReservations((RESERVATION,), timed_out=(Reservation(QueueKey(QUEUE.shape), "c", ("w1",), 5, 5),)),
-    ops.SetUsage((AccountUsage(("gpu", "ada"), -5, 9000, 4, 60_000),)),
+    ops.SetUsage((AccountUsage(("gpu", "ada"), -5, 9000, 4, 60_000),), (QueueWait(QUEUE, 7000, 8000),)),
     ops.Claim("w1", None, 1, None, None, picks=((QUEUE, 1),), members=(("w2", 30_000),)),
     ops.Claim("w1", None, 1, None, None, picks=()),
 )

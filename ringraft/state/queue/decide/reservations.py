@@ -51,7 +51,7 @@ def _gang_events(tables: QueueTables, kind: str, reservations: Iterable[Reservat
 
 @decides(ops.SetUsage)
 def set_usage(tables: QueueTables, op: ops.SetUsage, at: EntryContext) -> Decision:
-    return Decision(Done({}), records={("ledger", ""): LedgerRecord(op.accounts)})
+    return Decision(Done({}), records={("ledger", ""): LedgerRecord(op.accounts, op.waits)})
 
 
 def without_replaced_records(tables: QueueTables, at: EntryContext) -> Decision:
