@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Iterator
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -64,6 +65,8 @@ def bind_trainings(snapshot: Snapshot) -> dict[QueueKey, int]:
             continue
         if not snapshot.fleet[trainer].suits(queue) or _is_behind_in_setup(snapshot.tables, key.shape, trainer):
             continue
+        if _would_preempt_needlessly(snapshot, queue, trainer):
+            continue
         if not _is_making_room(snapshot, queue, trainer):
             if _would_idle_behind_jobs(snapshot, queue, trainer) or _would_pass_others(snapshot, queue, trainer):
                 continue
@@ -104,16 +107,31 @@ def _would_idle_behind_jobs(snapshot: Snapshot, training: Queue, trainer: str) -
 def _would_pass_others(snapshot: Snapshot, training: Queue, trainer: str) -> bool:
     """Return whether it would take the room of a submitter who holds less, although its owner's games have enough."""
     own, standing = training.kind.account[:SUBMITTER], snapshot.shares.standing
-
-    def has_own_room(worker: Worker) -> bool:
-        games = (one for one in worker.occupants if one.length <= Length.SHORT and one.account[:SUBMITTER] == own)
-        return worker.room.without(games).fits(training.kind.demand)
-
     waiting = (one for one in islice(snapshot.queues.values(), QUEUES_MAX) if not one.lacks_leases)
     rivals = {one.kind.account[:SUBMITTER] for one in waiting if snapshot.fleet[trainer].suits(one)}
     if not any(rival[0] == own[0] and standing(rival)[0] < standing(own)[0] for rival in rivals):
         return False
+    has_own_room = partial(_fits_without_own_games, training)
     return not has_own_room(snapshot.fleet[trainer]) and any(map(has_own_room, snapshot.workers_for(training)))
+
+
+def _would_preempt_needlessly(snapshot: Snapshot, training: Queue, trainer: str) -> bool:
+    """Return whether a job would be preempted on the trainer, although games can make room on another worker."""
+    worker, search = snapshot.fleet[trainer], RoomSearch(snapshot, training, has_waited=True)
+    if not snapshot.tables.limits.preempt_margin or any(hold.queue is training for hold in worker.holds):
+        return False
+    if (opening := search.on(worker)) is None or opening.cost.priority < 0:
+        return False
+    others = [one for one in snapshot.workers_for(training) if one is not worker]
+    if any(_fits_without_own_games(training, one) for one in others):
+        return True
+    return any(one is not None and not one.awaits and one.cost.priority < 0 for one in map(search.on, others))
+
+
+def _fits_without_own_games(training: Queue, worker: Worker) -> bool:
+    own = training.kind.account[:SUBMITTER]
+    games = (one for one in worker.occupants if one.length <= Length.SHORT and one.account[:SUBMITTER] == own)
+    return worker.room.without(games).fits(training.kind.demand)
 
 
 def _is_behind_in_setup(tables: Tables, shape: ShapeKey, trainer: str) -> bool:

@@ -35,6 +35,7 @@ from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.storage.indexes import sort_key
 from ringraft.state.records import SCHEDULER_SINCE, Item, QueueKey, Reservation, source_of
 from ringraft.state.training.continuous import SELFPLAY
+from ringraft.state.training.loops import purpose_of
 
 PREEMPT_AFTER_MS: Final = 10_000
 """An item waits this long before a job is stopped for it, because another worker may be about to claim it."""
@@ -684,9 +685,8 @@ class RoomSearch:
         if not queue.is_loop_step or not self._snapshot.shares.is_running(queue):
             return None
         for _, work_id in islice(tables.indexes.ready_of(queue.key.shape, queue.key.source), MATCHES_READ_MAX):
-            spec = tables.items[work_id].spec
-            if spec.new.origin is None or spec.new.origin.purpose not in OPTIONAL_MATCHES:
-                return self._snapshot.wall_ms - spec.created_wall_ms
+            if purpose_of(item := tables.items[work_id]) not in OPTIONAL_MATCHES:
+                return self._snapshot.wall_ms - item.spec.created_wall_ms
         return 0
 
     def _spares_own_engine(self, worker: Worker, engine: Occupant) -> bool:
@@ -720,6 +720,8 @@ class RoomSearch:
         item = tables.items[queue.peek(position)[1]]
         if item.spec.minted is not None and queue.kind.length is Length.ENGINE:
             return -1  # Its campaign's next item would not preempt, so the job would stop the engine in return.
+        if purpose_of(item) in OPTIONAL_MATCHES and any(one == queue.key.source for _, one in tables.indexes.running):
+            return -1  # Its loop goes on without it.
         if not self._has_waited and self._snapshot.wall_ms - item.spec.created_wall_ms < PREEMPT_AFTER_MS:
             return -1
         return item.priority - tables.limits.preempt_margin

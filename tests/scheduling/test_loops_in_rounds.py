@@ -1,5 +1,7 @@
 """A loop whose stages take turns, beside jobs that would take each place that it leaves."""
 
+from dataclasses import replace
+
 import msgpack
 import pytest
 
@@ -285,3 +287,42 @@ def test_large_files_make_the_added_items_of_a_round_needless(stopped):
     stopped.done(command := missing_games(stopped))
     cancelled = surplus.cancel_surplus(stopped.tables, stopped.tables.items[stopped.lease[0]], 230)
     assert {one.work_id for one in cancelled} == {new.work_id for new in command.items[2:]}
+
+
+@pytest.fixture
+def beside_preemptible_job():
+    """An endless loop plays on w1, and has trained on w2, which now runs a job with a checkpoint."""
+    leader = Leader()
+    leader.done(ops.Configure(replace(leader.tables.limits, preempt_margin=20)))
+    leader.register("w1", slots=2)
+    leader.register("w2", slots=1)
+    leader.start_loop(1, has_lead=False, requirements=gpus(1))
+    leader.finish(leader.start("w1")[0], 1)
+    leader.finish(leader.start("w2", "training")[0], 1)
+    leader.done(ops.Add(new_item("job", work_type="job", requirements=gpus(1), priority=10), by="bob"))
+    [(work_id, token)] = leader.start("w2", "job")
+    leader.done(ops.Renew("w2", (ops.LeaseRef(work_id, token, msgpack.packb({"files": ["ab"]})),)))
+    return leader
+
+
+def end_gate(leader, *matches):
+    [step] = loops.due_steps(leader.tables, HEX, leader.tables.wall_ms)
+    revision = loops.revision_of(leader.tables, HEX, leader.tables.loops[LOOP])
+    leader.done(ops.TakeStep(step.spec.id, revision, b"\x80", spawn=matches))
+
+
+def test_a_training_takes_its_own_games_place_rather_than_preempt_a_job_on_its_trainer(beside_preemptible_job):
+    leader = beside_preemptible_job
+    end_gate(leader)
+    leader.finish(leader.start("w1", count=2)[0], 1)
+    assert [item["work_type"] for item in leader.claim("w1", 1)] == ["training"]
+
+
+@pytest.mark.parametrize(("purpose", "reserved"), [(Purpose.GATE, ["w2"]), (Purpose.MILESTONE, [])])
+def test_rating_games_preempt_no_job_while_their_loop_plays(beside_preemptible_job, purpose, reserved):
+    leader = beside_preemptible_job
+    leader.start("w1", count=2)
+    fields = {"work_type": "evaluation", "class_key": HEX, "requirements": gpus(1), "origin": Origin(LOOP, 1, purpose)}
+    end_gate(leader, new_item("match", **fields))
+    leader.advance(1)
+    assert leader.reserved() == reserved
