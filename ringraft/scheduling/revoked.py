@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 
 from ringraft.scheduling.room import Demand
 from ringraft.scheduling.speeds import ran_ms
-from ringraft.state.commands import Complete, CompleteBatch, Fail, Op, RegisterNode, Release, Renew
+from ringraft.state.commands import Complete, CompleteBatch, Fail, Op, RegisterNode, Release, Renew, SaveCheckpoint
 from ringraft.state.matching import need_of
 from ringraft.state.model import Entry
-from ringraft.state.queue.decide.checkpoint import RENEWALS_PER_LEASE
+from ringraft.state.queue.decide.checkpoint import may_have_savers
 from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.records import Grant, Item, Member, QueueKey, source_of
 from ringraft.state.tables import Tables
@@ -54,6 +54,8 @@ class RevokedPrograms:
             self._add(tables, item)
             if _keeps_turn(tables, tables.items.get(item.spec.id)):
                 self.returning.add(item.spec.id)
+        for save in (command.op for command in entry.commands if type(command.op) is SaveCheckpoint):
+            self._follow_save(tables, save)
         exited = {token for command in entry.commands for token in self._exits_in(command.op, tables.log_ms)}
         if tables.log_ms - self._swept_log_ms >= SWEEP_MS:
             self._swept_log_ms = tables.log_ms
@@ -64,6 +66,16 @@ class RevokedPrograms:
     def returning_items(self, tables: Tables) -> list[Item]:
         items = filter(None, map(tables.items.get, sorted(self.returning)))
         return [item for item in items if item.wake_log_ms is not None]
+
+    def _follow_save(self, tables: Tables, save: SaveCheckpoint) -> None:
+        """A program that saves takes its item out of the queue, also if that was ready again in between."""
+        item = tables.item(save.work_id)
+        if save.hold_ms is None or item is None or item.wake_log_ms is None:
+            return
+        if _keeps_turn(tables, item, is_saving=save.hold_ms > 0):
+            self.returning.add(item.spec.id)
+        else:
+            self.returning.discard(item.spec.id)
 
     def _add(self, tables: Tables, item: Item) -> None:
         assert item.grant is not None
@@ -112,12 +124,11 @@ def _is_recent(tables: Tables, name: str) -> bool:
     return name in tables.nodes and (release_of(tables.nodes[name].version) or 0) >= FIRST_THAT_REPORTS_ALL_EXITS
 
 
-def _keeps_turn(tables: Tables, item: Item | None) -> bool:
+def _keeps_turn(tables: Tables, item: Item | None, *, is_saving: bool = False) -> bool:
     if item is None or item.grant is None or item.wake_log_ms is None or item.grant.verdict == "timeout":
         return False
     if item.grant.verdict == PREEMPTED:
         return True
-    notice_ms = item.grant.lease_ms // RENEWALS_PER_LEASE if item.members else 0  # Until all members have heard of it.
-    limit_ms = min(BACKOFF_MS_MAX + notice_ms, ran_ms(item.grant, tables.log_ms))
-    is_soon = item.wake_log_ms - tables.log_ms <= limit_ms
+    limit_ms = min(BACKOFF_MS_MAX, ran_ms(item.grant, tables.log_ms))
+    is_soon = is_saving or may_have_savers(tables, item) or item.wake_log_ms - tables.log_ms <= limit_ms
     return is_soon and need_of(item.spec.new.requirements).gpus > 0 and _is_recent(tables, item.grant.node_id.lower())

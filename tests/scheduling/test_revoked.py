@@ -92,6 +92,38 @@ def test_a_retry_keeps_its_gpu_from_its_owners_less_urgent_job(other_gpus):
     assert "old" in claim(leader)
 
 
+def failed_gang(end):
+    """A gang on w1 and w2 has lost its first member, and a less urgent job waits. Return the other's token too."""
+    leader, one_gpu = Leader(), requirements(1)
+    for name in ("w1", "w2"):
+        leader.do(registration(name))
+    fields = {"requirements": one_gpu, "grace_ms": 60_000, "gang_size": 2, "gang_timeout_ms": 60_000}
+    leader.do(ops.Add(NewItem("job", b"\x80", "gang", **fields)))
+    tokens = {name: token for name in ("w1", "w2", "w1") for token in claim(leader, name).values()}
+    leader.do(ops.Start("gang", min(tokens.values())))
+    leader.do(ops.Add(NewItem("job", b"\x80", "low", priority=10, requirements=one_gpu)))
+    leader.now_ms += 5000
+    leader.do(end("gang", tokens["w1"]))
+    return leader, tokens["w2"]
+
+
+@pytest.mark.parametrize("end", [ops.Release, lambda *lease: ops.Fail(*lease, "crashed", True)])
+def test_a_gang_keeps_its_turn_while_a_member_saves_and_starts_when_that_is_done(end):
+    leader, token = failed_gang(end)
+    assert not claim(leader) and "must first hear of its end, and save" in leader.why("gang")
+    for _ in range(3):
+        leader.do(ops.SaveCheckpoint("gang", token, hold_ms=15_000))
+        leader.now_ms += 5000
+        leader.do(ops.Renew("w2", (ops.LeaseRef("gang", token),)))
+        assert not claim(leader)
+    leader.do(ops.SaveCheckpoint("gang", token, hold_ms=0))
+    leader.do(ops.Renew("w2", (ops.LeaseRef("gang", token, has_exited=True),)))
+    assert not claim(leader)
+    leader.now_ms += 2000
+    leader.do(ops.Tick())
+    assert "gang" in claim(leader) | claim(leader, "w2")
+
+
 def test_a_job_that_crashes_at_once_keeps_no_gpu_idle():
     leader, token = running()
     leader.do(ops.Cancel("next"))

@@ -318,7 +318,7 @@ class Member(NamedTuple):
     is_done: bool = False
     """Whether the worker has completed its part, which ends its lease."""
     has_saved: Annotated[bool, Since(13)] = False
-    """Whether its program was stopped, and the worker has stored all that it had."""
+    """Whether its program has failed or was stopped, and the worker has stored all that it had."""
     gpu_name: Annotated[str, Since(13)] = ""
     """The model of its GPUs, if its worker had several to choose from."""
 

@@ -12,6 +12,7 @@ from ringraft.responses.work import CapableWorker, Why
 from ringraft.state.legacy.reservations import reserved_workers
 from ringraft.state.matching import need_of
 from ringraft.state.model import FINAL, LEASED, WorkState
+from ringraft.state.queue.decide.checkpoint import may_have_savers
 from ringraft.state.queue.decide.reservations import PREEMPTED
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import (
@@ -213,6 +214,8 @@ def why(
             spent = "it was preempted, and programs that are still saving put the next attempt off"
         elif one.grant is not None and one.grant.verdict == "timeout":
             spent += ", and a program that is still saving puts the next one off"
+        elif one.grant is not None and may_have_savers(tables, one):
+            spent += ", and the gang's other programs must first hear of its end, and save"
         elif one.spec.shape.gang_size and not one.attempt and standing is None:
             spent = f"its {one.spec.shape.gang_size} workers were not all available in time"
         reasons.append(("RetryBackoff", f"{spent}; the next attempt can start at {rfc3339(one.wake_wall_ms)}"))

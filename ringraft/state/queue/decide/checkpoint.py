@@ -66,11 +66,11 @@ def save(tables: QueueTables, op: ops.SaveCheckpoint, at: EntryContext) -> Decis
         item = item._replace(partial_artifacts=op.partial_artifacts)
     if op.progress is not None and not rank:
         item = item._replace(progress=op.progress)
-    if op.hold_ms == 0 and members and not item.is_leased and tables.version >= SAVED_MEMBERS_SINCE:
-        item = item._replace(members=(*members[:rank], members[rank]._replace(has_saved=True), *members[rank + 1 :]))
+    if op.hold_ms == 0 and not item.is_leased:
+        item = _with_saved_member(tables, item, op.token)
     if op.hold_ms is not None and op.hold_ms > 0:
         item = delayed(item, at, min(op.hold_ms, limits.lease_max_ms))
-    elif op.hold_ms is not None and item.wake_log_ms is not None and not _may_have_savers(tables, item):
+    elif op.hold_ms is not None and item.wake_log_ms is not None and not may_have_savers(tables, item):
         delay_ms = backoff_ms(limits, item.attempt, at.index, item.spec.id) if grant.verdict in BACKED_OFF else 1
         item = delayed(item._replace(wake_log_ms=None, wake_wall_ms=None), at, delay_ms)
     answer: dict[str, object] = {"status": "saved"}
@@ -93,16 +93,27 @@ def _with_save(
     return Checkpoint(first.token, first.serial, first.files, first.size_bytes, first.wall_ms, listed, output)
 
 
-def _may_have_savers(tables: QueueTables, item: Item) -> bool:
+def may_have_savers(tables: QueueTables, item: Item) -> bool:
     """Whether the item is a gang whose other members may still be saving when one has finished."""
     if all(member.has_saved for member in item.members) or tables.version < SAVES_SINCE:
         return False
     return bool(item.spec.new.grace_ms or (item.checkpoint is not None and item.checkpoint.kept[-1].rank))
 
 
-def with_gang_delay(tables: QueueTables, item: Item, at: EntryContext) -> Item:
-    """Delay the next grant of a gang that one member has ended, until the others have heard of it and can save."""
-    if not _may_have_savers(tables, item):
+def _with_saved_member(tables: QueueTables, item: Item, token: int | None) -> Item:
+    if not item.members or tables.version < SAVED_MEMBERS_SINCE:
+        return item
+    members = (one._replace(has_saved=True) if one.token == token else one for one in item.members)
+    return item._replace(members=tuple(members))
+
+
+def with_gang_delay(tables: QueueTables, item: Item, at: EntryContext, token: int | None = None) -> Item:
+    """Delay the next grant of a gang that one member has ended, until the others have heard of it and can save.
+
+    ``token`` is that member's, if it has reported the end. It has saved before that.
+    """
+    item = _with_saved_member(tables, item, token)
+    if not may_have_savers(tables, item):
         return item
     return delayed(item, at, max(member.lease_ms for member in item.members) // RENEWALS_PER_LEASE + SAVE_DELAY_MS)
 

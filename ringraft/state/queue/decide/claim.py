@@ -274,7 +274,7 @@ def release(tables: QueueTables, op: ops.Release, at: EntryContext) -> Decision 
         return Decision(Done({"status": "released"}))
     if not item.is_leased:
         return wrong_state(item, "only an active lease can be released")
-    back = with_gang_delay(tables, released(tables, item, at, "released"), at)
+    back = with_gang_delay(tables, released(tables, item, at, "released"), at, op.token)
     data = lease_event_data(item.spec, item.grant)
     event = failed_event(tables, back, data | {"attempt": back.attempt}) if back.is_final else ("WORK_RELEASED", data)
     return Decision(Done({"status": "released"}), {item.spec.id: back}, (event,))

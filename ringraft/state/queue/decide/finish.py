@@ -11,7 +11,7 @@ from ringraft.state.model import COMPLETED, PENDING, Done, Limits, Rejected, Wor
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide import copies
 from ringraft.state.queue.decide.add import Fault, NewItems, refusal
-from ringraft.state.queue.decide.checkpoint import with_gang_delay
+from ringraft.state.queue.decide.checkpoint import SAVED_MEMBERS_SINCE, with_gang_delay
 from ringraft.state.queue.decide.failing_workers import Effects
 from ringraft.state.queue.decide.gang import renewed
 from ringraft.state.queue.decide.item import (
@@ -187,7 +187,9 @@ def fail(tables: QueueTables, op: ops.Fail, at: EntryContext) -> Decision | Reje
     error = _error_text(item, op)[: limits.error_chars_max]
     effects, node_id = Effects(tables, at), (member_with(item, op.token) or grant).node_id
     after = effects.fail(item, node_id, "failed", error, is_last=not op.retryable, verb="fail")
-    after = with_gang_delay(tables, after, at)
+    after = with_gang_delay(tables, after, at, op.token)
+    if tables.version >= SAVED_MEMBERS_SINCE:  # Earlier versions only reported that delay.
+        effects.items[item.spec.id] = after
     data = lease_event_data(item.spec, grant)
     data["attempt"] = after.attempt
     faults, events = after_failure(tables, item, error, at)
