@@ -235,6 +235,7 @@ class Scheduler:
         account = account_beside(taker.kind.account, victim.account)
         memory.contacts.engines[token] = report._replace(stops_for=taker_name, charged=(account, victim))
         memory.ledger.note_stop(account, victim.account, victim.size * warm_up_ms)
+        self._usage_log_ms = log_ms - RECORD_USAGE_MS  # The next leader must know who has paid.
         return taker_name
 
     def note_round_end(self, engine: Item, ends_log_ms: float) -> None:

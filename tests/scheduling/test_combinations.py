@@ -720,6 +720,16 @@ def test_a_new_leader_goes_on_counting_the_hour_after_which_a_job_gets_an_engine
     assert has_started(played([ONE], jobs, ENGINES, quota("", 1), hours=2.5, faults=faults))
 
 
+def test_a_stop_is_charged_in_the_log_at_the_next_pass():
+    run = played([ONE], [job("bob")], ENGINES, hours=1.001)
+    leader, [engine] = run.leader, run.history.starts
+    leader.keep_up()
+    assert leader.report(engine.work_id, Engine(1, False, True, True, 10 * MINUTE_MS, 4))[0] == "stop"
+    leader.keep_up()
+    leader.elect()
+    assert leader.scheduler.view(leader.tables, leader.now_ms).recent_shares(SUBMITTER)["gpu", "bob"] > 0.1
+
+
 def test_a_new_leader_knows_that_stops_have_begun():
     run = played([ONE], [job("bob")], ENGINES, hours=1.3, exit_ms=HOUR_MS, faults=((77 * MINUTE_MS, "leader"),))
     assert "the stops have begun" in why(run)
