@@ -81,7 +81,10 @@ def stuck_loops(tables: Tables, settings: NotifySettings) -> Iterator[Problem]:
             # A pool may rent its machine only once it is due.
             later = {shape_of(tables, loop.order.train)} if loop.order and not tables.pools else set()
             why, notice = _why_waits(tables, due | later), None
-            verdict = verdict if why == _why_waits(tables, due) else "cannot train"
+            if why != _why_waits(tables, due):
+                verdict = "cannot train"
+            elif any(item.is_leased for item in live) or any(one.work_type not in tables.paused for one in due):
+                verdict = "is held up"
         if why and why.endswith(SEE_POOLS):
             why, fix = why.removesuffix(f"; {SEE_POOLS}"), SEE_POOLS
         if why:

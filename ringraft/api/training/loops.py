@@ -357,12 +357,14 @@ class Loops(plans.Plans):
 
     def _view(self, call: Call, record: LoopRecord) -> Loop:
         machine = call.node.replica.machine
-        stuck = self._why_stuck(call, record) if record.state == ACTIVE else None
+        stuck = now = None
+        if record.state == ACTIVE:
+            now = why_loop_waits(call.node.replica.scheduling_view(), record.loop_id)
+            if stuck := self._why_stuck(call, record):
+                stuck = "; ".join(filter(None, [now, stuck]))
         view = loop_view(machine.tables, record, machine.item, stuck, current_league(machine.tables, record))
         if "why" not in view:
-            reasons = [why_waits_for_training(machine.tables, record, call.service.wall_ms())]
-            if record.state == ACTIVE:
-                reasons.insert(0, why_loop_waits(call.node.replica.scheduling_view(), record.loop_id))
+            reasons = [now, why_waits_for_training(machine.tables, record, call.service.wall_ms())]
             if any(reasons):
                 view["why"] = "; ".join(filter(None, reasons))
         return view
@@ -378,8 +380,7 @@ class Loops(plans.Plans):
             return None  # A step that was added by hand. It fails with the reason.
         for each in shapes:
             if why := why_waits(tables, each):
-                now = why_loop_waits(call.node.replica.scheduling_view(), record.loop_id)
-                return "; ".join(filter(None, [now, f"its {each.work_type} items wait once they are due: {why}"]))
+                return f"its {each.work_type} items wait once they are due: {why}"
         return None
 
 

@@ -297,7 +297,7 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
 async def why(target: Target, work_id: str) -> int:
     """Explain why an item is not running.
 
-    Exit 0 if nothing blocks the item, 1 if something does, and 255 if the reason is unknown.
+    Exit 0 if nothing blocks the item, 1 if something does or it has ended, and 255 if the reason is unknown.
 
     \b
     Examples:
