@@ -24,6 +24,7 @@ from ringraft.consensus.base import ProposalError, Role
 from ringraft.replica.replica import WaitersFull
 from ringraft.state.commands import Claim
 from ringraft.state.model import Command, Done, Rejected
+from ringraft.state.records import SCHEDULER_SINCE
 
 ASK_LEADER_S = 1.0
 """The time that a read waits for the leader before it checks this node's replica again."""
@@ -147,6 +148,21 @@ async def ensure_fresh(call: Call, consistency: Consistency, forwarded: Forwarde
         if call.left_s() <= 0:
             raise call.service.no_leader(code)
         await _wait_for_leader(call, since)
+
+
+async def ask_scheduler(call: Call) -> Reply | None:
+    """Return the leader's response to a read. Returns None on the leader, and if none responds soon."""
+    status = call.service.status()
+    if status.leader_id is None or status.leader_id == call.service.node_id or call.is_forwarded:
+        return None
+    if call.node.replica.machine.tables.version < SCHEDULER_SINCE or is_cut_off(status, call.node.membership.members()):
+        return None
+    with suppress(TimeoutError, NotSent, NoAnswer, Problem):
+        async with asyncio.timeout(ASK_LEADER_S):
+            forwarded = Forwarded.of(call, consistency=str(Consistency.LINEARIZABLE))
+            reply = await _ask_leader(call, status.leader_id, forwarded)
+            return reply if reply.status == 200 else None
+    return None
 
 
 async def read_own_writes(call: Call, forwarded: Forwarded, *, may_be_old: bool) -> Reply | None:

@@ -22,7 +22,7 @@ from ringraft.api.server.context import founding_id_of
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.history_reads import read_elsewhere
 from ringraft.api.server.lanes import ADDS
-from ringraft.api.server.leader import ensure_fresh, forward_to_cluster, read_own_writes, worker_of
+from ringraft.api.server.leader import ask_scheduler, ensure_fresh, forward_to_cluster, read_own_writes, worker_of
 from ringraft.api.server.query import parse_query, parse_text
 from ringraft.api.server.route import CALL, JSON_TYPE, AnsweredElsewhere, BodyLimit, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
@@ -316,6 +316,8 @@ class Middleware:
         if route.consistency is not None and service.has_log:
             asked = call.query.pop("consistency", None)
             consistency = Consistency(asked or route.consistency)
+            if route.shows_scheduler and asked != Consistency.STALE and (reply := await ask_scheduler(call)):
+                return reply
             if consistency is Consistency.STALE:
                 forwarded = Forwarded.of(call, consistency=str(Consistency.LINEARIZABLE))
                 reply = await read_own_writes(call, forwarded, may_be_old=asked is not None)

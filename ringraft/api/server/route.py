@@ -88,6 +88,8 @@ class Route:
     body_example: Any = None
     body_limit: BodyLimit = BodyLimit.BODY
     consistency: Consistency | None = None
+    shows_scheduler: bool = False
+    """The answer has the scheduler's reasons or usage, which only the leader knows in full."""
     writes: bool = False
     is_keyed: bool = False
     """The route takes an idempotency key although it is not a cluster write. The receiving node remembers the key."""

@@ -367,11 +367,13 @@ def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = (), named: F
     """``problems`` are further reasons to refuse a start. ``named`` is the ``id`` of a request for the status."""
     status, page = ANSWERS[kind.name]
     starts, reads = SUMMARIES[kind.name]
+    is_loop = kind.name == "loop"
     limit = Field(Integer(1, PAGE_MAX), f"The page size: {LIST_DEFAULT} by default, and capped at {LIST_MAX}.")
     return [
         Route("GET", f"/{kind.name}/list", plans.list_plans, (Role.READER,), f"List {kind.name} plans", "training",
               answers=[Answer(200, "Newest first; within a page, unfinished ones come first.", page)],
-              problems=("rate_limited",), consistency=Consistency.STALE, query={**PAGING, "limit": limit}),
+              problems=("rate_limited",), consistency=Consistency.STALE, query={**PAGING, "limit": limit},
+              shows_scheduler=is_loop),
         Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
               answers=[Answer(200, "It was started.", PlanStarted)],
               problems=("queue_full", "idempotency_mismatch", "work_id_taken", "conflict", *problems), body=kind.body,
@@ -379,5 +381,5 @@ def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = (), named: F
         Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
               answers=[Answer(200, "Its latest progress report, updated with the items finished since.", status)],
               problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
-              query={"id": named}),
+              query={"id": named}, shows_scheduler=is_loop),
     ]  # fmt: skip

@@ -376,7 +376,7 @@ def routes(submission: Submission) -> list[Route]:
               consistency=Consistency.STALE),
         Route("GET", "/campaigns/{id}", campaign, (Role.READER,), "Get a campaign", "work",
               answers=[Answer(200, "The campaign and its progress.", Campaign)], problems=("not_found",),
-              path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
+              path_fields=NAMED, consistency=Consistency.LINEARIZABLE, shows_scheduler=True),
         control("pause", "Pause a campaign", "No new items are created. Leased items continue and count."),
         control("resume", "Resume a campaign",
                 "This also resumes a campaign that paused itself because its items fail."),

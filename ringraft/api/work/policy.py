@@ -176,7 +176,7 @@ def _type_routes() -> list[Route]:
                   "for work without GPUs. A loop counts as self-play. Weights that are not given stay unchanged."),
         Route("GET", "/work/weights", weights, (Role.READER,), "Get scheduling weights", "work",
               answers=[Answer(200, "The weights that differ from the default.", Weights)],
-              consistency=Consistency.STALE),
+              consistency=Consistency.STALE, shows_scheduler=True),
     ]  # fmt: skip
 
 
@@ -402,7 +402,7 @@ def _share_routes() -> list[Route]:
                   "beyond `leases` wait (`QuotaExceeded`). Values that are not given stay unchanged."),
         Route("GET", "/work/shares", shares, (Role.READER,), "List submitters' usage and quotas", "work",
               answers=[Answer(200, "The submitters that have unfinished items or their own weight or quota.", Shares)],
-              consistency=Consistency.STALE),
+              consistency=Consistency.STALE, shows_scheduler=True),
     ]  # fmt: skip
 
 

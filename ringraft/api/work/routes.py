@@ -390,7 +390,7 @@ def _item_routes() -> list[Route]:
                     "not_found", path_fields=ITEM_ID, consistency=Consistency.LEADER),
         _read_route("/work/why/{id}", why, "Explain why an item is not running",
                     Answer(200, "The reasons, most important first.", Why), "not_found",
-                    path_fields=ITEM_ID),
+                    path_fields=ITEM_ID, shows_scheduler=True),
     ]  # fmt: skip
 
 

@@ -112,3 +112,12 @@ async def test_a_restarted_voter_asks_the_leader_for_the_end_of_its_log_but_answ
     cluster.lead(None)
     cluster.is_connected = False
     assert await listed(follower) == []
+
+
+@pytest.mark.parametrize("path", ["/work/why/mine", "/work/shares", "/work/weights", "/loop/list"])
+@pytest.mark.parametrize(("query", "served_by"), [("", "n1"), ("?consistency=stale", None)])
+async def test_the_schedulers_answers_come_from_the_leader(cluster, path, query, served_by):
+    async with ApiClient(cluster.nodes["n2"]) as api:
+        await add_by_http(api)
+        status, _, headers = await api.get(path + query)
+        assert (status, headers.get("X-Ringraft-Served-By")) == (200, served_by)
