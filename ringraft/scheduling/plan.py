@@ -381,8 +381,9 @@ class _Planner:
         work_types = self._claimer.open_claim.claim.work_types
         if work_types is not None and "evaluation" not in work_types:
             return False
-        if queue.kind.length is Length.ENGINE and Purpose.GATE in map(purpose_of, self._claimer.about_to_report()):
-            return True  # That match's result may ask for another round.
+        reporting = map(purpose_of, self._claimer.about_to_report())
+        if queue.kind.length is Length.ENGINE and not {Purpose.TRAIN, Purpose.GATE}.isdisjoint(reporting):
+            return True  # A gate follows that training, and that match's result may ask for another round.
         return is_gate_step_due(self._snapshot.tables)
 
     def _shortlist(self, queues: list[Queue]) -> list[Queue]:

@@ -730,6 +730,12 @@ def test_a_stop_is_charged_in_the_log_at_the_next_pass():
     assert leader.scheduler.view(leader.tables, leader.now_ms).recent_shares(SUBMITTER)["gpu", "bob"] > 0.1
 
 
+def test_no_engine_starts_between_a_training_and_its_gate():
+    loop = replace(ENGINES[0], warm_up_ms=MINUTE_MS, generation_ms=HOUR_MS)
+    starts = played([ONE], [], [loop], hours=2, report_ms=MINUTE_MS, upload_ms=10_000).history.starts
+    assert [lease.work_type for lease in starts[:3]] == ["selfplay", "training", "evaluation"]
+
+
 def test_a_new_leader_knows_that_stops_have_begun():
     run = played([ONE], [job("bob")], ENGINES, hours=1.3, exit_ms=HOUR_MS, faults=((77 * MINUTE_MS, "leader"),))
     assert "the stops have begun" in why(run)
