@@ -301,8 +301,8 @@ class NaiveQueue:
         self.voters: dict[str, VoterRecord] = {}
         self.begun_index = 0
         self.voters_index = 0
-        self.stops: dict[int, str] = {}
-        """The tokens that the leader wants stopped, each with the item of its reservation."""
+        self.stops: dict[int, Any] = {}
+        """The tokens that the leader wants stopped, each with its reservation."""
         self.campaigns: dict[str, Campaign] = {}
         self.is_held = False
         self.distrusted: set[str] = set()
@@ -352,7 +352,7 @@ class NaiveQueue:
             case ops.Claim():
                 return self._claim(op, seen)
             case ops.SetReservations():
-                self.stops = {token: one.item for one in op.reservations for token in one.stops}
+                self.stops = {token: one for one in op.reservations for token in one.stops}
                 return Done({})
             case ops.Start():
                 return self._start(op)
@@ -1073,7 +1073,10 @@ class NaiveQueue:
         """Whether the leader has named the item, it has a checkpoint, and its place is still wanted."""
         if not self.limits.preempt_margin or item.state is not WorkState.RUNNING or item.grant.token not in self.stops:
             return False
-        taker = self.items.get(self.stops[item.grant.token].lower())
+        reservation = self.stops[item.grant.token]
+        if reservation.queue.shape.work_type in self.paused:
+            return False
+        taker = self.items.get(reservation.item.lower())
         has_checkpoint = isinstance(msgpack.unpackb(item.progress or b"\xc0"), dict)
         return has_checkpoint and restarts_of(item) + 1 < restarts.RESTARTS_MAX and (taker is None or taker.ready)
 
