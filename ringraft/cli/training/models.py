@@ -297,7 +297,10 @@ def _print_priorities(found: Answer) -> None:
     ]  # fmt: skip
     print_table(("VARIANT", "!WEIGHT#", *(f"{name.upper()}#" for name in names), "!POINTS#"), rows)
     if not rows:
-        echo_err(f"no game variant has queued work or a campaign; the default weight is {found['default']}")
+        echo_err(
+            "no game variant has factors yet; those with queued work or a campaign get them at the leader's next "
+            f"update, by default within a minute; the default weight is {found['default']}"
+        )
     if len({row["is_overridden"] for row in found["items"]}) > 1:
         echo_err(
             f"beside a manual weight, the computed ones are scaled to a mean of {found['default']}; "
