@@ -229,9 +229,8 @@ class Shares:
                 leads_ms[account] += turn * self._usage[head.kind.account].warm_up_ms
         wanted = {account: _startable(head, by_account[account], fitting) for account, head in heads.items()}
         satisfied = self._satisfied(wanted, fitting)
-        is_catching_up = leads_ms[behind] <= min(leads_ms.values()) and not heads[behind].is_loop_step
-        if is_catching_up and plays_in_rounds(self._tables, heads[behind].key.source):
-            satisfied.discard(behind)  # It gives up its room after each round, so it catches up only above its share.
+        if behind in satisfied and self._catches_up(heads[behind], behind, leads_ms):
+            satisfied.discard(behind)
         unserved = [head for account, head in heads.items() if self.held[account] <= ROUNDING and not head.lacks_leases]
 
         def order(account: Account) -> tuple[bool, bool, float, tuple[float, float], int, int, Account]:
@@ -254,6 +253,21 @@ class Shares:
             )
 
         return heads[min(heads, key=order)]
+
+    def _catches_up(self, play: Queue, account: Account, leads_ms: Mapping[Account, float]) -> bool:
+        """A loop that gives up its room after each round catches up only above its share.
+
+        It gets a further item if that should leave the usage more even than it is.
+        """
+        if play.is_loop_step or not plays_in_rounds(self._tables, play.key.source):
+            return False
+        owed_ms = min(lead_ms for one, lead_ms in leads_ms.items() if one != account) - leads_ms[account]
+        if play.kind.length is Length.ENGINE:
+            return owed_ms >= 0  # It can be stopped.
+        held = sum(self.held[one] for one in leads_ms) + play.size
+        share = held * self.weights[account] / sum(self.weights[one] for one in leads_ms)
+        excess = self.held[account] + play.size - share
+        return owed_ms * self.weights[account] >= excess * self.expected_item_ms(play) / 2
 
     def turn_wait_ms(self, queue: Queue) -> int:
         """Return for how much longer an engine lets others have a free GPU, unless it is owed a whole turn.

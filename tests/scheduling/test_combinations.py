@@ -736,6 +736,13 @@ def test_no_engine_starts_between_a_training_and_its_gate():
     assert [lease.work_type for lease in starts[:3]] == ["selfplay", "training", "evaluation"]
 
 
+@pytest.mark.parametrize("fields", [{"has_end": True}, {"max_lag": 0}], ids=str)
+def test_a_new_loop_that_has_waited_for_a_moment_gets_only_its_half(fields):
+    loop = Loop("game", item_ms=40 * MINUTE_MS, generation_ms=4 * HOUR_MS, from_ms=10 * MINUTE_MS, **fields)
+    starts = played([FOUR], [Jobs("alice", MINUTE_MS)], [loop], hours=0.6).history.starts
+    assert sum(lease.work == loop for lease in starts) == 2
+
+
 def test_a_new_leader_knows_that_stops_have_begun():
     run = played([ONE], [job("bob")], ENGINES, hours=1.3, exit_ms=HOUR_MS, faults=((77 * MINUTE_MS, "leader"),))
     assert "the stops have begun" in why(run)
