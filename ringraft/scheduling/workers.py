@@ -453,9 +453,7 @@ class Worker:
         return [one for one in self.holds if one.rank() < (True, own.first_log_ms)]
 
     def _must_follow(self, hold: Hold, own: Reservation) -> bool:
-        """The worker chooses the GPUs. So a later item for any model waits for one that needs a certain model."""
-        if hold.reservation.first_log_ms < own.first_log_ms:
-            return False
+        """The worker chooses the GPUs. So an item for any model waits for one that needs a certain model."""
         wanted = self._tables.requirements_of(own.queue.shape)
         return may_take_rarer_gpu(hold.queue.kind.demand.requirements, wanted, self.capabilities, COMMAND_VERSION)
 

@@ -165,7 +165,7 @@ def test_the_promises_hold_where_engines_run_out_of_cpus(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(600000, 600006), 600020])
+@pytest.mark.parametrize("seed", [*range(600000, 600006), 600020, 990017])
 def test_the_promises_hold_on_workers_with_two_gpu_models(seed):
     assert Checker(with_mixed_workers(draw_combined(seed, machines_max=2), seed), seed).check() == {}
 
