@@ -431,8 +431,9 @@ class _Planner:
             passed = list(self._claimer.holds_before(reservation))
             if any(self._ends_wait_before_backfill(hold, queue, self._claimer) for hold in passed):
                 return False
-            if waiting := [hold for hold in passed if hold.reservation.awaits]:
-                self._note_backfill(queue, self._claimer, waiting)
+            if not self._note_backfill(queue, self._claimer, passed):
+                self._wanted = 0
+                return False
         self._plan.members, self._plan.gpu_name = members, self._claimer.model_for(queue, reservation)
         self._plan.shared_gpu = self._claimer.demand_of(queue).shared_gpu
         self._wanted = 0 if _needs_own_claim(queue, self._claimer, reservation) else self._wanted - 1
@@ -440,12 +441,17 @@ class _Planner:
         starts.append(queue)
         return True
 
-    def _note_backfill(self, engine: Queue, claimer: Worker, waiting: list[Hold]) -> None:
-        before = self._plan.backfill or Backfill(frozenset(), False, self._snapshot.log_ms)
-        self._plan.backfill = before._replace(
-            passed=before.passed | {hold.reservation.first_log_ms for hold in waiting},
-            is_in_way=before.is_in_way or any(claimer.would_delay(engine, hold.queue) for hold in waiting),
-        )
+    def _note_backfill(self, engine: Queue, claimer: Worker, holds: list[Hold]) -> bool:
+        """Return False if the engine must wait for the next claim: those of one claim count as the same backfill."""
+        backfill = None
+        if waiting := [hold for hold in holds if hold.reservation.awaits]:
+            passed = frozenset(hold.reservation.first_log_ms for hold in waiting)
+            is_in_way = any(claimer.would_delay(engine, hold.queue) for hold in waiting)
+            backfill = Backfill(passed, is_in_way, self._snapshot.log_ms)
+        if backfill != self._plan.backfill and any(one.kind.length is Length.ENGINE for one in self._plan.starts):
+            return False
+        self._plan.backfill = backfill
+        return True
 
     def _may_join_claim(self, queue: Queue, claimer: Worker, reservation: Reservation | None = None) -> bool:
         """A claim grants single items, or copies, or one gang, or one item with its GPU."""

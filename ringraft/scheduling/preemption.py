@@ -537,11 +537,11 @@ class RoomSearch:
     def _is_backfill(self, engine: Occupant, since_ms: int | None) -> bool:
         """Return whether an engine has passed the reservation. Others that started since then had their own turn."""
         memory, started_ms = self._snapshot.memory, self._started_log_ms(engine)
+        if memory.has_passed(engine.token, since_ms):
+            return True
         if since_ms is None or started_ms < since_ms:
             return False
-        if not since_ms or engine.item is None or started_ms < memory.contacts.since_log_ms:
-            return True
-        return memory.has_passed(engine.token, since_ms)
+        return not since_ms or engine.item is None or started_ms < memory.contacts.since_log_ms
 
     def would_be_preempted_by(self, engine: Item) -> bool:
         """Return whether the rest of a stopped engine's games would take the place back from the job."""

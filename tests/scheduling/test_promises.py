@@ -235,6 +235,10 @@ def test_no_engine_fills_the_wait_of_a_reservation_that_is_about_to_move():
     assert Checker(draw_combined(970009), 970009).check() == {}
 
 
+def test_an_engine_that_had_its_own_turn_is_not_stopped_with_the_backfill_that_starts_beside_it():
+    assert Checker(with_engine_cpus(draw_combined(990014), 990014), 990014).check() == {}
+
+
 def test_a_new_owners_fraction_gets_the_last_slot_beside_a_gpu_that_the_loop_cannot_use():
     assert Checker(with_engine_sizes(draw_combined(980011), 980011), 980011).check() == {}
 
