@@ -17,6 +17,8 @@ from ringraft.scheduling.usage import CPU, HOUR_MS
 from ringraft.scheduling.workers import JOB_FACTOR, Fleet, Stage, Worker
 from ringraft.state.matching import may_take_rarer_gpu, need_of
 from ringraft.state.model import COMMAND_VERSION
+from ringraft.state.queue.decide.reservations import has_checkpoint
+from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.records import Reservation
 from ringraft.state.training.continuous import SELFPLAY
 from ringraft.state.training.decide.promotion import PLAN_TYPE
@@ -84,21 +86,39 @@ def room_for_loops(worker: Worker, barred: Length, *loop_ids: str) -> Room:
 def stages_barred_by(worker: Worker, job: Queue) -> Iterator[Stage]:
     """Yield the stages whose last room a long job may not take here. The loop could then stand still for days.
 
-    The job must leave that room if it can wait for another place, or for the end of its owner's jobs.
+    The job must leave that room if it can wait for another place, or for the end of its owner's jobs. That is of no
+    use if a job that it would preempt resumes there instead.
     """
     fleet = worker.fleet
-    if not (fleet.stages and fleet.shares.is_long_job(job) and (scarce := fleet.scarce_stages(job.members))):
+    if not (fleet.stages and fleet.shares.is_long_job(job)):
         return
-    for stage in scarce:
-        is_wanted = any(map(worker.suits, stage.waiting))
-        if not (is_wanted or worker.name in stage.paused_on) or not _would_bar(worker, job, stage):
-            continue
-        if _has_last_room(worker, stage, job):
-            would_idle = worker.would_idle(worker.demand_of(job), stage)
-            if must_follow_own_jobs(worker, job, stage):
-                yield stage
-            elif is_wanted and _has_other_place(fleet, job, stage, must_be_open=would_idle):
-                yield stage
+    for stage in (one for one in fleet.scarce_stages(job.members) if _must_leave(worker, job, one)):
+        victims = (one for one in fleet.queues if _would_resume_below(worker, one, job))
+        if not any(_would_bar(worker, one, stage) and not _must_leave(worker, one, stage) for one in victims):
+            yield stage
+
+
+def _must_leave(worker: Worker, job: Queue, stage: Stage) -> bool:
+    is_wanted = any(map(worker.suits, stage.waiting))
+    if not (is_wanted or worker.name in stage.paused_on) or not worker.fleet.shares.is_long_job(job):
+        return False
+    if not (_would_bar(worker, job, stage) and _has_last_room(worker, stage, job)):
+        return False
+    if must_follow_own_jobs(worker, job, stage):
+        return True
+    would_idle = worker.would_idle(worker.demand_of(job), stage)
+    return is_wanted and _has_other_place(worker.fleet, job, stage, must_be_open=would_idle)
+
+
+def _would_resume_below(worker: Worker, job: Queue, urgent: Queue) -> bool:
+    """Return whether a waiting job could resume here, where the urgent one could preempt it."""
+    tables = worker.fleet.tables
+    if not 0 < tables.limits.preempt_margin <= urgent.priority - job.priority or job.members > 1:
+        return False
+    item = tables.items.get(job.first_id)
+    if item is None or job.lacks_leases or not (has_checkpoint(item) and may_restart(item)):
+        return False
+    return worker.suits(job) and worker.room_beside_jobs().fits(job.kind.demand)
 
 
 def _would_bar(worker: Worker, job: Queue, stage: Stage) -> bool:

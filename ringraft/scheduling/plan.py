@@ -266,8 +266,26 @@ class _Planner:
         if self._claimer is not None:
             # An item whose lease comes with the end of an upload reserves its room.
             is_about_to_fit = self._snapshot.quotas.left(queue) < 1 and not self._snapshot.quotas.lacking(queue)
-            return self._has_room(queue) if is_about_to_fit else self._fits_claim(queue)
+            if self._has_room(queue) if is_about_to_fit else self._fits_claim(queue):
+                return True
+            return self._lends_turn(queue, self._claimer)
         return not self._is_over and RoomSearch(self._snapshot, queue).may_stop_any
+
+    def _lends_turn(self, job: Queue, claimer: Worker) -> bool:
+        """A job gives its turn to the items that would preempt it, if all of them leave it room beside the jobs here.
+
+        Otherwise it would wait for them, and they for a turn of their own.
+        """
+        urgent = [one for one in RoomSearch(self._snapshot, job).preemptors if one.count > 0 and claimer.suits(one)]
+        if job.lacks_leases or not any(map(self._fits_claim, urgent)) or not has_free_room(claimer, job):
+            return False
+        room = claimer.room_beside_jobs().without()
+        for one in urgent:
+            if one.members > 1 or room.without().fill(one.kind.demand) < one.count:
+                return False
+            for _ in range(int(one.count)):
+                room.add(one.kind.demand)
+        return room.fits(job.kind.demand)
 
     def _serve_claim(self, queue: Queue, claimer: Worker, passed: list[Queue]) -> bool:
         """Return whether anything was decided."""

@@ -169,6 +169,7 @@ class Fleet:
         """Of the active loops whose self-play wants no further place for now."""
         self.play_queues: list[Queue] = []
         """The engines, and the loops' other self-play, that wait only for GPUs."""
+        self.queues: Collection[Queue] = ()
         self.begun_stops: Collection[int] = ()
         self.is_item_ending = False
         """Whether this pass is for an engine that plays its items to the end, and has got there."""
