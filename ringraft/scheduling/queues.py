@@ -58,6 +58,12 @@ def plays_in_rounds(tables: Tables, source: str) -> bool:
     return loop is not None and (loop.order is None or loop.order.max_lag == 0 or loop.order.lead_games > 0)
 
 
+def is_active(tables: Tables, source: str) -> bool:
+    """Return whether the source is a loop or a campaign that goes on."""
+    record = tables.loops.get(source) if is_loop(source) else tables.campaigns.get(source.removeprefix(CAMPAIGN_SOURCE))
+    return record is not None and record.state == ACTIVE
+
+
 def is_paused(tables: Tables, source: str) -> bool:
     """Return whether the source is an endless loop or a campaign whose engines stop at their next reports."""
     if (loop := tables.loops.get(source)) is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, islice
 from typing import NamedTuple
@@ -34,7 +34,7 @@ from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.decide.reservations import is_preemptible
 from ringraft.state.queue.scheduling.policy import OPERATOR, able_workers, leases_left
-from ringraft.state.records import ClassKey, Item, QueueKey, class_of_shape, source_of
+from ringraft.state.records import ClassKey, Item, QueueKey, ShapeKey, class_of_shape, source_of
 from ringraft.state.training.continuous import SELFPLAY, is_continuous
 from ringraft.state.training.games import TRAINING
 from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
@@ -92,7 +92,22 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     rooms = (room_for_loops(worker, Length.SHORT) for worker in suitable)
     lacks_resources = sum(room.has_resources(queue.kind.demand) for room in rooms) < queue.members <= len(suitable)
     is_making_room = is_preempting or has_stops
-    return Standing(rejections, why, ahead, next_lease, is_full, is_making_room, is_contested, full_ms, lacks_resources)
+    apart = set(_shapes_apart(snapshot, queue, suitable))
+    return Standing(
+        rejections, why, ahead, next_lease, is_full, is_making_room, is_contested, full_ms, lacks_resources, apart
+    )
+
+
+def _shapes_apart(snapshot: Snapshot, queue: Queue, suitable: Sequence[Worker]) -> Iterator[ShapeKey]:
+    """Yield the shapes of the queue's class with which it competes for no lease, slot, GPU, CPU or memory."""
+    shape = queue.key.shape
+    others = (one for one in snapshot.queues.values() if one.key.shape != shape and not queue.lacks_leases)
+    alike = (one for one in others if class_of_shape(one.key.shape) == class_of_shape(shape))
+    for other in islice(alike, QUEUES_MAX):
+        shared = [one for one in suitable if one.suits(other)]
+        delays = (one.would_delay(queue, other) or one.would_delay(other, queue) for one in shared)
+        if all(one.room.slots > 0 for one in shared) and not any(delays):
+            yield other.key.shape
 
 
 def _class_beside(queue: Queue, rival: Queue) -> ClassKey:
@@ -977,8 +992,12 @@ def why_loop_waits(snapshot: Snapshot, source: str) -> str | None:
 
 
 def _awaits_others(opening: Opening, queue: Queue) -> bool:
-    in_the_way = opening.worker.room.in_way_of(queue.kind.demand, opening.ending)
-    return bool(in_the_way) and all(one.account[-1] != queue.key.source for one in in_the_way)
+    """Return whether only other work is in a loop's way. A program that has lost its lease can take long to exit."""
+    worker, demand, source = opening.worker, queue.kind.demand, queue.key.source
+    in_the_way = [one.account[-1] for one in worker.room.in_way_of(demand, opening.ending)]
+    if not in_the_way and worker.revoked_in_way_of(demand, [one.token for one in opening.stops]):
+        in_the_way = [program.queue.source for program in worker.fleet.revoked[worker.name].values()]
+    return bool(in_the_way) and source not in in_the_way
 
 
 def _wanted_worker(snapshot: Snapshot, item: Item | None) -> str:

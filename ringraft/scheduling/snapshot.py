@@ -12,13 +12,13 @@ from itertools import filterfalse, islice
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.capacity import WORKERS_MAX, Capacity
-from ringraft.scheduling.queues import Kind, Kinds, Queue, is_loop, waiting_queues
+from ringraft.scheduling.queues import Kind, Kinds, Queue, is_active, is_loop, waiting_queues
 from ringraft.scheduling.quotas import Quotas
 from ringraft.scheduling.revoked import RevokedPrograms
 from ringraft.scheduling.room import Demand, Length, gpu_count, gpus_of
-from ringraft.scheduling.shares import ROUNDING, Shares, is_late, rivals_of
+from ringraft.scheduling.shares import ROUNDING, Shares, is_late, rivals_of, set_weight_of, weights_of
 from ringraft.scheduling.starvation import SIBLINGS_MAX, mark_restricted
-from ringraft.scheduling.usage import CPU, GPU, Account, Holdings, Ledger, levels_of
+from ringraft.scheduling.usage import CPU, GPU, KIND, SOURCE, Account, Holdings, Ledger, levels_of
 from ringraft.scheduling.workers import Contacts, Fleet, Hold, Round, Worker
 from ringraft.state.matching import need_of
 from ringraft.state.queue.scheduling.policy import is_drained
@@ -397,6 +397,14 @@ class Snapshot:
         used = {one: usage[one].recent_ms + held.get(one, 0) for one in {*usage, *held} if len(one) == level}
         totals = {resource: sum(used[one] for one in used if one[0] == resource) for resource in (GPU, CPU)}
         return {account: used_ms / totals[account[0]] for account, used_ms in used.items() if totals[account[0]]}
+
+    def weights_in_force(self) -> dict[Account, float]:
+        """Return the weights of all that have work or recent usage. A campaign also has work between two items."""
+        recent = [one for one, part in self.recent_shares(SOURCE).items() if round(part, 2)]
+        sources = [one for one in self.shares.weights if len(one) == SOURCE]
+        sources += (one for one in recent if is_active(self.tables, one[-1]))
+        idle = {one[:KIND]: set_weight_of(self.tables, one[:KIND]) for one in recent}
+        return idle | dict(sorted(weights_of(self.tables, sources).items()))
 
     def holdings(self, starts: Iterable[Queue]) -> Holdings:
         """Return what the accounts really hold after these starts, and which of them could use more."""

@@ -1977,3 +1977,54 @@ def test_no_job_is_preempted_between_a_drain_or_a_pause_and_the_next_pass(comman
     leader.keep_up()
     leader.do(command)
     assert leader.do(renewal)["leases"][0]["ok"] == (command != ops.Tick())
+
+
+@pytest.mark.parametrize(
+    ("later", "is_behind"),
+    [({"gpus": 0, "cpus": 3}, False), ({"model": "H100"}, False), ({"model": "A100", "cpus": 1}, True)],
+)
+def test_a_job_is_told_only_of_its_owners_earlier_jobs_that_wait_for_the_same_room(later, is_behind):
+    earlier = Jobs("bob", DAY_MS, model="A100", count=5)
+    jobs = [earlier, Jobs("bob", DAY_MS, count=1 if is_behind else 2, from_ms=1, **later)]
+    run = played([Machine(2, "A100,H100", slots=8, cpus=4)], jobs, hours=0.1)
+    assert ("4 items of the same work type, variant and submitter go first" in why(run)) == is_behind
+    assert is_behind or "go first" not in why(run)
+
+
+def test_no_last_room_is_kept_from_a_job_for_one_that_it_would_preempt_there():
+    low = long_job("alice", model="H100", priority=20, has_checkpoints=True)
+    earlier = replace(long_job("carol", model="A100", priority=40), count=2)
+    loop = replace(ENGINES[0], model="H100", training_gpus=2, training_ms=HOUR_MS, generation_ms=HOUR_MS, from_ms=1)
+    further = long_job("carol", priority=40, from_ms=100 * MINUTE_MS)
+    run = played([TWO, Machine(2, "H100")], [low, earlier, further], [loop], hours=3, preempt_margin=10)
+    assert has_started(run)
+    assert len(run.history.preempted_after_ms) == 1
+    assert not run.waiting
+
+
+def test_a_loop_names_the_cancelled_program_whose_exit_it_waits_for():
+    run = played([TWO], [long_job("carol", 2, priority=100, from_ms=HOUR_MS)], ENGINES, hours=2)
+    leader, slow = run.leader, run.history.starts[-1].work_id
+    leader.do(ops.Cancel(slow))
+    reason = why_loop_waits(leader.scheduler.view(leader.tables, run.now_ms), "loop-game")
+    assert f"waits for {slow} to exit" in reason
+
+
+def test_the_weights_in_force_keep_the_mix_while_an_active_campaign_has_no_item():
+    play = campaign(50)
+    train = replace(play, campaign_id="train", order=replace(play.order, work_type="training", games=1, window=1))
+    leader = played([TWO], [], (), ops.SetFactors((("selfplay", 60), ("training", 30)), ()), hours=1).leader
+    leader.do(ops.AddGame("game", bytes(32), ("random",), (), declaration.encode(declaration.Declaration())))
+    leader.do(play)
+    leader.do(train)
+    [(work_id, token)] = leader.claim(ops.Claim("w1", ("selfplay",), 1, None, None))
+    leader.do(ops.Complete(work_id, token, msgpack.packb({"games": 10, "sha256": "0" * 64})))
+    leases = dict(leader.claim(ops.Claim("w1", None, 2, None, None)))
+    leader.now_ms += MINUTE_MS
+    leader.keep_up()
+    [training] = (name for name in leases if leader.tables.items[name].spec.new.work_type == "training")
+    leader.do(ops.Complete(training, leases[training], msgpack.packb({"model": "1" * 64})))
+    snapshot = leader.scheduler.view(leader.tables, leader.now_ms)
+    assert [key.shape.work_type for key in snapshot.queues] == ["selfplay"]
+    weights = [snapshot.weights_in_force()["gpu", "", f"{name}/game_2p"] for name in ("selfplay", "training")]
+    assert weights == pytest.approx([4 / 3, 2 / 3])

@@ -26,7 +26,6 @@ from ringraft.responses.scheduling import (
     WeightInForce,
     Weights,
 )
-from ringraft.scheduling.shares import set_weight_of
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.state.commands import LiftQuarantine, Op, PauseType, ResumeType, SetNodeLimits, SetShares, SetWeights
@@ -119,8 +118,7 @@ def _weights_in_force(snapshot: Snapshot) -> list[WeightInForce]:
     """Return a row for each submitter's work types and variants with work or recent usage. Weights are for GPUs."""
     rows: dict[Account, WeightInForce] = {}
     parts = snapshot.recent_shares(KIND)
-    idle = {one: set_weight_of(snapshot.tables, one) for one, part in parts.items() if round(part, 2)}
-    for account, weight in (*idle.items(), *sorted(snapshot.shares.weights.items())):
+    for account, weight in snapshot.weights_in_force().items():
         if len(account) == KIND:
             work_type, _, variant = account[-1].partition("/")
             rows[account[1:]] = {

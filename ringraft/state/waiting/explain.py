@@ -187,7 +187,7 @@ def why(
         node for node in tables.nodes.values() if node.is_worker and rejections.get(node.node_id) in (None, *TEMPORARY)
     ]
     serving = [node for node in fitting if rejections.get(node.node_id) not in (DOWN, DRAINING)]
-    position = _position(tables, one, serving or fitting, is_scheduled=standing is not None) if one.is_ready else None
+    position = _position(tables, one, serving or fitting, standing) if one.is_ready else None
     reasons = list(_reasons(tables, one, rejections, unhealthy, standing))
     estimate_s, is_full = None, standing is not None and standing.is_full
     if one.is_ready:
@@ -586,7 +586,7 @@ def _is_too_large(tables: Tables, gang: ShapeKey) -> bool:
     return len(workers) < gang.gang_size or (quota is not None and quota < gang.gang_size)
 
 
-def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord], *, is_scheduled: bool) -> int | None:
+def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord], standing: Standing | None) -> int | None:
     """The number of ready items of the same work type, variant and submitter that go first.
 
     Returns None above ``POSITION_SCAN_MAX``.
@@ -597,9 +597,11 @@ def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord], *, is_sc
     own = sort_key(one)
     shapes = tables.indexes.classes[class_of_shape(one.spec.shape)].shapes
     do_ask = 0 < len(fitting) * len(shapes) <= PAIR_CHECKS_MAX
-    goes_before_cpu_work = is_scheduled and need_of(one.spec.new.requirements).gpus > 0
+    goes_before_cpu_work = standing is not None and need_of(one.spec.new.requirements).gpus > 0
     ahead = 0
     for key, shape in shapes.items():
+        if standing is not None and key in standing.apart:
+            continue
         if do_ask and not can_take(tables, key, fitting):
             continue
         if key.gang_size and key != one.spec.shape and _is_too_large(tables, key):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from ringraft.state.queue.scheduling.policy import (
@@ -55,6 +55,8 @@ class Standing(NamedTuple):
     """For how long none of those slots has changed hands."""
     lacks_resources: bool = False
     """Whether too few workers would have its GPUs, CPUs and memory even if no engine ran."""
+    apart: Collection[ShapeKey] = ()
+    """The items of its class that wait for other room, and so do not go before it."""
 
 
 def listed(names: Sequence[str]) -> str:
