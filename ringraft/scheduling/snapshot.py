@@ -327,9 +327,10 @@ class Snapshot:
         wanted, usable = (
             [room.without().fill(one) * gpus_of(one.requirements) for one in demands] for room in (cleared, worker.room)
         )
-        if worker.name == self._claiming:
+        is_held = any(one.awaits and worker.name in one.workers for one in self.memory.reservations)
+        if worker.name == self._claiming and not is_held:
             return max(wanted) - max(usable)
-        # A kind that fits beside those jobs has not started, for example at its quota. So each kind counts alone.
+        # A quota or a reservation may bar a kind that fits beside those jobs. So each kind counts alone.
         return max(most - now for most, now in zip(wanted, usable, strict=True))
 
     def workers_for(self, queue: Queue) -> list[Worker]:

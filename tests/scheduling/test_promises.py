@@ -239,6 +239,10 @@ def test_an_engine_that_had_its_own_turn_is_not_stopped_with_the_backfill_that_s
     assert Checker(with_engine_cpus(draw_combined(990014), 990014), 990014).check() == {}
 
 
+def test_a_claim_gets_the_item_for_which_a_pass_has_reserved_the_gpu_beside_a_cpu_job():
+    assert Checker(draw_combined(991003), 991003).check() == {}
+
+
 def test_a_new_owners_fraction_gets_the_last_slot_beside_a_gpu_that_the_loop_cannot_use():
     assert Checker(with_engine_sizes(draw_combined(980011), 980011), 980011).check() == {}
 
