@@ -89,7 +89,7 @@ class _Planner:
             if self._claimer is None:
                 is_due = (position + snapshot.memory.rounds) % groups == 0
             else:
-                is_due = not before.is_stopping and self._fits_claim(queue, before)
+                is_due = not before.is_stopping and (self._fits_claim(queue, before) or self._may_move_here(hold))
             if not (is_due or is_concerned) or hold not in snapshot.holds:
                 continue
             snapshot.release(hold)
@@ -103,6 +103,13 @@ class _Planner:
                 snapshot.hold(*(renewed if before.stops else self._reserver.in_own_order(renewed)))
                 if before.awaits and (after.workers == before.workers or self._reserver.searched >= SEARCHED_MAX):
                     settled.add(queue)
+
+    def _may_move_here(self, hold: Hold) -> bool:
+        """Return whether an item waits for a job elsewhere, and no job is in its way on the claiming worker."""
+        claimer, (queue, reservation) = self._claimer, hold
+        if claimer is None or reservation.awaits != Length.JOB or claimer.name in reservation.workers:
+            return False
+        return claimer.suits(queue) and claimer.room_beside_jobs().fits(queue.kind.demand)
 
     def _is_done_with(self, hold: Hold) -> bool:
         """Start a reserved item if it can. Return whether it has started, or has lost its turn."""

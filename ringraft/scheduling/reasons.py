@@ -89,13 +89,20 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     others = (one for one in snapshot.queues.values() if one.kind.account != queue.kind.account)
     is_contested = is_full and any(worker.suits(one) for one in islice(others, QUEUES_MAX) for worker in suitable)
     full_ms = min((one.age_ms for worker in suitable for one in worker.running), default=0) if is_full else 0
-    rooms = (room_for_loops(worker, Length.SHORT) for worker in suitable)
+    rooms = (room_for_loops(worker, Length.SHORT) for worker in suitable if not _has_reserved_room(worker, queue))
     lacks_resources = sum(room.has_resources(queue.kind.demand) for room in rooms) < queue.members <= len(suitable)
     is_making_room = is_preempting or has_stops
     apart = set(_shapes_apart(snapshot, queue, suitable))
     return Standing(
         rejections, why, ahead, next_lease, is_full, is_making_room, is_contested, full_ms, lacks_resources, apart
     )
+
+
+def _has_reserved_room(worker: Worker, queue: Queue) -> bool:
+    """Return whether the item would delay a reserved one there, also if its work type had no limit."""
+    room = worker.room.without()
+    room.limits.clear()
+    return any(room.would_delay(queue.kind.demand, hold.queue.kind.demand) for hold in blocking_holds(worker, queue))
 
 
 def _shapes_apart(snapshot: Snapshot, queue: Queue, suitable: Sequence[Worker]) -> Iterator[ShapeKey]:

@@ -2028,3 +2028,24 @@ def test_the_weights_in_force_keep_the_mix_while_an_active_campaign_has_no_item(
     assert [key.shape.work_type for key in snapshot.queues] == ["selfplay"]
     weights = [snapshot.weights_in_force()["gpu", "", f"{name}/game_2p"] for name in ("selfplay", "training")]
     assert weights == pytest.approx([4 / 3, 2 / 3])
+
+
+def test_a_reservation_moves_to_a_worker_whose_job_ends_before_a_later_job_claims_that_room():
+    earlier = [long_job("alice", model="A100"), long_job("alice", model="H100")]
+    jobs = [*earlier, job("bob", 2, priority=50, from_ms=1), long_job("alice", from_ms=HOUR_MS // 2)]
+    run = played([TWO, Machine(2, "H100")], jobs, [replace(ENGINES[0], from_ms=2)], hours=1)
+    leader, [reserved] = run.leader, run.leader.reserved_workers()
+    [ending] = (one for one in run.history.starts if one.work in earlier and one.worker != reserved)
+    leader.do(ops.Complete(ending.work_id, ending.token, b"\x80"))
+    assert not leader.claim(ops.Claim(ending.worker, None, 1, None, None))
+    leader.keep_up()
+    assert leader.reserved_workers()[ending.worker]
+
+
+@pytest.mark.parametrize("is_reserved", [False, True])
+def test_a_job_is_told_to_raise_a_limit_only_if_no_reservation_bars_it_too(is_reserved):
+    large = [job("bob", 2, priority=50, from_ms=1)] if is_reserved else []
+    jobs, limit = [long_job("alice"), *large, job("alice", priority=50)], ops.SetNodeLimits((("*", "job", 1),))
+    limit_ms = HOUR_MS + (MINUTE_MS if is_reserved else -MINUTE_MS)
+    reason = why(played([TWO], jobs, hours=2, later_commands=[(limit_ms, limit)]))
+    assert ("raise the limit" in reason, "w1 is reserved for" in reason) == (not is_reserved, is_reserved)

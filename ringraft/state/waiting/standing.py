@@ -54,7 +54,7 @@ class Standing(NamedTuple):
     full_ms: int = 0
     """For how long none of those slots has changed hands."""
     lacks_resources: bool = False
-    """Whether too few workers would have its GPUs, CPUs and memory even if no engine ran."""
+    """Whether too few workers would have its GPUs, CPUs and memory, unreserved, even if no engine ran."""
     apart: Collection[ShapeKey] = ()
     """The items of its class that wait for other room, and so do not go before it."""
 
