@@ -322,7 +322,8 @@ class RoomSearch:
         if not worker.suits(queue):
             return None
         if self.lacking_leases and self.lacking_leases > len(self._lease_costs):
-            if (opening := self._in_place_of_own_job(worker, queue.kind.demand.on_model(model))) is not None:
+            opening = self._in_place_of_own_job(worker, queue.kind.demand.on_model(model), backfill_since_ms)
+            if opening is not None:
                 return opening
             if queue.members == 1 and not self._may_wait_for_lease:
                 return None
@@ -399,12 +400,12 @@ class RoomSearch:
 
     # -- leases of a quota -------------------------------------------------------------------------------------
 
-    def _in_place_of_own_job(self, worker: Worker, demand: Demand) -> Opening | None:
+    def _in_place_of_own_job(self, worker: Worker, demand: Demand, backfill_since_ms: int | None) -> Opening | None:
         """Return an opening whose stops include a preemptible job of the same submitter, which frees a lease."""
         if self._preempts_up_to < 0 or self.lacking_leases != self.queue.members:
             return None
         room, occupants = worker.future(self.reservation)
-        costs = {one: cost for one in occupants if (cost := self._cost(worker, one, None)) is not None}
+        costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
         own = [one for one in _by_cost(costs) if one.account[1] == self.queue.key.shape.submitter]
         if not own or not room.without(costs).fits(demand):
             return None

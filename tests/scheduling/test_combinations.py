@@ -2049,3 +2049,10 @@ def test_a_job_is_told_to_raise_a_limit_only_if_no_reservation_bars_it_too(is_re
     limit_ms = HOUR_MS + (MINUTE_MS if is_reserved else -MINUTE_MS)
     reason = why(played([TWO], jobs, hours=2, later_commands=[(limit_ms, limit)]))
     assert ("raise the limit" in reason, "w1 is reserved for" in reason) == (not is_reserved, is_reserved)
+
+
+@pytest.mark.parametrize("leases", [1, 2])
+def test_an_urgent_job_at_its_quota_stops_the_engine_beside_its_owners_preemptible_job(leases):
+    jobs = [long_job("bob", priority=45, has_checkpoints=True), job("bob", 2)]
+    loops = [replace(ENGINES[0], from_ms=1)]
+    assert has_started(played([TWO], jobs, loops, quota("bob", leases), hours=1.5, preempt_margin=20))
