@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from ringraft.scheduling.backfill import blocking_holds, has_passed
+from ringraft.scheduling.backfill import blocking_holds, has_passed, preemptible_jobs
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.preemption import RoomSearch, has_free_room, has_long_turn
 from ringraft.scheduling.queues import Queue, is_loop
@@ -105,11 +105,14 @@ class _Planner:
                     settled.add(queue)
 
     def _may_move_here(self, hold: Hold) -> bool:
-        """Return whether an item waits for a job elsewhere, and no job is in its way on the claiming worker."""
+        """Return whether an item waits for a job elsewhere, and could preempt any that is in its way here."""
         claimer, (queue, reservation) = self._claimer, hold
         if claimer is None or reservation.awaits != Length.JOB or claimer.name in reservation.workers:
             return False
-        return claimer.suits(queue) and claimer.room_beside_jobs().fits(queue.kind.demand)
+        if not claimer.suits(queue):
+            return False
+        victims = (one for one in preemptible_jobs(claimer, queue) if one in claimer.future()[1])
+        return claimer.room_beside_jobs().without(victims).fits(queue.kind.demand)
 
     def _is_done_with(self, hold: Hold) -> bool:
         """Start a reserved item if it can. Return whether it has started, or has lost its turn."""

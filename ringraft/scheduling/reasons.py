@@ -459,7 +459,7 @@ def _about_turns(snapshot: Snapshot, queue: Queue, workers: list[Worker]) -> str
 def _how_long(snapshot: Snapshot, queue: Queue, earlier: Queue) -> str:
     if (wait_ms := snapshot.shares.turn_wait_ms(queue)) > 0:
         # The wait counts only while none of them plays.
-        limit = "" if snapshot.shares.is_running(queue) else f" (in {_span(wait_ms)}, less will do)"
+        limit = "" if snapshot.shares.is_running(queue) else f" (they stop waiting for one in {_span(wait_ms)})"
         return f"until the engines are owed a long turn{limit}"
     return f"for now, with {earlier.first_name(snapshot.tables)}" if earlier.first_id else "for now"
 

@@ -2030,10 +2030,14 @@ def test_the_weights_in_force_keep_the_mix_while_an_active_campaign_has_no_item(
     assert weights == pytest.approx([4 / 3, 2 / 3])
 
 
-def test_a_reservation_moves_to_a_worker_whose_job_ends_before_a_later_job_claims_that_room():
+@pytest.mark.parametrize("preempts", [False, True])
+def test_a_reservation_moves_to_a_worker_whose_job_ends_before_a_later_job_claims_that_room(preempts):
     earlier = [long_job("alice", model="A100"), long_job("alice", model="H100")]
-    jobs = [*earlier, job("bob", 2, priority=50, from_ms=1), long_job("alice", from_ms=HOUR_MS // 2)]
-    run = played([TWO, Machine(2, "H100")], jobs, [replace(ENGINES[0], from_ms=2)], hours=1)
+    low = [long_job("alice", model="H100", priority=20, has_checkpoints=True)] if preempts else []
+    later = long_job("alice", priority=30, from_ms=HOUR_MS // 2)
+    jobs = [*earlier, *low, job("bob", 2, priority=50, from_ms=1), later]
+    loops = [] if preempts else [replace(ENGINES[0], from_ms=2)]
+    run = played([TWO, Machine(2, "H100")], jobs, loops, hours=1, preempt_margin=20 * preempts)
     leader, [reserved] = run.leader, run.leader.reserved_workers()
     [ending] = (one for one in run.history.starts if one.work in earlier and one.worker != reserved)
     leader.do(ops.Complete(ending.work_id, ending.token, b"\x80"))
