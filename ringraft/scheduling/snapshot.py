@@ -156,7 +156,8 @@ class Snapshot:
             shapes[key.shape] += queue.count
         self.kinds = Kinds(tables, memory.capacity, shapes)
         self.fleet = Fleet(tables, memory.contacts, revoked, self.kinds, log_ms)
-        self.fleet.is_item_ending, self.fleet.queues = is_item_ending, self.queues.values()
+        self.fleet.queues = self.queues.values()
+        self.fleet.is_item_ending = is_item_ending
         self.fleet.begun_stops = {token for one in memory.reservations if one.is_stopping for token in one.stops}
         for key, queue in self.queues.items():
             queue.kind = self.kinds.of(key.shape, key.source)
