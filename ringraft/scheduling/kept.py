@@ -36,6 +36,12 @@ def is_kept_from(worker: Worker, queue: Queue, own: Reservation | None = None) -
     return loop_barred_by(worker, queue) is not None
 
 
+def is_kept_after(worker: Worker, queue: Queue, stops: Collection[Occupant]) -> bool:
+    """Return whether stops would free room for a job without GPUs, which is then kept from it for self-play."""
+    jobs = [one for one in stops if one.demand.has_gpu and one.length is Length.JOB]
+    return would_crowd_engines(worker, queue, stops) or bool(jobs and _next_round_barred_by(worker, queue, jobs))
+
+
 def loop_barred_by(worker: Worker, queue: Queue) -> str | None:
     """Return a loop whose kept room the queue's first item would take. The loops' rooms add up, if they fit."""
     demand, earlier = queue.kind.demand, dict[str, Demand]()
@@ -56,15 +62,15 @@ def loop_barred_by(worker: Worker, queue: Queue) -> str | None:
     return _next_round_barred_by(worker, queue) if worker.fleet.last_rounds else None
 
 
-def _next_round_barred_by(worker: Worker, job: Queue) -> str | None:
+def _next_round_barred_by(worker: Worker, job: Queue, stops: Collection[Occupant] = ()) -> str | None:
     """Return a loop whose self-play would find its GPUs here without slots, CPUs or memory when it goes on.
 
     A job that should soon end can have those, and so can the first of a kind that has no other place.
     """
     fleet, demand = worker.fleet, job.kind.demand
-    if demand.has_gpu or job.kind.length < Length.JOB or not worker.room.fits(demand):
+    if demand.has_gpu or job.kind.length < Length.JOB or not worker.room.without(stops).fits(demand):
         return None
-    room = room_for_loops(worker, Length.ENGINE, *fleet.last_rounds)
+    room = room_for_loops(worker, Length.ENGINE, *fleet.last_rounds).without(stops)
     for loop_id, last in fleet.last_rounds.items():
         if JOB_FACTOR * fleet.shares.expected_item_ms(job) <= fleet.log_ms - last.wanted_log_ms:
             continue

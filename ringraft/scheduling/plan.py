@@ -515,7 +515,8 @@ class _Planner:
             return None
         names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
         others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)
-        ready = [one for one in others if has_asked_since(one, queue) and has_free_room(one, queue, reservation)]
+        search = RoomSearch(snapshot, queue, reservation)
+        ready = [one for one in others if has_asked_since(one, queue) and search.can_start(one)]
         earlier = () if held else self._reserver.earlier_elsewhere(queue)
         ready = [one for one in ready if not one.would_delay_any(queue, earlier)]
         return ready[: queue.members - 1] if len(ready) + 1 >= queue.members else None

@@ -20,7 +20,7 @@ from ringraft.scheduling.backfill import (
     unbarred_models,
     would_miss_room,
 )
-from ringraft.scheduling.kept import count_barred_stages, has_model_of_stage, is_kept_from, would_crowd_engines
+from ringraft.scheduling.kept import count_barred_stages, has_model_of_stage, is_kept_after, is_kept_from
 from ringraft.scheduling.queues import Queue, leases_over_quota
 from ringraft.scheduling.room import Demand, Length, Occupant, Room, gpu_count, gpus_of
 from ringraft.scheduling.shares import ROUNDING, TURN_WARM_UPS, Harm, rivals_of
@@ -171,7 +171,7 @@ class RoomSearch:
             return True
         beside = room.without()
         beside.add(demand)
-        items = min(urgent.count, self._snapshot.quotas.left(urgent)) if urgent.members == 1 else 0
+        items = min(urgent.count, self._snapshot.quotas.left(urgent) // urgent.members)
         return beside.fill(wanted) < min(items, room.without().fill(wanted))
 
     def _room_by_stops(self, urgent: Queue, worker: Worker) -> Room | None:
@@ -341,7 +341,7 @@ class RoomSearch:
             submitter = queue.key.shape.submitter if self.lacking_leases else None
             own = {one: cost for one, cost in costs.items() if one.account[1] == submitter}
             stops = _cheapest(room, demand, own if own and room.without(own).fits(demand) else costs)
-            if not has_begun and (would_miss_room(worker, demand, stops) or would_crowd_engines(worker, queue, stops)):
+            if not has_begun and (would_miss_room(worker, demand, stops) or is_kept_after(worker, queue, stops)):
                 return None
             lacks_lease = self.lacking_leases > 0 and own.keys().isdisjoint(stops)
             cost = self._with_barred(worker, _total(stops, costs))

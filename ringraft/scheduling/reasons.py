@@ -10,11 +10,12 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
-from ringraft.scheduling.backfill import blocking_holds, fits_beside_holds, unbarred_models
+from ringraft.scheduling.backfill import blocking_holds, fits_beside_holds, preemptible_jobs, unbarred_models
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.copies import count_copies
 from ringraft.scheduling.forecast import ends_for, in_way_of, outcomes_for, taker_of_reserved_room
 from ringraft.scheduling.kept import (
+    is_kept_after,
     is_only_for_engines,
     loop_barred_by,
     must_follow_own_jobs,
@@ -303,6 +304,8 @@ def _why_kept(
     for worker in sorted(snapshot.workers_for(queue), key=lambda one: not _fits_after_stops(search, one)):
         if would_crowd_engines(worker, queue):
             return "it needs no GPU, so it waits for room that no engine needs: wait, or add a worker"
+        if any(is_kept_after(worker, queue, [job]) for job in preemptible_jobs(worker, queue)):
+            return "it needs no GPU, so it preempts no job for room that self-play needs: wait, or add a worker"
         if (loop_id := loop_barred_by(worker, queue)) is not None:
             name = _names(snapshot, [worker.name])
             if loop_id not in snapshot.tables.loops:

@@ -2060,3 +2060,32 @@ def test_an_urgent_job_at_its_quota_stops_the_engine_beside_its_owners_preemptib
     jobs = [long_job("bob", priority=45, has_checkpoints=True), job("bob", 2)]
     loops = [replace(ENGINES[0], from_ms=1)]
     assert has_started(played([TWO], jobs, loops, quota("bob", leases), hours=1.5, preempt_margin=20))
+
+
+def preempted_on_resuming(run):
+    return [one.work_id for one in run.history.starts if one.is_resumed and one.end_ms == one.start_ms]
+
+
+def test_a_cpu_job_preempts_no_gpu_job_for_a_slot_that_is_kept_for_self_play():
+    loop = Loop("game", 10 * MINUTE_MS, training_ms=2 * HOUR_MS, generation_ms=HOUR_MS, has_end=True)
+    jobs = [long_job("alice", priority=20, has_checkpoints=True), replace(CPU_BACKLOG, owner="bob", priority=80)]
+    run = played(
+        [Machine(3, slots=5, cpus=16)], [replace(one, from_ms=1) for one in jobs], [loop], hours=2, preempt_margin=20
+    )
+    assert not preempted_on_resuming(run)
+    assert any(lease.owner == "alice" for lease in run.history.starts if lease.end_ms == run.now_ms)
+    assert "preempts no job for room that self-play needs" in why(run)
+
+
+def test_a_preempted_gang_does_not_resume_where_one_member_would_be_preempted_again():
+    gang = long_job("alice", members=2, priority=20, has_checkpoints=True)
+    urgent = Jobs("bob", HOUR_MS, model="H100", priority=80, from_ms=HOUR_MS)
+    run = played([ONE, H100], [gang, urgent], hours=8, preempt_margin=20)
+    assert len(run.history.preempted_after_ms) == 1
+
+
+def test_a_preempted_job_does_not_resume_where_the_second_of_two_urgent_gangs_would_preempt_it():
+    low = long_job("alice", priority=20, has_checkpoints=True)
+    whole, halves = job("bob", 4, members=2), job("bob", 2, members=2, count=2, priority=80, from_ms=90 * MINUTE_MS)
+    run = played([FOUR, FOUR], [low, whole, halves], hours=4, preempt_margin=20)
+    assert len(run.history.preempted_after_ms) == 1
