@@ -114,14 +114,14 @@ class RoomSearch:
 
     @property
     def may_stop_any(self) -> bool:
-        if self._preempts_up_to >= 0 or self.queue.may_take_leases:
+        if self.preempts_up_to >= 0 or self.queue.may_take_leases:
             return True
         return any(self.harm_to(account) is not None for account in self._playing_accounts())
 
     def would_preempt(self, other: Queue) -> bool:
         """Return whether the other queue's first item could be stopped for this one as soon as it had started."""
         item = self._snapshot.tables.items.get(other.first_id)
-        if item is None or item.priority > self._preempts_up_to:
+        if item is None or item.priority > self.preempts_up_to:
             return False
         return (item.is_ready or other.is_returning) and has_checkpoint(item) and may_restart(item)
 
@@ -207,7 +207,7 @@ class RoomSearch:
     def is_promising(self, worker: Worker, young_ms: int = 0) -> bool:
         """Return False if surely neither stops nor the end of work younger than ``young_ms`` would make room."""
         needed = gpus_of(self.queue.kind.demand.requirements)
-        if self._preempts_up_to >= 0:
+        if self.preempts_up_to >= 0:
             return True
         if worker.gpus_within_reach + (young_ms and worker.young_gpus(young_ms)) + ROUNDING < needed:
             return False
@@ -220,7 +220,7 @@ class RoomSearch:
 
     def least_cost(self, worker: Worker) -> Cost:
         """Return what the stops for a new reservation there would cost if it lacked only GPUs. That is quick."""
-        if self._preempts_up_to >= 0 or any(reservation.stops for _, reservation in worker.holds):
+        if self.preempts_up_to >= 0 or any(reservation.stops for _, reservation in worker.holds):
             return Cost()
         if self._preferred and not self._preferred.isdisjoint(worker.running):
             return Cost()
@@ -288,7 +288,7 @@ class RoomSearch:
             engines = (one for one in worker.future(self.reservation)[1] if one.length is Length.ENGINE)
             is_fair = all(one.item is not None and shares.can_afford(self.queue, one.account) for one in engines)
             return self._opening(worker, 0) if is_fair else None
-        if self._preempts_up_to < 0 or shares.is_running(self.queue):
+        if self.preempts_up_to < 0 or shares.is_running(self.queue):
             return None
         own = (one for one in worker.future(self.reservation)[1] if one.account == account)
         jobs = {one for one in own if one.length is Length.JOB and self.may_stop(worker, one)}
@@ -402,7 +402,7 @@ class RoomSearch:
 
     def _in_place_of_own_job(self, worker: Worker, demand: Demand, backfill_since_ms: int | None) -> Opening | None:
         """Return an opening whose stops include a preemptible job of the same submitter, which frees a lease."""
-        if self._preempts_up_to < 0 or self.lacking_leases != self.queue.members:
+        if self.preempts_up_to < 0 or self.lacking_leases != self.queue.members:
             return None
         room, occupants = worker.future(self.reservation)
         costs = {one: cost for one in occupants if (cost := self._cost(worker, one, backfill_since_ms)) is not None}
@@ -486,7 +486,7 @@ class RoomSearch:
             return Cost()
         is_decided = self.reservation is not None and occupant.token in self.reservation.stops
         if occupant.length is not Length.ENGINE:
-            if item.priority > self._preempts_up_to or not is_preemptible(item):
+            if item.priority > self.preempts_up_to or not is_preemptible(item):
                 return None
             saved_ms = occupant.age_ms if item.checkpoint is None else snapshot.wall_ms - item.checkpoint.wall_ms
             harm = Harm.DECIDED if is_decided else max(Harm)
@@ -667,7 +667,7 @@ class RoomSearch:
     def _would_spare_job_by(self, victim: Account) -> bool:
         """Return whether the item will stop one of the account's engines instead of a job, once it may preempt."""
         search = RoomSearch(self._snapshot, self.queue, has_waited=True)
-        workers = self._snapshot.workers_for(self.queue) if search._preempts_up_to >= 0 else ()
+        workers = self._snapshot.workers_for(self.queue) if search.preempts_up_to >= 0 else ()
         jobs = ((worker, one) for worker in workers for one in worker.running if one.length is Length.JOB)
         by_account = {job.account: job for worker, job in jobs if job.demand.has_gpu and search.may_stop(worker, job)}
         return any(one and one.harm_to(victim) is not None for one in map(search.sparing, by_account.values()))
@@ -704,7 +704,7 @@ class RoomSearch:
         return has_matches and capacity.has_room_beside(tables, worker.name, queue.key.shape, [spec.shape])
 
     @cached_property
-    def _preempts_up_to(self) -> int:
+    def preempts_up_to(self) -> int:
         """The highest priority of a job that may be stopped; negative if none may."""
         queue, tables = self.queue, self._snapshot.tables
         if not tables.limits.preempt_margin or tables.version < SCHEDULER_SINCE:

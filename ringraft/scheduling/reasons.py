@@ -572,6 +572,10 @@ def _about_preemption(snapshot: Snapshot, queue: Queue, work_id: str, workers: l
     jobs = (one.item for worker in workers for one in worker.running if one.length is Length.JOB)
     if item is None or not 0 < margin <= item.priority or all(not job or job.priority >= item.priority for job in jobs):
         return ""
+    if RoomSearch(snapshot, queue, has_waited=True).preempts_up_to < 0:
+        if queue.is_loop_step:
+            return " (it preempts no job while its loop goes on with other items)"
+        return " (a campaign's or an endless loop's self-play preempts no job)" if item.spec.minted else ""
     rule = f"it preempts only jobs that have a checkpoint and a priority at least {margin} below its {item.priority}"
     now, at_best = (
         sum(_fits_after_preemption(worker, queue, most) for worker in workers)

@@ -8,7 +8,7 @@ import pytest
 from chaos.sim.scheduling.run import OFFER
 from ringraft.problems.work import why_due_items_wait
 from ringraft.scheduling.affinity import MATCHES_MS_MAX, UNREADY_MS_MAX, UPLOAD_MS_MAX
-from ringraft.scheduling.reasons import why_loop_waits
+from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.scheduling.usage import GAP_MS, HOUR_MS
 from ringraft.state import commands as ops
 from ringraft.state import invariants
@@ -326,3 +326,15 @@ def test_rating_games_preempt_no_job_while_their_loop_plays(beside_preemptible_j
     end_gate(leader, new_item("match", **fields))
     leader.advance(1)
     assert leader.reserved() == reserved
+
+
+@pytest.mark.parametrize("purpose", [Purpose.GATE, Purpose.TEST, Purpose.RATING])
+def test_a_further_match_is_told_that_it_preempts_no_job(beside_preemptible_job, purpose):
+    leader = beside_preemptible_job
+    fields = {"work_type": "evaluation", "class_key": HEX, "requirements": gpus(1), "origin": Origin(LOOP, 1, purpose)}
+    end_gate(leader, *(new_item(f"match-{number}", **fields) for number in range(3)))
+    leader.start("w1", "evaluation", count=2)
+    leader.advance(1)
+    standing = standing_of(leader.scheduler.view(leader.tables, leader.log_ms), leader.tables.items["match-2"])
+    assert leader.reserved() == []
+    assert "it preempts no job while its loop goes on" in standing.why
