@@ -83,14 +83,15 @@ def _may_pass(worker: Worker, queue: Queue, hold: Hold, model: str) -> bool:
     is_small = worker.footprint_of(large) == 1
     if is_small and worker.fleet.shares.would_overdraw(large, queue, large.size, is_reserved=True):
         return True
-    if _is_about_to_return(worker, hold) and worker.room.would_delay(queue.kind.demand, large.kind.demand):
-        return False
+    demand = queue.kind.demand.on_model(model)
+    if _is_about_to_return(worker, hold) and not worker.has_other_gpus(demand, large.kind.demand):
+        if worker.room.would_delay(demand, large.kind.demand):
+            return False
     is_by_hand = queue.kind.length is Length.ENGINE and not queue.key.source  # It would be played to its end.
     if (queue.kind.length < reservation.awaits and not is_by_hand) or not worker.would_delay(queue, large, model):
         return True
     if large.kind.footprint > 1:
         return False
-    demand = queue.kind.demand.on_model(model)
     return _fills_idle_gpu(worker, queue, hold) or _only_replaces_engines(worker, demand, large.kind.demand)
 
 

@@ -54,6 +54,8 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
     """Return the scheduler's part of the answer to why an item waits."""
     queue = snapshot.queues.get(QueueKey(item.spec.shape, source_of(item.spec))) if item.is_ready else None
     if queue is None:
+        for hold in (one for one in snapshot.holds if one.reservation.item == item.spec.work_id):
+            return Standing({}, about_reservation(snapshot, hold, "it"), ())
         return Standing({}, "it gets a worker by the shares once nothing else holds it up", ())
     if _is_being_granted(snapshot, queue, item):
         return Standing({}, "a worker is claiming it", ())

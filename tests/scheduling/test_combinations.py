@@ -2089,3 +2089,16 @@ def test_a_preempted_job_does_not_resume_where_the_second_of_two_urgent_gangs_wo
     whole, halves = job("bob", 4, members=2), job("bob", 2, members=2, count=2, priority=80, from_ms=90 * MINUTE_MS)
     run = played([FOUR, FOUR], [low, whole, halves], hours=4, preempt_margin=20)
     assert len(run.history.preempted_after_ms) == 1
+
+
+def test_the_room_that_is_kept_during_a_backoff_is_no_reason_for_a_job_on_another_model():
+    jobs = [long_job("bob", 2, model="A100", weight=100), Jobs("alice", DAY_MS, model="H100", count=2)]
+    run = played([Machine(3, "A100,H100")], jobs, [Loop("game", model="A100", from_ms=1)], hours=1)
+    leader, [failed] = run.leader, (lease for lease in run.history.starts if lease.owner == "bob")
+    leader.do(ops.Renew("w1", (ops.LeaseRef(failed.work_id, failed.token, has_exited=True),)))
+    assert leader.claim(ops.Claim("w1", None, 1, None, None))
+    leader.do(ops.Fail(failed.work_id, failed.token, "crashed", True))
+    assert not leader.claim(ops.Claim("w1", None, 1, None, None))
+    leader.keep_up()
+    assert "w1 is reserved for it" in leader.why(failed.work_id)
+    assert "too few free resources" in why(run) and "reserved for" not in why(run)
