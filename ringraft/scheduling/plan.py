@@ -264,11 +264,15 @@ class _Planner:
         return rivals
 
     def _would_stop(self, rival: Queue, engine: Queue, worker: Worker) -> bool:
-        if has_long_turn(self._snapshot, rival, engine, worker.room):
-            if self._fits_claim(rival) and worker.would_delay(engine, rival):
+        """No engine is safe from a loop's step, so that one counts if its turn comes before the first games."""
+        shares, victim = self._snapshot.shares, engine.kind.account
+        with shares.adding(engine.kind, _count_in_room_of(rival, engine, worker)):
+            if RoomSearch(self._snapshot, rival).would_stop(engine, worker):
                 return True
-        with self._snapshot.shares.adding(engine.kind, _count_in_room_of(rival, engine, worker)):
-            return RoomSearch(self._snapshot, rival).would_stop(engine, worker)
+            is_step = rival.is_loop_step and rival.kind.account[0] == victim[0]
+            is_due = is_step and shares.turn_left_ms(rival, victim) < shares.warm_up_ms(victim)
+        is_due = is_due or has_long_turn(self._snapshot, rival, engine, worker.room)
+        return is_due and self._fits_claim(rival) and worker.would_delay(engine, rival)
 
     def _has_chance(self, queue: Queue) -> bool:
         if queue.count <= 0:

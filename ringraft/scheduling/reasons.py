@@ -851,7 +851,7 @@ def _why_spared(snapshot: Snapshot, search: RoomSearch, worker: Worker, engine: 
     """Return None if the engine may be stopped, or is the queue's own."""
     shares, queue, lasting = snapshot.shares, search.queue, partial(_Spared, False, math.inf)
     taker = account_beside(queue.kind.account, engine.account)
-    is_at_share = taker != engine.account and math.isinf(_excess_ms(snapshot, queue, engine.account))
+    is_at_share = taker != engine.account and math.isinf(shares.excess_ms(queue, engine.account))
     if shares.runs_beside_gpus(queue):
         return lasting(
             "it needs no GPU, and items like it run, so no engine is stopped: wait for those, or add a worker"
@@ -860,7 +860,7 @@ def _why_spared(snapshot: Snapshot, search: RoomSearch, worker: Worker, engine: 
         lacks_slot = worker.room.has_resources(queue.kind.demand)
         advice = "raise worker.slots" if lacks_slot else "ask for fewer CPUs or less memory,"
         return lasting(f"it needs no GPU, so it waits for room that no engine needs: {advice} or add a worker")
-    if queue.cpu_rival is not None and _excess_ms(snapshot, queue, engine.account) <= 0:
+    if queue.cpu_rival is not None and shares.excess_ms(queue, engine.account) <= 0:
         own, rival = rivals_of(queue.kind.charged[-1].account, queue.cpu_rival)
         return lasting(f"no engine is stopped for it: {_compare(snapshot, own, rival)}")
     if taker == engine.account:
@@ -890,11 +890,9 @@ def _why_spared(snapshot: Snapshot, search: RoomSearch, worker: Worker, engine: 
 
 def _about_share(snapshot: Snapshot, queue: Queue, victim: Account) -> _Spared:
     shares, (own, rival) = snapshot.shares, rivals_of(account_beside(queue.kind.account, victim), victim)
-    excess_ms = _excess_ms(snapshot, queue, victim)
-    rate = shares.standing(rival)[0] - shares.held[own] / shares.weights.get(own, 1)
-    if excess_ms <= 0 or math.isinf(excess_ms) or rate <= 0:
+    if math.isinf(left_ms := shares.turn_left_ms(queue, victim)):
         return _Spared(False, math.inf, f"no engine is stopped for it: {_compare(snapshot, own, rival)}")
-    span = _span(excess_ms / rate)
+    span = _span(left_ms)
     if shares.is_running(queue):
         span += ", or until an item like it ends"
     cause = f"{_name(own)} has had its share, counting any games that were lost for it"
@@ -904,13 +902,7 @@ def _about_share(snapshot: Snapshot, queue: Queue, victim: Account) -> _Spared:
         takes = _span(shares.expected_item_ms(queue))
         cause += f"; a job beyond a share first waits for as much GPU time as it should take ({takes})"
     message = f"it is the turn of {_name(rival)} for {span}, before an engine can be stopped"
-    return _Spared(False, excess_ms / rate, f"{message}: {cause}{_advice(own)}")
-
-
-def _excess_ms(snapshot: Snapshot, queue: Queue, victim: Account) -> float:
-    """Return by how much the queue's lead is too large for it to stop an engine of another account."""
-    own, rival = rivals_of(account_beside(queue.kind.account, victim), victim)
-    return snapshot.memory.ledger.lead_over(own, rival) - snapshot.shares.lead_allowed_ms(queue, victim)
+    return _Spared(False, left_ms, f"{message}: {cause}{_advice(own)}")
 
 
 def _span(time_ms: float) -> str:

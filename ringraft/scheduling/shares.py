@@ -550,6 +550,20 @@ class Shares:
                 warm_up_ms = max(warm_up_ms, self.expected_item_ms(queue))
         return -stopped * warm_up_ms / min(own_weight, other_weight)
 
+    def excess_ms(self, queue: Queue, victim: Account) -> float:
+        """Return by how much the queue's lead is too large for it to stop an engine of another account."""
+        own, rival = rivals_of(account_beside(queue.kind.account, victim), victim)
+        return self._ledger.lead_over(own, rival) - self.lead_allowed_ms(queue, victim)
+
+    def turn_left_ms(self, queue: Queue, victim: Account) -> float:
+        """Return when that excess will be gone. It is infinite if the queue waits for anything else."""
+        if (taker := account_beside(queue.kind.account, victim)) == victim or self.priority_over(queue, victim):
+            return math.inf
+        own, rival = rivals_of(taker, victim)
+        excess_ms = self.excess_ms(queue, victim)
+        rate = self.standing(rival)[0] - self.held[own] / self.weights.get(own, 1)
+        return excess_ms / rate if excess_ms > 0 and rate > 0 else math.inf
+
     def _has_share_beside_waiting(self, own: Account, rival: Account) -> bool:
         """Return whether an account holds its share of what it, a rival and the siblings that want more hold."""
         waiting = (one for one in self._ledger.holdings.waiting if one[:-1] == own[:-1] and one in self.weights)

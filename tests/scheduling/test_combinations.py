@@ -2102,3 +2102,11 @@ def test_the_room_that_is_kept_during_a_backoff_is_no_reason_for_a_job_on_anothe
     leader.keep_up()
     assert "w1 is reserved for it" in leader.why(failed.work_id)
     assert "too few free resources" in why(run) and "reserved for" not in why(run)
+
+
+def test_no_engine_starts_for_less_than_its_warm_up_before_the_turn_of_another_loops_gate():
+    loop = Loop("x", 10 * MINUTE_MS, 5 * MINUTE_MS, training_ms=8 * MINUTE_MS, generation_ms=40 * MINUTE_MS)
+    jobs = [Jobs("alice", 5 * MINUTE_MS, from_ms=150 * MINUTE_MS)]
+    history = played([ONE], jobs, [loop, replace(loop, name="y")], hours=24, report_ms=3 * MINUTE_MS).history
+    later = [stop for stop in history.stops if stop.engine.start_ms > 0]
+    assert min(stop.at_ms - stop.engine.start_ms for stop in later) >= loop.warm_up_ms
