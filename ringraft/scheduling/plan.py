@@ -24,7 +24,7 @@ from typing import Final
 from ringraft.scheduling.backfill import blocking_holds, has_passed, preemptible_jobs
 from ringraft.scheduling.capacity import WORKERS_MAX
 from ringraft.scheduling.preemption import RoomSearch, has_free_room, has_long_turn
-from ringraft.scheduling.queues import Queue, is_loop
+from ringraft.scheduling.queues import Queue, is_loop, plays_in_rounds
 from ringraft.scheduling.reserving import QUEUES_MAX, Reserver, has_asked_since
 from ringraft.scheduling.room import Length
 from ringraft.scheduling.shares import rivals_of
@@ -362,8 +362,7 @@ class _Planner:
                 is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
                 if not (is_own or queue.key.source) and has_passed(worker, queue):
                     continue  # Its owner has given the turn to that job.
-                is_own = is_own and not (later.key.source or queue.key.source)
-                has_turn = is_own and not self._snapshot.shares.is_running(queue)
+                has_turn = is_own and self._gets_turn_of(queue, later, worker)
                 is_passed = later.kind.length is Length.JOB
                 reservation = self._reserver.on(worker, queue, has_turn=has_turn, is_passed=is_passed)
                 if reservation is None and queue.is_step_before(later):
@@ -380,6 +379,17 @@ class _Planner:
                     passed[:] = *earlier, *rest
                     return True
         return False
+
+    def _gets_turn_of(self, first: Queue, later: Queue, worker: Worker) -> bool:
+        """Return whether an item has the turn that its owner's later one would get: a job's, or its self-play's.
+
+        A loop that plays during its trainings may always have one due, so its self-play keeps the free places.
+        """
+        if self._snapshot.shares.is_running(first):
+            return False
+        if first.is_step_before(later):
+            return plays_in_rounds(self._snapshot.tables, first.key.source) or not worker.room.fits(later.kind.demand)
+        return not (first.key.source or later.key.source)
 
     def _is_ahead_and_larger_on(self, worker: Worker, job: Queue, rival: Queue) -> bool:
         """A job has its turn for its usual size. Where it would count for more, it must also have had less."""

@@ -72,7 +72,8 @@ def standing_of(snapshot: Snapshot, item: Item) -> Standing:
         # A free slot that it does not get needs a reason, also if the other workers lack only a slot.
         rejections = {worker.name: BUSY for worker in suitable if worker.room.slots <= 0} | rejections
     own = class_of_shape(queue.key.shape)
-    earlier = (_class_beside(queue, other) for other in _earlier_queues(snapshot, queue))
+    rivals = (other for other in _earlier_queues(snapshot, queue) if not queue.is_step_before(other))
+    earlier = (_class_beside(queue, other) for other in rivals)
     # While a worker is reserved for its submitter, the order says nothing about what follows.
     held_for = {hold.queue.key.shape.submitter for worker in suitable for hold in worker.holds}
     has_turn = len(suitable) >= queue.members and not queue.lacks_leases and own.submitter not in held_for

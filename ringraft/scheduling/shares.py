@@ -312,8 +312,8 @@ class Shares:
         Otherwise small items could never make up for the time in which a large one has had everything.
         """
         held, sizes = self._held_with_debts(wanted), {account: queue.size for account, queue in wanted.items()}
-        for account in (account for account, queue in wanted.items() if queue in fitting):
-            held[account] -= self.awaited[account]  # That may take days, so it counts only against more reservations.
+        for account in (account for account, queue in wanted.items() if queue in fitting or not queue.awaiting):
+            held[account] -= self.awaited[account]  # That may take days, so it counts only against more of the same.
         free = max((queue.size for queue in wanted.values() if queue in fitting), default=min(sizes.values()))
         per_weight = (sum(held.values()) + free) / sum(self.weights[account] for account in wanted)
         lacking = {account: per_weight * self.weights[account] - held[account] for account in wanted}

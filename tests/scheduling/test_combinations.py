@@ -16,7 +16,7 @@ from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.scheduling.usage import SUBMITTER, Holdings, Ledger
 from ringraft.state import commands as ops
 from ringraft.state import invariants
-from ringraft.state.model import NewItem
+from ringraft.state.model import NewItem, Origin, Purpose
 from ringraft.state.queue.scheduling.policy import eligible_workers
 from ringraft.state.records import CampaignOrder, Reservation
 from ringraft.state.training import declaration
@@ -2110,3 +2110,28 @@ def test_no_engine_starts_for_less_than_its_warm_up_before_the_turn_of_another_l
     history = played([ONE], jobs, [loop, replace(loop, name="y")], hours=24, report_ms=3 * MINUTE_MS).history
     later = [stop for stop in history.stops if stop.engine.start_ms > 0]
     assert min(stop.at_ms - stop.engine.start_ms for stop in later) >= loop.warm_up_ms
+
+
+def test_a_job_gets_its_turn_on_another_worker_while_its_owners_larger_job_waits_for_days():
+    backlog = Jobs("alice", 10 * MINUTE_MS, from_ms=1)
+    larger, smaller = job("bob", 4, priority=50, from_ms=MINUTE_MS), job("bob", 2, priority=50, from_ms=30 * MINUTE_MS)
+    run = played(
+        [FOUR, replace(TWO, model="H100")], [long_job("alice", model="A100"), backlog, larger, smaller], hours=1
+    )
+    assert has_started(run)
+
+
+class PlaysWhileTraining(Run):
+    def _add_stage(self, loop, work_type):
+        super()._add_stage(loop, work_type)
+        origin = Origin(f"loop-{loop.name}", 2, Purpose.PLAY)
+        play = NewItem("selfplay", b"\x80", class_key=f"{loop.name}_2p", requirements=requirements(1), origin=origin)
+        for _ in range(2 if work_type == "training" else 0):
+            self.leader.do(ops.Add(play))
+
+
+def test_the_next_rounds_self_play_does_not_go_before_a_training_that_needs_a_stop():
+    rounds = Loop("rounds", 6 * MINUTE_MS, training_gpus=2, generation_ms=12 * MINUTE_MS, has_end=True, from_ms=HOUR_MS)
+    run = PlaysWhileTraining(World([TWO, TWO], [], [*ENGINES, rounds], 3 * HOUR_MS, MINUTE_MS))
+    own = [lease.work_type for lease in run.play().starts if lease.work == rounds]
+    assert own[:3] == ["selfplay", "selfplay", "training"]
