@@ -273,7 +273,7 @@ def waiting_loops(snapshot: Snapshot) -> Iterator[Problem]:
     overdue = [queue for queue in snapshot.queues.values() if snapshot.log_ms - queue.since_log_ms >= LOOP_WAIT_MS]
     for name in sorted({queue.key.source for queue in overdue} & snapshot.tables.loops.keys()):
         if (why := reasons.why_loop_waits(snapshot, name)) is not None:
-            fix, page = "see the shares and quotas with ringraft work shares", page_of("plan", "loop", name)
+            fix, page = "see what runs and waits with ringraft work list", page_of("plan", "loop", name)
             waited_ms = snapshot.log_ms - min(queue.since_log_ms for queue in overdue if queue.key.source == name)
             yield Problem(Kind.LOOP_WAITS, name, INFO, f"{name}: {why}", fix, page, snapshot.wall_ms - waited_ms)
 

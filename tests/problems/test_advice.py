@@ -350,6 +350,7 @@ async def loop_behind_a_job(run):
     leader.done(ops.Tick(), 1)
     [problem] = work.waiting_loops(leader.view())
     assert all(words in problem.cause for words in ("loop-1", "selfplay", "w1"))
+    assert "shares" not in problem.text
     yield [problem]
     leader.finish(job)
     assert not list(work.waiting_loops(leader.view()))
