@@ -33,7 +33,7 @@ from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
 from ringraft.scheduling.workers import Hold, Worker
 from ringraft.state.matching import is_suspect, may_take_rarer_gpu
 from ringraft.state.model import COMMAND_VERSION
-from ringraft.state.queue.decide.reservations import is_preemptible
+from ringraft.state.queue.decide.reservations import has_checkpoint, is_preemptible
 from ringraft.state.queue.scheduling.policy import OPERATOR, able_workers, leases_left
 from ringraft.state.records import ClassKey, Item, QueueKey, ShapeKey, class_of_shape, source_of
 from ringraft.state.training.continuous import SELFPLAY, is_continuous
@@ -585,6 +585,10 @@ def _about_preemption(snapshot: Snapshot, queue: Queue, work_id: str, workers: l
         for most in (item.priority - margin, math.inf)
     )
     advice = "; ringraft work priority changes that" if now < queue.members <= at_best else ""
+    in_the_way = (one.item for worker in workers for one in in_way_of(queue, worker) if one.length is Length.JOB)
+    less_urgent = (job for job in in_the_way if job and job.priority <= item.priority - margin)
+    if unsaved := sorted({job.spec.work_id for job in less_urgent if not has_checkpoint(job)}):
+        advice += f"; no checkpoint is stored for {listed(unsaved)}"
     return f" ({rule}, after {PREEMPT_AFTER_MS // 1000} s{advice})"
 
 

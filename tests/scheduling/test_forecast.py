@@ -130,6 +130,13 @@ def test_a_higher_priority_is_advised_only_if_it_would_make_room(has_checkpoints
     assert ("ringraft work priority" in why(run)) == has_checkpoints
 
 
+def test_an_urgent_job_is_told_which_less_urgent_job_has_no_checkpoint():
+    running = [long_job("bob", priority=10, has_checkpoints=True), long_job("eve", priority=10)]
+    run = played([TWO], [*running, job("alice", 2)], hours=2, preempt_margin=20)
+    [unsaved] = [lease.work_id for lease in run.history.starts if lease.owner == "eve"]
+    assert f"; no checkpoint is stored for {unsaved})" in why(run)
+
+
 def test_a_cpu_job_at_a_quota_is_not_told_of_a_loop_that_has_no_lease():
     jobs = [long_job("admin", members=2), job("admin", 0, priority=80)]
     run = played([TWO, TWO], jobs, [replace(ENGINES[0], from_ms=1)], quota("", 2), hours=1.5)
