@@ -450,7 +450,8 @@ class Worker:
         if own is None or self.name not in own.workers:
             return self.holds
         if own.is_stopping:
-            return [one for one in self.holds if one.reservation.is_stopping and not self._must_follow(one, own)]
+            others = (one for one in self.holds if one.reservation is not own)
+            return [one for one in others if one.reservation.is_stopping and not self._must_follow(one, own)]
         return [one for one in self.holds if one.rank() < (True, own.first_log_ms)]
 
     def _must_follow(self, hold: Hold, own: Reservation) -> bool:
