@@ -34,7 +34,7 @@ from ringraft.state.queue.decide.reservations import has_checkpoint, is_preempti
 from ringraft.state.queue.decide.restarts import may_restart
 from ringraft.state.queue.storage.indexes import sort_key
 from ringraft.state.records import SCHEDULER_SINCE, Item, QueueKey, Reservation, source_of
-from ringraft.state.training.continuous import SELFPLAY
+from ringraft.state.training.continuous import SELFPLAY, is_continuous
 from ringraft.state.training.loops import purpose_of
 
 PREEMPT_AFTER_MS: Final = 10_000
@@ -724,7 +724,10 @@ class RoomSearch:
         if purpose_of(item) in OPTIONAL_MATCHES and any(one == queue.key.source for _, one in tables.indexes.running):
             return -1  # Its loop goes on without it.
         if not self._has_waited and self._snapshot.wall_ms - item.spec.created_wall_ms < PREEMPT_AFTER_MS:
-            return -1
+            # It may have taken over the preemptions of its owner's less urgent job, which has waited.
+            victims = () if self.reservation is None else self._snapshot.victims_of(self.reservation)
+            if all(is_continuous(tables, one) for one in victims):
+                return -1
         return item.priority - tables.limits.preempt_margin
 
 

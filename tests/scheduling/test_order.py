@@ -16,9 +16,10 @@ from chaos.sim.scheduling.worlds import (
     draw_combined,
     with_engine_sizes,
 )
-from ringraft.scheduling.reasons import why_loop_waits
+from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
+from tests.scheduling.leader import Leader, gpus
 from tests.scheduling.test_combinations import (
     ENGINES,
     FOUR,
@@ -32,6 +33,7 @@ from tests.scheduling.test_combinations import (
     quota,
     why,
 )
+from tests.state.support import new_item
 
 
 def first_start_ms(run, jobs):
@@ -511,3 +513,33 @@ def test_short_jobs_use_the_gpu_that_is_kept_for_a_training():
     ends_ms = sorted(lease.end_ms for lease in starts if lease.work_type == "selfplay")
     assert any(lease.owner == "alice" and ends_ms[0] <= lease.start_ms < ends_ms[-1] for lease in starts)
     assert [lease.start_ms - ends_ms[-1] < MINUTE_MS for lease in starts if lease.work_type == "training"] == [True]
+
+
+@pytest.mark.parametrize(("machine", "commands"), [(TWO, []), (FOUR, [quota("bob", 2)])])
+def test_a_preemption_goes_to_its_owners_more_urgent_job_that_has_not_yet_waited(machine, commands):
+    running = long_job("bob", priority=20, has_checkpoints=True), long_job("bob", priority=85)
+    middling, urgent = job("bob", model="A100", priority=50, from_ms=60_000), job("bob", priority=85, from_ms=65_000)
+    world = World(
+        [machine], [*running, middling, urgent], (), 2 * MINUTE_MS, 1000, commands=commands, preempt_margin=20
+    )
+    assert [lease.work for lease in Run(world).play().starts[2:]] == [urgent]
+
+
+def test_the_gpus_of_a_first_training_are_kept_while_the_last_games_run_on_a_smaller_worker():
+    leader = Leader()
+    leader.register("w1", slots=4)
+    leader.register("w2", slots=1)
+    leader.start_loop(2, requirements=gpus(1), train={"requirements": gpus(4)})
+    [first], _ = leader.start("w1"), leader.start("w2")
+    leader.done(ops.Add(new_item("job", work_type="job", requirements=gpus(1)), by="bob"))
+    leader.schedule()
+    leader.finish(first, 1)
+    assert leader.start("w1", "job") == []
+
+
+def test_a_gang_is_not_told_that_its_own_reservation_keeps_it_from_a_worker():
+    jobs = [long_job("alice", 2, priority=30, has_checkpoints=True), job("bob", 2, members=2)]
+    run = played([TWO, TWO], jobs, hours=1.05, report_ms=MINUTE_MS, preempt_margin=20, exit_ms=5 * MINUTE_MS)
+    [gang], tables = run.leader.tables.logged_reservations, run.leader.tables
+    standing = standing_of(run.leader.scheduler.view(tables, run.now_ms), tables.items[gang.item])
+    assert gang.is_stopping and standing.rejections == {run.history.starts[0].worker: "busy"}
