@@ -543,8 +543,18 @@ def _as_urgent_before(snapshot: Snapshot, queue: Queue) -> Queue | None:
     """Return a queue that goes first on the workers where this one could preempt."""
     openings = list(filter(None, map(RoomSearch(snapshot, queue, has_waited=True).on, snapshot.workers_for(queue))))
     workers = [one.worker for one in openings if not one.awaits] or [one.worker for one in openings]
-    urgent = (one for one in _in_order_before(snapshot, queue) if one.priority >= queue.priority and not one.key.source)
+    earlier = chain(_in_order_before(snapshot, queue), _own_lease_takers(snapshot, queue, workers))
+    urgent = (one for one in earlier if one.priority >= queue.priority and not one.key.source)
     return next((one for one in urgent if sum(not worker.suits(one) for worker in workers) < queue.members), None)
+
+
+def _own_lease_takers(snapshot: Snapshot, job: Queue, workers: list[Worker]) -> Iterator[Queue]:
+    """Yield the owner's more urgent jobs that would get the lease which a preemption frees at its quota."""
+    urgent = (one for one in snapshot.queues.values() if one.count > 0 and one.outranks_own(job))
+    for other in islice(urgent, QUEUES_MAX) if job.lacks_leases else ():
+        openings = filter(None, map(RoomSearch(snapshot, other, has_waited=True).on, workers))
+        if other.is_single_job and any(one.stops and not one.awaits for one in openings):
+            yield other
 
 
 def _could_soon_preempt(snapshot: Snapshot, queue: Queue, work_id: str) -> bool:

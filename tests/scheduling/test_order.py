@@ -522,7 +522,10 @@ def test_a_preemption_goes_to_its_owners_more_urgent_job_that_has_not_yet_waited
     world = World(
         [machine], [*running, middling, urgent], (), 2 * MINUTE_MS, 1000, commands=commands, preempt_margin=20
     )
-    assert [lease.work for lease in Run(world).play().starts[2:]] == [urgent]
+    run, reasons = Run(world), []
+    run.play(lambda: run.now_ms == 67_000 and reasons.append(run.leader.why(next(iter(run.waiting)))))
+    assert [lease.work for lease in run.history.starts[2:]] == [urgent]
+    assert "it preempts less urgent work" not in reasons[0]
 
 
 def test_the_gpus_of_a_first_training_are_kept_while_the_last_games_run_on_a_smaller_worker():
