@@ -581,8 +581,8 @@ class RoomSearch:
         size, playing = queue.kind.size, snapshot.shares.engines[engine.account] * engine.size
         place = math.ceil(engine.size) + ROUNDING
         is_last_place = max(playing / queue.members, size) <= place
-        # What jobs without GPUs count for can change with the engine's very start.
-        is_small_job = queue.is_single_job and (size <= place or not queue.kind.demand.has_gpu)
+        # What a job counts for, with the GPUs that it leaves idle, can change with the engine's very start.
+        is_small_job = queue.is_single_job and gpus_of(queue.kind.demand.requirements) <= place
         return engine.size > size or ((is_last_place or is_small_job) and not is_backfill)
 
     def _is_catching_up(self, engine: Occupant) -> bool:

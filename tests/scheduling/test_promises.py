@@ -158,7 +158,22 @@ def test_the_promises_hold_with_engines_of_other_sizes(seed):
 @pytest.mark.long
 @pytest.mark.parametrize(
     "seed",
-    [*range(82000, 82006), 83120, 91029, 92001, 92011, 92017, 93004, 94001, 96037, 300002, 700006, 700008, 800000],
+    [
+        *range(82000, 82006),
+        83120,
+        91029,
+        92001,
+        92011,
+        92017,
+        93004,
+        94001,
+        96037,
+        300002,
+        700006,
+        700008,
+        800000,
+        995011,
+    ],
 )
 def test_the_promises_hold_where_engines_run_out_of_cpus(seed):
     assert Checker(with_engine_cpus(draw_combined(seed), seed), seed).check() == {}
