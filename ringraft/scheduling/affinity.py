@@ -308,8 +308,9 @@ def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, befor
         return place._replace(ending_log_ms=ending_log_ms)  # The loop's last place is enough.
     if (left_ms := _round_left_ms(snapshot, loop_id)) > place.playing * ENDING_MS_MAX:
         return place._replace(ending_log_ms=ending_log_ms)  # The room would be given up before the training is due.
-    fleet, played_on = snapshot.fleet, () if place.round is None else sorted(place.round.places)
-    names = [one for one in (trainer_for(tables, loop.key, training), place.worker, *played_on) if one and one in able]
+    fleet, trainer = snapshot.fleet, trainer_for(tables, loop.key, training)
+    played_on = () if trainer or place.round is None else sorted(place.round.places)
+    names = [one for one in (trainer, place.worker, *played_on) if one and one in able]
     kept = KeptRoom(demand, Length.JOB if place.playing else Length.ENGINE, JOB_FACTOR * round(left_ms))
     if name := next((one for one in names if room_for_loops(fleet[one], kept.barred, loop_id).fits(demand)), None):
         if fleet.kept[place.worker].get(loop_id) == KeptRoom(place.demand):
