@@ -303,19 +303,17 @@ def _keep_for_training(snapshot: Snapshot, loop_id: str, place: LoopPlace, befor
     if ending_log_ms is None or snapshot.log_ms - ending_log_ms >= ENDING_MS_MAX:
         return place
     demand, able = demand_of(tables, training), snapshot.memory.capacity.places(tables, training).workers
-    is_larger = gpus_of(demand.requirements) > gpus_of(place.demand.requirements)
-    if not demand.has_gpu or (place.worker in able and not is_larger):
+    if gpus_of(demand.requirements) <= gpus_of(place.demand.requirements) and place.worker in able:
         return place._replace(ending_log_ms=ending_log_ms)  # The loop's last place is enough.
     if (left_ms := _round_left_ms(snapshot, loop_id)) > place.playing * ENDING_MS_MAX:
         return place._replace(ending_log_ms=ending_log_ms)  # The room would be given up before the training is due.
-    fleet, trainer = snapshot.fleet, trainer_for(tables, loop.key, training)
-    played_on = () if trainer or place.round is None else sorted(place.round.places)
-    names = [one for one in (trainer, place.worker, *played_on) if one and one in able]
-    kept = KeptRoom(demand, Length.JOB if place.playing else Length.ENGINE, JOB_FACTOR * round(left_ms))
-    if name := next((one for one in names if room_for_loops(fleet[one], kept.barred, loop_id).fits(demand)), None):
-        if fleet.kept[place.worker].get(loop_id) == KeptRoom(place.demand):
-            del fleet.kept[place.worker][loop_id]
-        fleet.kept[name][loop_id] = kept
+    barred = Length.JOB if place.playing else Length.ENGINE
+    for name in (trainer_for(tables, loop.key, training), place.worker):
+        if demand.has_gpu and name in able and room_for_loops(snapshot.fleet[name], barred, loop_id).fits(demand):
+            if snapshot.fleet.kept[place.worker].get(loop_id) == KeptRoom(place.demand):
+                del snapshot.fleet.kept[place.worker][loop_id]
+            snapshot.fleet.kept[name][loop_id] = KeptRoom(demand, barred, JOB_FACTOR * round(left_ms))
+            break
     return place._replace(ending_log_ms=ending_log_ms)
 
 

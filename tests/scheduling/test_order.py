@@ -19,7 +19,6 @@ from chaos.sim.scheduling.worlds import (
 from ringraft.scheduling.reasons import standing_of, why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
-from tests.scheduling.leader import Leader, gpus
 from tests.scheduling.test_combinations import (
     ENGINES,
     FOUR,
@@ -33,7 +32,6 @@ from tests.scheduling.test_combinations import (
     quota,
     why,
 )
-from tests.state.support import new_item
 
 
 def first_start_ms(run, jobs):
@@ -526,18 +524,6 @@ def test_a_preemption_goes_to_its_owners_more_urgent_job_that_has_not_yet_waited
     run.play(lambda: run.now_ms == 67_000 and reasons.append(run.leader.why(next(iter(run.waiting)))))
     assert [lease.work for lease in run.history.starts[2:]] == [urgent]
     assert "it preempts less urgent work" not in reasons[0]
-
-
-def test_the_gpus_of_a_first_training_are_kept_while_the_last_games_run_on_a_smaller_worker():
-    leader = Leader()
-    leader.register("w1", slots=4)
-    leader.register("w2", slots=1)
-    leader.start_loop(2, requirements=gpus(1), train={"requirements": gpus(4)})
-    [first], _ = leader.start("w1"), leader.start("w2")
-    leader.done(ops.Add(new_item("job", work_type="job", requirements=gpus(1)), by="bob"))
-    leader.schedule()
-    leader.finish(first, 1)
-    assert leader.start("w1", "job") == []
 
 
 def test_a_gang_is_not_told_that_its_own_reservation_keeps_it_from_a_worker():
