@@ -231,7 +231,16 @@ def test_a_loop_is_not_stuck_while_an_item_avoids_the_only_worker_that_is_left(l
     leader.done(ops.DrainNode("w2"))
     assert why_due_items_wait(leader.tables, leader.tables.loops[LOOP]) is None
     leader.done(ops.DrainNode("w1"))
-    assert "down or drained" in why_due_items_wait(leader.tables, leader.tables.loops[LOOP])
+    assert why_due_items_wait(leader.tables, leader.tables.loops[LOOP]).endswith(
+        "drained: undrain one, or start another"
+    )
+
+
+def test_a_loop_whose_training_no_worker_can_run_says_what_would_change_that(leader):
+    leader.finish(leader.lease, 1)
+    leader.requirements = gpus(4)
+    leader.add_stage("training", window=(0, 0, 5))
+    assert why_due_items_wait(leader.tables, leader.tables.loops[LOOP]).endswith("): start a suitable worker")
 
 
 @pytest.fixture
