@@ -1,6 +1,7 @@
 """Converts values as people type them, in YAML or in a flag, to the JSON types that a schema asks for.
 
-Nothing here refuses a value. What cannot be converted is returned as it is, and the schema then reports it.
+A value that cannot be converted is returned as it is, and the schema then reports it. ``decode_text`` reads the files
+that people save.
 """
 
 from __future__ import annotations
@@ -26,6 +27,21 @@ from ringraft.base.schema import (
 )
 
 TRUTH_VALUES = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
+
+
+class NotTextError(ValueError):
+    """A file is not UTF-8. The message follows the file's name, and quotes none of its content."""
+
+
+def decode_text(data: bytes) -> str:
+    """Return the text of a user's file, which is UTF-8 with or without a byte order mark. Raises NotTextError."""
+    if b"\0" in data:  # UTF-16 without a byte order mark would pass for UTF-8.
+        raise NotTextError("has NUL bytes, so it is UTF-16 or not text; save it as UTF-8")
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise NotTextError(f"is not UTF-8 in line {line}; save it as UTF-8") from None
 
 
 def encoding_of(data: bytes) -> str:
