@@ -1,0 +1,59 @@
+"""Says whether a file is a credential. Such a file is left out wherever a directory is stored in the cluster."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from pathlib import Path
+from typing import Final
+
+BYTES_MAX: Final = 64 << 10
+"""A larger file is data, whatever its name."""
+DIRECTORIES: Final = frozenset({".ssh", ".aws", ".azure", ".gnupg", ".kube", ".docker", ".secrets"})
+
+_NAMES: Final = (
+    r".*\.env",
+    r"\.env[._-](?!.*(example|sample|template|dist)$).+",
+    r"\.(envrc|netrc|pypirc|npmrc|pgpass|s3cfg|boto|git-credentials)|_netrc|kubeconfig|rclone\.conf",
+    r"id_(rsa|dsa|ecdsa|ed25519)",
+    r".*\.(key|token|secret|p12|pfx)",
+    r"secret(-\d+)?(\.(trial|new|old|bak))?",
+    r"(.*[._-])?(secrets?|credentials|password|api[_-]?key)(\.(txt|json|ya?ml|toml|ini))?",
+    r"(\.?(hf|gh|github|wandb|access|auth|api)[_-]|\.)?token(\.(txt|json))?",
+    r"(kaggle|service[_-]account|client_secret_.*)\.json",
+)
+_NAME: Final = re.compile("|".join(_NAMES), re.IGNORECASE)
+_CERTIFICATE: Final = re.compile(r"(.*/)?tls\d*/[^/]*\.pem")
+"""The rest of what ``ringraft tls`` writes beside the keys."""
+_CONTENT: Final = re.compile(
+    rb'(^|"private_key": *")-----BEGIN [A-Z ]*PRIVATE KEY|^(rrt_|rrj\d+_|whsec_)[\w+/=-]{24,}\s*(#|$)', re.MULTILINE
+)
+"""A private key, also in a service account's file, or a line with one of ringraft's tokens."""
+
+
+def is_credential(root: Path, name: str) -> bool:
+    """Whether the file with the relative path ``name`` below ``root`` is a credential, by its name or its content.
+
+    A directory is none: ask for each of its files. A symbolic link is judged by its name. Blocks on the disk.
+    """
+    path = root / name
+    try:
+        found = path.lstat()
+    except OSError:
+        return False
+    if stat.S_ISDIR(found.st_mode) or found.st_size > BYTES_MAX:
+        return False
+    *directories, last = name.split("/")
+    if _NAME.fullmatch(last) or _CERTIFICATE.fullmatch(name) or not DIRECTORIES.isdisjoint(directories):
+        return True
+    return stat.S_ISREG(found.st_mode) and _CONTENT.search(_content(path)) is not None
+
+
+def _content(path: Path) -> bytes:
+    """The file's bytes, or none if it cannot be read. The flags matter if a program has just replaced the file."""
+    try:
+        with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", buffering=0) as file:
+            return file.read(BYTES_MAX) or b""
+    except OSError:
+        return b""

@@ -1,0 +1,56 @@
+"""Which files count as credentials."""
+
+import json
+import os
+
+import pytest
+
+from ringraft.base.credential_files import BYTES_MAX, is_credential
+from ringraft.client.tokens import make_token
+
+PEM = "-----BEGIN PRIVATE KEY-----\nbWFkZSB1cCBmb3IgYSB0ZXN0\n-----END PRIVATE KEY-----\n"
+
+
+def judged(root, name, text="made up\n"):
+    (root / name).parent.mkdir(parents=True, exist_ok=True)
+    (root / name).write_text(text)
+    return is_credential(root, name)
+
+
+@pytest.mark.parametrize(
+    "name",
+    """.env .env.local .env.production.local deep/prod.env .envrc .netrc secret secret-2 secret.trial vast.key
+    tls/ca.key tls/ca.pem tls2/n1.pem join.token hook.secret id_ed25519 .aws/sso/cache/a.json .ssh/config
+    credentials.json gcp-credentials.json secrets.yaml token.txt hf-token wandb_api_key.txt kaggle.json""".split(),
+)
+def test_a_credential_is_known_by_its_name(tmp_path, name):
+    assert judged(tmp_path, name)
+
+
+@pytest.mark.parametrize(
+    "name",
+    """.env.example .env.local.sample env.py secret.py secrets.py credentials.py token.py tokens.txt tokenizer.json
+    eos_token.json special_tokens_map.json tls/__init__.py cacert.pem release.key.pub id_rsa.pub keys.json
+    secret/level.json checkpoints/model.pt""".split(),
+)
+def test_code_and_data_with_a_similar_name_are_none(tmp_path, name):
+    assert not judged(tmp_path, name)
+
+
+@pytest.mark.parametrize(
+    "text", [PEM, json.dumps({"private_key": PEM}), f"# alice\r\n{make_token('4c1f09ab77')}\r\n"], ids=range(3)
+)
+def test_a_private_key_or_a_token_is_known_under_any_name(tmp_path, text):
+    assert judged(tmp_path, "notes", text)
+
+
+def test_code_that_only_mentions_a_key_or_a_token_is_none(tmp_path):
+    text = 'START = b"-----BEGIN PRIVATE KEY-----"\nrrt_planner_with_a_rather_long_name = 1\n'
+    assert not judged(tmp_path, "keys.py", text)
+
+
+def test_a_large_file_a_directory_a_pipe_and_a_missing_file_are_none(tmp_path):
+    (tmp_path / ".env").mkdir()
+    os.mkfifo(tmp_path / "pipe")
+    assert not judged(tmp_path, "train.token", "1 " * BYTES_MAX)
+    assert not any(is_credential(tmp_path, name) for name in (".env", "pipe", "gone.key"))
