@@ -21,8 +21,16 @@ elif __name__ == "sitecustomize":  # not when a tool imports this file by its fu
     import _signal  # type: ignore[import-not-found]
     import faulthandler
 
+    def _print_stacks(number, frame):  # type: ignore[no-untyped-def]  # Python 2 must be able to parse this file.
+        if _signal.getsignal(_signal.SIGWINCH) == _signal.SIG_DFL:  # The program has no handler of its own.
+            faulthandler.unregister(_signal.SIGWINCH)
+        # Only the GIL keeps the other threads from changing their frames meanwhile.
+        faulthandler.dump_traceback(2, all_threads=getattr(sys, "_is_gil_enabled", lambda: True)())
+
     try:
-        faulthandler.register(_signal.SIGURG, file=2, all_threads=True)
+        _signal.signal(_signal.SIGURG, _print_stacks)
+        if not os.isatty(2):  # A terminal sends SIGWINCH when it is resized.
+            faulthandler.register(_signal.SIGWINCH, file=2, all_threads=False)
     except (OSError, RuntimeError, ValueError):
         pass  # The hidden module must run all the same.
 

@@ -1,16 +1,18 @@
 """The stacks of a Python program that has crashed or is ended as hung."""
 
 import asyncio
+import signal
 import subprocess
 import sys
 
+import psutil
 import pytest
 
 from ringraft.worker.process.environment import RINGRAFT_ONLY
 from ringraft.worker.process.stacks import NO_HANDLER
 from ringraft.worker.process.stopping import Stopper
 from ringraft.worker.reporting.logs import ItemLog
-from tests.waiting import HANG_S
+from tests.waiting import HANG_S, until
 
 HANGS = """
 import signal, sys, time
@@ -21,6 +23,70 @@ def wait_for_batch():
         time.sleep(0.1)
 wait_for_batch()
 """
+
+
+BUSY = """
+import signal, sys, threading
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+def descend(depth):
+    return depth and sum(map(descend, [depth - 1]))
+def churn():
+    while True:
+        thread = threading.Thread(target=descend, args=[30], daemon=True)
+        thread.start()
+        descend(30)
+        thread.join()
+for _ in range(2):
+    threading.Thread(target=churn, daemon=True).start()
+print("ready", flush=True)
+for line in sys.stdin:
+    print("alive", flush=True)
+"""
+IN_NATIVE_CODE = """
+import ctypes, sys
+def all_reduce():
+    libc, mutex = getattr(ctypes, sys.argv[1])(None), ctypes.create_string_buffer(64)
+    libc.pthread_mutex_lock(mutex)
+    print("ready", flush=True)
+    libc.pthread_mutex_lock(mutex)
+all_reduce()
+"""
+
+
+def test_sigurg_does_not_crash_a_program_with_busy_threads(tmp_path):
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    command, variables = [sys.executable, "-c", BUSY], {"PYTHONPATH": str(RINGRAFT_ONLY)}
+    with (
+        open(tmp_path / "errors", "wb") as errors,
+        subprocess.Popen(command, env=variables, stderr=errors, **pipes) as process,
+    ):
+        assert process.stdout.readline() == b"ready\n"
+        for _ in range(300):
+            process.send_signal(signal.SIGURG)
+            process.stdin.write(b"\n")
+            assert process.stdout.readline() == b"alive\n"
+        process.send_signal(signal.SIGWINCH)
+        process.terminate()
+        assert process.wait() == 7
+    stacks = (tmp_path / "errors").read_text()
+    assert "in churn" in stacks and "Stack (most recent call first)" not in stacks
+
+
+@pytest.mark.parametrize("library", ["CDLL", "PyDLL"], ids=["without the GIL", "with the GIL"])
+async def test_a_program_that_is_stuck_in_native_code_prints_its_stack(library):
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", IN_NATIVE_CODE, library, env={"PYTHONPATH": str(RINGRAFT_ONLY)}, **pipes
+    )
+    await process.stdout.readline()
+    await until(lambda: psutil.Process(process.pid).status() == psutil.STATUS_SLEEPING)
+    stopper = Stopper()
+    stopper.attach(process, lambda: None)
+    stopper.print_stacks(process.pid, lambda text: None)
+    stopper.stop(HANG_S)
+    _, errors = await process.communicate()
+    stopper.detach()
+    assert process.returncode == -signal.SIGTERM and b"in all_reduce" in errors
 
 
 async def test_a_hung_program_prints_its_stack_and_then_gets_sigterm(tmp_path):
