@@ -198,7 +198,7 @@ def test_only_config_reads_the_environment() -> None:
 
 
 RUN_WORDS = re.compile(r"\b(?:variant|class_key|board_type|board|experiment|run|dataset|game)\b")
-KEY_PACKAGES = ("api/games/", "api/training/", "cli/training/", "state/training/", "training/history/")
+KEY_PACKAGES = ("training/requests/", "api/training/", "cli/training/", "state/training/", "training/history/")
 
 
 def splits_and_joins_of_runs(tree: ast.AST, *, is_about_runs: bool) -> Iterator[int]:

@@ -11,7 +11,6 @@ from typing import Any, Final, Self
 
 import msgpack
 
-from ringraft.api.games import game_catalog
 from ringraft.api.training.games import registration
 from ringraft.auth.principals import ADMIN
 from ringraft.base.topics import DEFAULT_TOPICS
@@ -41,6 +40,7 @@ from ringraft.training.history.lines import Line, VerdictCache, verdict_of, with
 from ringraft.training.history.loops import settings_of
 from ringraft.training.ratings.fit import Fitted, rate_sums
 from ringraft.training.ratings.sums import ResultSums
+from ringraft.training.requests import game_catalog
 from ringraft.training.stages.results import result_of
 
 EXAMPLES: Final = Path(__file__).parents[2] / "examples"

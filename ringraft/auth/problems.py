@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, cast
 
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import Fault
 from ringraft.responses import errors
 from ringraft.responses.parts import Json
@@ -66,7 +67,7 @@ KINDS: Mapping[str, Kind] = {
 }
 
 
-class Problem(Exception):
+class Problem(RequestError):
     """An error response. ``members`` are extra fields of the problem document."""
 
     def __init__(
@@ -79,10 +80,7 @@ class Problem(Exception):
         headers: Mapping[str, str] | None = None,
         closes: bool = False,
     ) -> None:
-        super().__init__(detail)
-        self.code = code
-        self.detail = detail
-        self.faults = tuple(faults)
+        super().__init__(code, detail, faults=faults)
         self.members = dict(members or {})
         self.headers = dict(headers or {})
         self.outcome: errors.Outcome | None = None
@@ -91,6 +89,10 @@ class Problem(Exception):
         """Makes the problem document ``retryable``, whatever its error code."""
         self.closes = closes
         """Close the connection, because part of the request was not read."""
+
+    @classmethod
+    def of(cls, error: RequestError) -> Problem:
+        return error if isinstance(error, Problem) else cls(error.code, error.detail, faults=error.faults)
 
     @property
     def kind(self) -> Kind:

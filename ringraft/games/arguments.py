@@ -47,7 +47,7 @@ ANY_AGENT: Final = String(80, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?
 BEST: Final = "best"
 TRAINING_NAME: Final = "(?:-|[A-Za-z0-9][A-Za-z0-9._-]*(?::[A-Za-z0-9][A-Za-z0-9._-]*)?)"
 GENERATION_NAME: Final = f"{TRAINING_NAME}(?::?~deleted-[0-9]+)?@[0-9]{{1,9}}"
-"""Patterns. Requests may name a model in this way, and ``api.games.model_names`` replaces that by its hash."""
+"""Patterns. Requests may name a model in this way, and ``training.requests.model_names`` replaces that by its hash."""
 TRAINING: Final = String(256, 1, f"^{TRAINING_NAME}$", "a run, as in hex8:baseline")
 GENERATION: Final = String(256, 1, f"^{GENERATION_NAME}$", "a generation, as in hex8:baseline@40")
 NAMED_MODEL: Final = String(

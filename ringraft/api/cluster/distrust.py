@@ -10,7 +10,7 @@ from ringraft.api.server.bodies import TIME
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.training import exclusions, influence
+from ringraft.api.training import exclusions
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Boolean, Checker, Field, Object, String
@@ -26,6 +26,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.exclusions import ORIGINS_SINCE, Filter, filter_of, rules_of
 from ringraft.state.training.outliers import is_outlier, set_aside
 from ringraft.state.view import rfc3339, totals_view
+from ringraft.training.history import influence
 
 COMMON: Final = {
     "node_id": Field(NODE_ID, "A worker. It may be gone.", required=True),

@@ -32,6 +32,7 @@ from ringraft.archive.store import ArchiveBusy, HistoryIncomplete
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSignature
 from ringraft.auth.principals import NOBODY, Principal, Role
 from ringraft.auth.problems import PROBLEM_TYPE, RETRY_AFTER_S, Problem, document, problem_from_faults
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import NAME, Checker, Number, Object, shown
 from ringraft.client.cluster import CLUSTER_HEADER, FOUNDING_HEADER
 from ringraft.client.slow_links import BYTES_PER_S_MIN, StallTimeout
@@ -93,9 +94,9 @@ class Middleware:
                 await self._authenticate(call, None)
                 raise unauthenticated() if call.principal is NOBODY else self._no_route(request)
             answer = await handler(request)
-        except Problem as problem:
-            answer = self._problem(call, problem)
-            problem.__traceback__ = None  # Its frames refer to it, and the cycle would keep the request.
+        except RequestError as error:
+            answer = self._problem(call, Problem.of(error))
+            error.__traceback__ = None  # Its frames refer to it, and the cycle would keep the request.
         except (ConnectionResetError, asyncio.CancelledError) as error:
             call.span.end({"error.type": type(error).__name__})
             del request[CALL]  # No response follows, which would break this cycle.

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, cast
 
-from ringraft.api.games import item_warnings, lineage_warnings, match_conditions, model_names, repeats, variants
 from ringraft.api.server import run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, bodies, window_size
 from ringraft.api.server.older_workers import with_true_cause
@@ -53,6 +52,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.games import STAGE_TYPES
 from ringraft.state.view import rfc3339
 from ringraft.telemetry.trace import traced_request
+from ringraft.training.requests import item_warnings, lineage_warnings, match_conditions, model_names, repeats, variants
 
 NOT_IN_DIGEST = ("wait_s", "idempotency_key")
 """Fields that are ignored when a retry is compared with the first request. A retry may use a shorter wait."""

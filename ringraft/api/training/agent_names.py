@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from ringraft.api.games import agent_names, game_catalog, model_names, variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Verb
@@ -27,6 +26,7 @@ from ringraft.state.records import AgentName
 from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
 from ringraft.training import catalog
 from ringraft.training.ratings.results import identity, model_of
+from ringraft.training.requests import agent_names, game_catalog, model_names, variants
 
 FILE_NAMES_S: Final = 3.0
 """The time that the start of a plan waits for the names of files that are on other nodes."""

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ringraft.api.games import game_catalog, variants
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
 from ringraft.run_key import RunKey
 from ringraft.state.records import DatasetRecord
 from ringraft.state.training import datasets
+from ringraft.training.requests import game_catalog, variants
 
 NAMED = {"dataset": Field(String(256, 1), variants.WHAT)}
 _is_id = Checker(ID).accepts

@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import Any, cast
 
 from ringraft.api.files.check import FILE_CHECK
-from ringraft.api.games import lineage_warnings
 from ringraft.api.server.bodies import TRAINER_STATE, WINDOW_FIELDS, window_size
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Route
@@ -49,6 +48,7 @@ from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import volumes_of
 from ringraft.state.view import rfc3339, totals_view, window_view
 from ringraft.training.history.loops import max_lag_of, next_window
+from ringraft.training.requests import lineage_warnings
 
 PAGE_FILES = 2000
 """A page of items ends once it has this many files or items, which take a few milliseconds to encode."""

@@ -12,7 +12,6 @@ from aiohttp import web
 
 from ringraft.api.files.inventory import Count
 from ringraft.api.files.usage import WAIT_S, Counts, space_view
-from ringraft.api.games import variants
 from ringraft.api.server.audit import audit_request
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
@@ -21,6 +20,7 @@ from ringraft.api.work.policy_names import match_submitters
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.outcomes import first_few
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import ID, NAME, Array, Boolean, Checker, Field, Object
 from ringraft.client.admin import BACKUP_LOCK_S
 from ringraft.data import whole_files
@@ -49,6 +49,7 @@ from ringraft.state.view import cost_view, rfc3339
 from ringraft.training.history.deleted import runs_in_match
 from ringraft.training.history.loops import settings_of
 from ringraft.training.history.progress import last_activity
+from ringraft.training.requests import variants
 
 NAMES_MAX: Final = 256
 BODY: Final = Object(
@@ -95,10 +96,10 @@ async def delete(call: Call) -> RunsDeleted:
         raise Problem("invalid_field", "submitters chooses among the items of groups; give groups too, or leave it out")
     try:
         return await _delete(call)
-    except Problem as problem:
-        if problem.code in ("not_found", "conflict") and not call.body.get("dry_run"):
+    except RequestError as error:
+        if error.code in ("not_found", "conflict") and not call.body.get("dry_run"):
             assert call.route is not None
-            refusal = {"refused": problem.code, **call.body}
+            refusal = {"refused": error.code, **call.body}
             await audit_request(call, call.route, call.request.path, refusal, call.service.node_id)
         raise
 

@@ -12,7 +12,6 @@ from collections.abc import Callable, Container
 from dataclasses import replace
 from typing import Final
 
-from ringraft.api.games import agent_names, game_catalog, model_names, variants
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import commit, ensure_key
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -25,6 +24,7 @@ from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import player_name
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Number, Object, String
 from ringraft.games.arguments import SIMULATIONS, SIMULATIONS_MAX
 from ringraft.games.description import Description
@@ -56,6 +56,7 @@ from ringraft.training.ratings.results import (
     identity,
     model_of,
 )
+from ringraft.training.requests import agent_names, game_catalog, model_names, variants
 
 CONFIGS_AT_ONCE: Final = 16
 """The number of variants that one leaderboard request rates. The next page continues after them."""
@@ -129,8 +130,8 @@ def _selected(call: Call) -> tuple[str | None, str]:
     tables = call.node.replica.machine.tables
     try:
         key = variants.resolved(tables, call.query["config"], variants.Use.READ)
-    except Problem as problem:
-        raise problem_from_faults([Fault("?config", problem.detail)]) from None
+    except RequestError as error:
+        raise problem_from_faults([Fault("?config", error.detail)]) from None
     variant, experiment = RunKey.split(key)
     if experiment and not variants.is_used(tables, key):
         raise problem_from_faults([Fault("?config", f"there is no run {key}{variants.missing_run_hint(tables, key)}")])
@@ -255,7 +256,7 @@ async def workers(call: Call) -> MatchWorkers:
     """Return the workers whose results do not count, and those that report void games."""
     tables = call.node.replica.machine.tables
     variant = call.query.get("config")
-    with contextlib.suppress(Problem):  # The workers that are set aside are listed for an unknown game too.
+    with contextlib.suppress(RequestError):  # Workers that are set aside are listed for an unknown game too.
         variant = variant and variants.resolved(tables, variant, variants.Use.READ)
     answer = workers_view(tables, variant)
     if (results := call.node.results) is not None:

@@ -6,9 +6,7 @@ The command only stores a rule. Counting and searching read every page, so they 
 from __future__ import annotations
 
 import asyncio
-import time
-from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -20,21 +18,20 @@ from ringraft.api.training.dataset_names import NAMED, dataset_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Boolean, Checker, Field, Integer, Object, String
-from ringraft.base.timeslice import yield_to_others
 from ringraft.responses import training as shown
 from ringraft.state.commands import ExcludeGames, IncludeGames
 from ringraft.state.model import Rejected
-from ringraft.state.records import DatasetRecord, Exclusion, GamesPageRecord, Selection
+from ringraft.state.records import DatasetRecord, Exclusion, Selection
 from ringraft.state.tables import Tables
-from ringraft.state.training import datasets, exclusions
+from ringraft.state.training import exclusions
 from ringraft.state.training.decide.exclusion import WHY_CHARS_MAX, with_rules
 from ringraft.state.training.exclusions import Filter, rules_of
-from ringraft.state.training.pages import COUNT_MAX, items_of, players_of
+from ringraft.state.training.pages import COUNT_MAX, items_of
 from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import concerning, volumes_of
 from ringraft.state.view import rfc3339, totals_view
+from ringraft.training.history.listed_games import filter_with, listed_pages, positions
 
-SLICE_S: Final = 0.002
 NUMBER: Final = Integer(0, COUNT_MAX)
 CONDITIONS: Final = ("node", "item", "file", "generations", "version", "positions")
 BODY: Final = Object(
@@ -59,16 +56,6 @@ FORMS: Final = tuple({"required": [name]} for name in CONDITIONS)
 VERBS: Final = {name: Verb(name, Role.DEVELOPER, True, False, Checker(BODY)) for name in ("exclude", "include")}
 
 
-async def listed_pages(tables: Tables, dataset: DatasetRecord) -> AsyncIterator[tuple[GamesPageRecord, Totals | None]]:
-    """Each page with the totals at its end, as ``Filter.of_page`` takes them. The caller's work is time-sliced too."""
-    until_s = time.perf_counter() + SLICE_S
-    for page in datasets.pages_of(tables, dataset, datasets.unlisted(tables, dataset).items, dataset.totals.items):
-        yield page, datasets.totals_after(tables, page)
-        if time.perf_counter() >= until_s:
-            await yield_to_others()
-            until_s = time.perf_counter() + SLICE_S
-
-
 async def count(
     call: Call, dataset: DatasetRecord, *filters: Filter, wait_s: float | None = None
 ) -> tuple[list[Totals], Totals]:
@@ -79,28 +66,6 @@ async def count(
             found = [one.joined(rules.of_page(page, after).totals) for one, rules in zip(found, filters, strict=True)]
     older, uncounted = await older_games.count(call, dataset, *(one.selections for one in filters), wait_s=wait_s)
     return [one.joined(more) for one, more in zip(found, older, strict=True)], uncounted
-
-
-async def kept_by_version(
-    tables: Tables, dataset: DatasetRecord, rules: Sequence[Exclusion], versions: Iterable[int], first: int
-) -> Counter[int]:
-    """The games of each version that the rules do not exclude, among the listed items from position ``first`` on."""
-    found, now = Counter[int](), filter_with(tables, rules)
-    wider = {version: Filter([*now.selections, Selection(version=version, first=first)]) for version in versions}
-    if wider:
-        async for page, after in listed_pages(tables, dataset):
-            for version in wider.keys() & {player[2] for player in players_of(page)}:
-                more, already = (one.of_page(page, after).totals.games for one in (wider[version], now))
-                found[version] += more - already
-    return +found
-
-
-async def positions(tables: Tables, dataset: DatasetRecord, rules: Filter) -> AsyncIterator[int]:
-    """The position of each item that the filter excludes, in order."""
-    async for page, after in listed_pages(tables, dataset):
-        for position, is_excluded in enumerate(rules.of_page(page, after).numbers, page.before.items):
-            if is_excluded:
-                yield position
 
 
 def rule_view(rule: Exclusion, *, is_distrust: bool = False) -> shown.Exclusion:
@@ -128,10 +93,6 @@ def rules_view(tables: Tables, rules: Sequence[Exclusion]) -> list[shown.Exclusi
         for name, one in sorted(tables.distrusts.items())
     )
     return [*map(rule_view, rules), *(rule_view(one, is_distrust=True) for one in distrusts)]
-
-
-def filter_with(tables: Tables, rules: Sequence[Exclusion]) -> Filter:
-    return Filter([*(one.selection for one in rules), *exclusions.distrusted(tables)])
 
 
 async def _selection(call: Call, dataset: DatasetRecord, body: Body) -> tuple[Selection, str]:

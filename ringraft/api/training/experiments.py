@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from ringraft.api.games import game_catalog, variants
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training import matches, setups
 from ringraft.api.training.progress import AGE_DOC, lines_of
@@ -18,6 +17,7 @@ from ringraft.state.tables import Tables
 from ringraft.training.history import compared_run, comparison, groups, losses
 from ringraft.training.history.experiments import keys_of, name_of
 from ringraft.training.history.progress import NAME_CHARS_MAX
+from ringraft.training.requests import game_catalog, variants
 
 RECENT: Final = 12
 """The experiments that are compared by default, besides their other seeds. More lines cannot be told apart."""
@@ -61,7 +61,7 @@ async def compare(call: Call) -> Experiments:
 def _keys_of_name(tables: Tables, variant: str, name: str, known: Sequence[str]) -> list[str]:
     """Return the run of that name, or else the runs that ``--seeds`` has made from it. Raises Problem."""
     runs = [key for key in known if without_seed(name_of(key)) == name]
-    return runs if runs and name not in map(name_of, runs) else [setups.key_of_name(tables, variant, name)]
+    return runs if runs and name not in map(name_of, runs) else [variants.key_of_name(tables, variant, name)]
 
 
 def _recent(known: Sequence[str]) -> list[str]:
@@ -89,9 +89,9 @@ def routes() -> list[Route]:
                   "`generation`, and its `difference` is from the highest group. `versions` are those of the code. "
                   + AGE_DOC,
               query={"config": Field(NAME, "A game or a variant.", required=True),
-                     "names": Field(Array(setups.EXPERIMENT, RUNS_COMPARED_MAX),
-                                    f"{setups.WHAT} NAME also stands for NAME-seed1 and so on, if it is no run. "
-                                    f"Default: the {RECENT} most recently active, with their other seeds.",
+                     "names": Field(Array(variants.RUN_NAME, RUNS_COMPARED_MAX),
+                                    f"{variants.RUN_NAMES_WHAT} NAME also stands for NAME-seed1 and so on, if it is "
+                                    f"no run. Default: the {RECENT} most recently active, with their other seeds.",
                                     refers=True),
                      "loss": Field(String(NAME_CHARS_MAX), "Which of `losses` to give in `loss_curves`."),
                      "generation": Field(Integer(1, INTEGER_MAX), "Compare all groups after this generation.")},

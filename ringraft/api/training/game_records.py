@@ -6,7 +6,6 @@ import asyncio
 from bisect import bisect_left
 from typing import Final
 
-from ringraft.api.games import variants
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -17,6 +16,7 @@ from ringraft.games.arguments import CONTENT
 from ringraft.responses.play import GameRecords, ViewerFile
 from ringraft.state.training import generations
 from ringraft.training.history.play import sample_view
+from ringraft.training.requests import variants
 
 PAGE_GENERATIONS: Final = 200
 NUMBER: Final = Integer(0, INTEGER_MAX)

@@ -8,7 +8,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, cast
 
-from ringraft.api.games import game_catalog, variants
 from ringraft.api.server import strictjson
 from ringraft.api.server.leader import at_leader, commit, commit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -52,6 +51,7 @@ from ringraft.state.training.stage_code import code_of_item, code_of_stage
 from ringraft.state.view import git_view, rfc3339
 from ringraft.training import catalog
 from ringraft.training.controller.versions import check as check_version
+from ringraft.training.requests import game_catalog, variants
 
 ADD = Object(
     {

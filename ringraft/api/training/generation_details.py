@@ -6,7 +6,6 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from ringraft.api.games import model_names, variants
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training import generations
 from ringraft.api.training.progress import line_of, lines_of
@@ -33,6 +32,7 @@ from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.measured import measured_lead
 from ringraft.training.ratings.score import Lead
 from ringraft.training.ratings.statistics import Interval
+from ringraft.training.requests import model_names, variants
 
 PAGE_MAX: Final = 500
 

@@ -7,12 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, cast
 
-from ringraft.api.games import variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.query import PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.training import exclusions, rollback_games
+from ringraft.api.training import rollback_games
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, NAME, Boolean, Checker, Field, Integer, Object
@@ -30,8 +29,10 @@ from ringraft.state.training.decide.rollback import roll_back
 from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.games import versions_of
 from ringraft.state.training.generations import GENERATIONS_SINCE
+from ringraft.training.history import listed_games, unplaced_games
 from ringraft.training.history.generations import generation_view, rollback_line
 from ringraft.training.history.loops import scaled_score
+from ringraft.training.requests import variants
 
 PAGE_DEFAULT = 100
 GENERATION = Integer(1, INTEGER_MAX)
@@ -109,13 +110,13 @@ async def with_games(
     protected_from: int,
 ) -> RolledBack:
     """Add the counts of games, and the warnings about them, to the state machine's answer."""
-    tables, unplaced = call.node.replica.machine.tables, rollback_games.ItemRange()
+    tables, unplaced = call.node.replica.machine.tables, unplaced_games.ItemRange()
     games, earlier = await rollback_games.counts(call, op.key, before, after)
     target = generations.generation(tables, op.key, op.to)
     if target is not None and not op.keeps_games:
         abandoned = tuple((one["first"], one["last"]) for one in answer["abandoned"])
-        unplaced = await rollback_games.unplaced(tables, target, abandoned, after)
-    warnings = rollback_games.unplaced_warnings(op.key, unplaced)
+        unplaced = await unplaced_games.unplaced(tables, target, abandoned, after)
+    warnings = unplaced_games.unplaced_warnings(op.key, unplaced)
     warnings += await rollback_games.gone_warnings(call, op.key, after, protected_from)
     counts = {"excluded_games": games, "already_excluded_games": earlier, "unplaced_items": unplaced.totals.items}
     return cast(RolledBack, {**answer, **counts, "dry_run": False, "warnings": warnings})
@@ -135,7 +136,7 @@ async def _code_warnings(tables: Tables, target: GenerationRecord, rules: Sequen
         rules = rules_of(tables, dataset.key)
     span = span_of(target)
     first = span.start.items if span is not None and span.born == dataset.born else 0
-    kept = await exclusions.kept_by_version(tables, dataset, rules, withdrawn, first)
+    kept = await listed_games.kept_by_version(tables, dataset, rules, withdrawn, first)
     return [
         f"trainings can still get the {games:,} games of version {version} of the code, which was replaced; if its "
         f"self-play was wrong, run ringraft dataset exclude {dataset.key} --version {version}"

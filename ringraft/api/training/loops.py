@@ -14,23 +14,13 @@ from typing import Any, cast
 
 import msgpack
 
-from ringraft.api.games import game_catalog, lineage_warnings, variants
 from ringraft.api.server.leader import at_leader, commit, on_current_state
 from ringraft.api.server.permissions import gate
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training import (
-    added_seeds,
-    branches,
-    continuation,
-    generations,
-    league,
-    plans,
-    rollback_games,
-    safeguards,
-)
-from ringraft.api.training.loop_names import LOOP, id_of, unfinished_runs
+from ringraft.api.training import forks, generations, plans, rollback_games
 from ringraft.api.training.progress import newest_generation
+from ringraft.api.training.recovery import recovery_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.endings import ArgumentError
@@ -74,6 +64,17 @@ from ringraft.training.planners import loop
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.rounds.reports import report_running
 from ringraft.training.planners.standing import Standing
+from ringraft.training.requests import (
+    added_seeds,
+    branches,
+    continuation,
+    game_catalog,
+    league,
+    lineage_warnings,
+    safeguards,
+    variants,
+)
+from ringraft.training.requests.loop_names import LOOP, id_of, unfinished_runs
 
 OF_STAGES = {
     name: f"belongs to a stage; write it under {stages} in game.yaml, and add the game again"
@@ -160,7 +161,7 @@ class Loops(plans.Plans):
                 raise Problem("upgrading", f"{wanted} need release 0.3: {why}")
             return await self._first_step(call, name, config)
         key = self._key(config)
-        fork, best = branches.fork_of(call, key, config) if settings.forked_from else (None, best_of(tables, key))
+        fork, best = forks.fork_of(call, key, config) if settings.forked_from else (None, best_of(tables, key))
         trained = await newest_generation(call, key) if fork is None else fork.generation
         config = config | {"first_generation": trained + 1}
         if fork is not None and not (settings.endless or settings.name):
@@ -173,7 +174,7 @@ class Loops(plans.Plans):
         first = op or await self._first_step(call, name, config)
         if name not in tables.loops:  # Otherwise the request is a repeat.
             gate.check(tables, call.principal, first)  # A loop that is refused must leave no fork behind.
-            await (branches.commit_fork(call, fork) if fork else branches.set_source(call, key, name, config))
+            await (forks.commit_fork(call, fork) if fork else forks.set_source(call, key, name, config))
         return first
 
     async def _first_step(self, call: Call, name: str, config: Body) -> Op:
@@ -195,7 +196,13 @@ class Loops(plans.Plans):
         if added_seeds.SAME_AS not in call.body:
             branched = branches.warnings(call.node.replica.machine.tables, self._key(config), call.body)
         sized = self._size_warnings(call, config)
-        return super()._warnings(call, config) + idle + sized + branched + safeguards.warnings(call, settings)
+        return (
+            super()._warnings(call, config)
+            + idle
+            + sized
+            + branched
+            + safeguards.warnings(call.node.replica.machine.tables, settings)
+        )
 
     def _size_warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
         tables = call.node.replica.machine.tables
@@ -242,7 +249,7 @@ class Loops(plans.Plans):
         await at_leader(call)
         tables = call.node.replica.machine.tables
         name = id_of(tables, call.body["id"], is_exact=True)
-        op, warnings = safeguards.recovery_of(call, name)
+        op, warnings = recovery_of(call, name)
         record = tables.loops[name]
         before, protected_from = rules_of(tables, record.key), rollback_games.first_protected(tables, record.key)
         answer, _ = generations.try_rollback(tables, op.rollback)
@@ -286,7 +293,7 @@ class Loops(plans.Plans):
         op = ChangeLoop(name, msgpack.packb(changes), record.changes, order, call.principal.name, lifts_budget)
         if "games_from" in call.body and record.state not in (DONE, CANCELLED):
             gate.check(tables, call.principal, op)  # A change that is refused must leave the source as it is.
-            await branches.set_source(call, record.key, name, config)
+            await forks.set_source(call, record.key, name, config)
         answer = await _commit_change(call, name, call.command(verb, op), verb)
         is_resumed = lifts_budget and stop_cause(record) is StopCause.BUDGET
         warnings = self._warnings(call, config)
@@ -439,7 +446,13 @@ def _needs_upgrade(tables: Tables, what: str, version: int) -> Problem:
 def _with_league(tables: Tables, board_type: str, key: str, settings: Body, request: Body) -> Body:
     """An unknown game is refused later. Raises Problem."""
     game = game_catalog.find(tables, board_type, STAGES)
-    return settings if game is None else league.checked(tables, game, key, settings, request)
+    if game is None:
+        return settings
+    faults: list[Fault] = []
+    checked = league.checked(tables, game, key, settings, request, faults)
+    if faults:
+        raise problem_from_faults(faults)
+    return checked
 
 
 def _refuse_board_as_name(request: Body, game: Description) -> None:

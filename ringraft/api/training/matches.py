@@ -9,7 +9,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from ringraft.api.games import variants
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body
 from ringraft.api.training import plans, setups
@@ -32,6 +31,7 @@ from ringraft.training.history.lines import Line
 from ringraft.training.history.matches import is_match, match_view
 from ringraft.training.history.progress import newest_matches
 from ringraft.training.planners.steps import STEPS_MAX
+from ringraft.training.requests import variants
 
 GAMES: Final = 200
 """They measure a difference to about 50 Elo."""
@@ -40,7 +40,7 @@ LISTED_MAX: Final = 5
 BODY: Final = Object(
     {
         "config": Field(NAME, "A game or a variant.", required=True),
-        "names": Field(Array(setups.EXPERIMENT, 2, 2), setups.WHAT, required=True),
+        "names": Field(Array(variants.RUN_NAME, 2, 2), variants.RUN_NAMES_WHAT, required=True),
         "generations": Field(
             Array(Integer(0, INTEGER_MAX), 2, 2),
             "The generation that plays for each run. 0 is its best model, which is the default.",
@@ -76,7 +76,7 @@ class Matches(plans.Plans):
             raise Problem(
                 "invalid_field", f"/names: has {call.body['names'][0]} twice; name two runs, or two generations"
             )
-        keys = [setups.key_of_name(tables, variant, name) for name in call.body["names"]]
+        keys = [variants.key_of_name(tables, variant, name) for name in call.body["names"]]
         sides, agents, configs = [], [], []
         lines = await lines_of(call.node, variant, keys)
         for key, line, number in zip(keys, lines, call.body.get("generations", (0, 0)), strict=True):

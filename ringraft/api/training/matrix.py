@@ -6,7 +6,6 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from ringraft.api.games import variants
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training.progress import line_of
 from ringraft.auth.principals import Role
@@ -16,6 +15,7 @@ from ringraft.responses.matrix import Matrix
 from ringraft.run_key import RunKey
 from ringraft.state.training import generations
 from ringraft.training.history.matrix import AGENTS_MAX, matrix_of
+from ringraft.training.requests import variants
 
 SIZE_DEFAULT: Final = 10
 SIZE_MAX: Final = 50

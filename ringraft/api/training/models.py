@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import cast
 
-from ringraft.api.games import game_catalog, lineage_warnings, model_names, variants
 from ringraft.api.server.leader import at_leader, commit_verb
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
@@ -24,6 +23,7 @@ from ringraft.state.training.datasets import default_size, games_of, newest_file
 from ringraft.state.view import rfc3339
 from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.history.generations import branches_view
+from ringraft.training.requests import game_catalog, lineage_warnings, model_names, variants
 
 CHOICE = Object(
     {

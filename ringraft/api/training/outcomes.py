@@ -7,8 +7,8 @@ import asyncio
 from ringraft.api.server.context import ServedNode
 from ringraft.api.training.progress import lines_of
 from ringraft.archive.store import ArchiveBusy
-from ringraft.auth.problems import Problem
 from ringraft.base.outcomes import cost_text, match_lines, verdict_lines
+from ringraft.base.request_error import RequestError
 from ringraft.run_key import RunKey
 from ringraft.state.queue.decide.item import shortened
 from ringraft.state.records import NoticeRecord
@@ -35,6 +35,6 @@ async def outcome_of(node: ServedNode, notice: NoticeRecord) -> list[str]:
             elif notice.topic == "group_finished" and name.startswith(MATCH_PREFIX):
                 await node.replica.wait_archived()
                 lines = match_lines(match) if (match := await finished_match(node.archive, name)) else []
-    except (TimeoutError, ArchiveBusy, Problem):
+    except (TimeoutError, ArchiveBusy, RequestError):
         pass
     return [shortened(one, LINE_CHARS_MAX) for one in lines]

@@ -12,8 +12,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, cast
 
-from ringraft.api.games import agent_names, game_catalog, match_conditions, model_names, variants
-from ringraft.api.games.item_warnings import missing_extra_hint
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import at_leader, commit, ensure_key
 from ringraft.api.server.query import PAGE_MAX, PAGING
@@ -60,12 +58,12 @@ from ringraft.training.planners import cmaes, gauntlet, tournament
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import Reporter
+from ringraft.training.requests import agent_names, game_catalog, match_conditions, model_names, variants
+from ringraft.training.requests.item_warnings import missing_extra_hint
+from ringraft.training.requests.loop_names import IDS_SHOWN, PREFIX_DIGITS_MIN
 
 ID_DIGITS = 12
 """Hex digits in a plan's id (48 bits), which is derived from the caller and the idempotency key."""
-PREFIX_DIGITS_MIN = 3
-"""A shorter start of an id is likely a slip, and could cancel the wrong plan."""
-IDS_SHOWN = 5
 LIST_DEFAULT, LIST_MAX = 50, 200
 """The default and maximum number of plans in a page. Each plan costs a few reads of the archive."""
 STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import cast
 
-from ringraft.api.games import variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
@@ -16,6 +15,7 @@ from ringraft.state.commands import Op, SetCurriculum
 from ringraft.state.queue.decide.control import WEIGHTS_MAX
 from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, weight_of
 from ringraft.state.training.decide.factor import CURRICULUM_MAX
+from ringraft.training.requests import variants
 
 CURRICULUM = Object(
     {

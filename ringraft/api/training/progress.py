@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from ringraft.api.games import model_names, variants
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.archive.usage import SPAN_MAX_S
@@ -24,6 +23,7 @@ from ringraft.training.history.lines import MODELS_MAX, Line, read_lines, verdic
 from ringraft.training.history.play import read_stats
 from ringraft.training.history.progress import games_by_minute, last_activity
 from ringraft.training.history.results import WAITED_AGENTS_MAX
+from ringraft.training.requests import model_names, variants
 
 SPAN_S = 86_400
 RUNS_MAX = 48

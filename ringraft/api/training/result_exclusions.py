@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from ringraft.api.games import agent_names, model_names, variants
 from ringraft.api.server import rfc3339 as times
 from ringraft.api.server.bodies import TIME
 from ringraft.api.server.leader import at_leader, commit
@@ -33,6 +32,7 @@ from ringraft.state.training.result_exclusions import (
 )
 from ringraft.state.view import rfc3339
 from ringraft.training.ratings.results import identity
+from ringraft.training.requests import agent_names, model_names, variants
 
 CONDITIONS: Final = ("item", "agent", "node", "since", "until")
 BODY: Final = Object(

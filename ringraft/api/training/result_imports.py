@@ -6,7 +6,6 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from ringraft.api.games import agent_names, game_catalog, model_names, variants
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Body, Verb
@@ -26,6 +25,7 @@ from ringraft.state.training.match_counts import read_shared
 from ringraft.state.training.result_exclusions import excluded_results
 from ringraft.training.ratings import imports
 from ringraft.training.ratings.results import GAMES_MAX, KEY_CHARS_MAX, PLAYERS_MAX, RECORDED
+from ringraft.training.requests import agent_names, game_catalog, model_names, variants
 
 IMPORTS_SINCE: Final = 10
 DETAILS: Final = ("shared", "void", "distinct")

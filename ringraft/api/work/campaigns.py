@@ -5,15 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, cast
 
-from ringraft.api.games import (
-    game_catalog,
-    item_warnings,
-    lineage_warnings,
-    match_conditions,
-    model_names,
-    repeats,
-    variants,
-)
 from ringraft.api.server import run_items
 from ringraft.api.server.bodies import ANY_OBJECT
 from ringraft.api.server.leader import commit, commit_verb
@@ -53,6 +44,15 @@ from ringraft.state.training.result_exclusions import item_of_campaign
 from ringraft.state.view import unpacked
 from ringraft.training import catalog
 from ringraft.training.campaign_view import MILLION, TRAINING, view
+from ringraft.training.requests import (
+    game_catalog,
+    item_warnings,
+    lineage_warnings,
+    match_conditions,
+    model_names,
+    repeats,
+    variants,
+)
 
 UNIT = "num_games"
 """The config field that by default gives an item's amount of work towards its campaign's target."""

@@ -24,6 +24,7 @@ from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.work.dispatch import Dispatcher, StreamCall
 from ringraft.auth.principals import ADMIN, Principal, Role
 from ringraft.auth.problems import Problem
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import Boolean, Field, Integer, String
 from ringraft.replica.offline_adds import KeyTaken, LocalAdd, LocalAdds, LocalFull, LocalState
 from ringraft.responses.parts import Page
@@ -166,8 +167,8 @@ class OfflineAdds:
         verb = self._service.submission.verbs[add.verb]
         try:
             op = verb.build(verb.check(add.body), principal)
-        except Problem as problem:
-            await self._end(add, LocalState.REFUSED, problem.code, problem.detail)
+        except RequestError as error:
+            await self._end(add, LocalState.REFUSED, error.code, error.detail)
             return
         status, body = await self._send(verb, add.body, op, principal, add.key)
         if status == 200:

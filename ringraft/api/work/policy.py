@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, cast
 
-from ringraft.api.games import variants
 from ringraft.api.server.leader import at_leader, commit, commit_verb
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
@@ -37,6 +36,7 @@ from ringraft.state.records import ShareRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.view import rfc3339
+from ringraft.training.requests import variants
 
 WRITTEN = ("idempotency_mismatch", "conflict", "queue_full")
 TYPE = {"type": Field(ID, "A work type or one of its aliases.")}

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from ringraft.api.games.item_warnings import BUILT_IN_TYPES, TYPE_OF_STAGE
 from ringraft.auth.principals import Role, principal_name
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.outcomes import first_few
@@ -17,6 +16,7 @@ from ringraft.base.schema import nearest
 from ringraft.state.queue.scheduling.policy import EVERY_NODE, EVERYBODY, OPERATOR
 from ringraft.state.tables import Tables
 from ringraft.state.training.games import offered_types
+from ringraft.training.requests.item_warnings import BUILT_IN_TYPES, TYPE_OF_STAGE
 
 TYPE_OF_WORD: Final = {**TYPE_OF_STAGE, "self-play": "selfplay", "run": RUN_TYPE}
 """The manual's words for work types. They are no aliases, because users' own work types can have these names."""

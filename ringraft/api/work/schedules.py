@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import cast
 
-from ringraft.api.games import match_conditions, model_names
 from ringraft.api.server.bodies import item_object
 from ringraft.api.server.leader import commit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
@@ -32,6 +31,7 @@ from ringraft.state.schedules.decide import EVERY_MIN_MS, OVERLAPS, SPAN_MAX_MS
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.training.games import STAGE_TYPES
 from ringraft.state.view import rfc3339, seconds, unpacked
+from ringraft.training.requests import match_conditions, model_names
 
 CRON_CHARS_MAX = 200
 NICKNAMES_SINCE = 7

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.api.games import match_conditions
 from ringraft.api.server.leader import commit
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem
@@ -13,6 +12,7 @@ from ringraft.run_key import RunKey
 from ringraft.state.commands import ExcludeMatch
 from ringraft.state.model import Command
 from ringraft.state.training.result_exclusions import RESULT_EXCLUSIONS_SINCE
+from ringraft.training.requests import match_conditions
 
 
 async def exclude_if_unequal(call: Call, key: str, config: Mapping[str, Any], item: str) -> list[str]:

@@ -26,6 +26,7 @@ from ringraft.api.work.dispatch import DISPATCHER, FORGET, FRAME_BYTES_MAX, PROT
 from ringraft.api.work.websocket_proxy import proxy_to_cluster
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import INTEGER_MAX, NAME, Fault, shown
 from ringraft.base.timeslice import yield_to_others
 from ringraft.state.model import Command
@@ -231,8 +232,8 @@ class Connection:
         for one in calls:
             try:
                 begun = self._read(one, is_strict, arrived_s)
-            except Problem as problem:
-                self._answer(one[0], problem)
+            except RequestError as error:
+                self._answer(one[0], Problem.of(error))
                 if ticket is not None:
                     ticket.answered()
                 continue

@@ -1,7 +1,7 @@
 """The league: the agents from which a loop's items get their ``{opponent}``. This module chooses and weights them.
 
 The league has some of the best model's ancestors, spread over the run's whole history, and the members that the loop's
-settings name (``api/training/league.py`` resolves those). The weights follow the newest matches against each member,
+settings name (``requests/league.py`` resolves those). The weights follow the newest matches against each member,
 and not the ratings, which hide circles. This is prioritized fictitious self-play. A member that the settings name keeps
 at least an even part, whatever its score.
 
@@ -231,7 +231,7 @@ def _ancestors(tables: Tables, key: str, number: int) -> Iterator[GenerationReco
 
 
 def _named_member(tables: Tables, loop: LoopRecord, name: str) -> LeagueMember | None:
-    """``name`` is as ``api.training.league`` has resolved it. None for an agent that the game no longer has."""
+    """``name`` is as ``training.requests.league`` has resolved it. None for an agent that the game no longer has."""
     if (model := sha256_of(name)) is not None:
         number = generations.number_of(tables, loop.key, model)
         return LeagueMember(MemberKind.MODEL, name, run=loop.key if number else "", generation=number)

@@ -5,13 +5,13 @@ import re
 
 import pytest
 
-from ringraft.api.games import game_catalog
 from ringraft.games.item_sizes import default_generation
 from ringraft.games.loop_settings import LoopSettings, with_defaults
 from ringraft.scheduling import claims, hangs
 from ringraft.state.commands import Claim
 from ringraft.training.controller.sizes import default_origins, size_warnings
 from ringraft.training.history.loops import settings_of
+from ringraft.training.requests import game_catalog
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control
 from tests.api.training.test_rollback import KEY, TOY

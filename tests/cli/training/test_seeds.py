@@ -163,7 +163,7 @@ async def test_a_command_that_gets_a_group_names_its_runs_and_delete_takes_them_
     ):
         code, _, stderr = await lab.run(*command.split())
         assert code != 0 and stderr == Naming("group of seeds", "toy_2p:a-seed1, toy_2p:a-seed2"), command
-    monkeypatch.setattr("ringraft.api.games.variants.NAMES_SHOWN", 1)
+    monkeypatch.setattr("ringraft.training.requests.variants.NAMES_SHOWN", 1)
     assert "toy_2p:a-seed1 and 2 more" in (await lab.run("delete", "toy:typo", "--dry-run"))[2]
     assert "selects no run" in (await lab.run("delete", "toy:a", "toy:typo", "--all-seeds", "--yes"))[2]
     assert (await lab.run("delete", "toy:a", "--all-seeds", "--yes"))[0] == 0

@@ -16,13 +16,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.api.games.game_catalog import with_players
 from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive
 from ringraft.training.history import result_table
 from ringraft.training.history.result_table import ResultTable, digest_of
 from ringraft.training.history.results import Results
 from ringraft.training.ratings.results import GameResult, identity, model_of
+from ringraft.training.requests.game_catalog import with_players
 from ringraft.training.stages.results import result_of
 from tests.breadth import examples
 from tests.node.fakes import sealed

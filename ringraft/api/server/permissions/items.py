@@ -7,7 +7,6 @@ import re
 from collections.abc import Container, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from ringraft.api.games import game_catalog
 from ringraft.auth import effects
 from ringraft.auth.effects import Effect
 from ringraft.games.loop_settings import SETTINGS, fields_where
@@ -19,6 +18,7 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.games import STAGE_TYPES, TRAINING
 from ringraft.training.ratings.results import RECORDED
+from ringraft.training.requests import game_catalog
 
 TELLING_TYPES: Final = frozenset({RUN_TYPE, PLAN_TYPE, RECORDED, *STAGE_TYPES})
 """An item of any other type is routine, whatever its config says."""

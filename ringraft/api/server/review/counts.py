@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 from typing import Any, Final
 
-from ringraft.api.games import game_catalog
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.work_types import DEFAULT_GAMES
@@ -20,6 +19,7 @@ from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.results import data_files, is_viewer_file, stored_artifacts
 from ringraft.training.ratings.results import model_of
+from ringraft.training.requests import game_catalog
 
 OUTCOMES: Final = ("wins", "draws", "losses")
 REPORTED: Final = "reported_counts"

@@ -17,7 +17,6 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Final
 
-from ringraft.api.games import game_catalog
 from ringraft.api.server import strictjson
 from ringraft.api.server.trust import HOW_TO_TRUST
 from ringraft.base.schema import Fault
@@ -37,6 +36,7 @@ from ringraft.training.planners import cmaes, gauntlet, tournament
 from ringraft.training.planners.game import GAME_KEYS
 from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.ratings.results import RECORDED
+from ringraft.training.requests import game_catalog
 
 PRIORITY_DEFAULT: Final = 50
 STARTED_ID: Final = re.compile(r"(loop|gauntlet|tournament|cmaes|match|elo)-[0-9a-f]{4,}")

@@ -19,6 +19,7 @@ from ringraft.api.server.service import Service
 from ringraft.api.server.trust import HOW_TO_TRUST, is_stranger
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import Fault
 from ringraft.base.timeslice import yield_to_others
 from ringraft.consensus.base import NotLeader
@@ -76,9 +77,9 @@ class Review:
         for number, one in enumerate(reports, 1):
             try:
                 reviewed.append(await self._reviewed(principal, one, stranger=stranger))
-            except Problem as problem:
-                errors = tuple((fault.pointer, fault.message) for fault in problem.faults)
-                reviewed.append(Rejected(problem.code, problem.detail, errors))
+            except RequestError as error:
+                errors = tuple((fault.pointer, fault.message) for fault in error.faults)
+                reviewed.append(Rejected(error.code, error.detail, errors))
             if number % BATCH_STEP == 0:
                 await yield_to_others()
         return await self._propose(principal, command, reviewed, max(0.01, end_s - loop.time()))
@@ -155,8 +156,8 @@ class Review:
         try:
             fields = await self._steps.of(self._tables.items[op.work_id.lower()])
             own = verb.build(verb.check({**fields, "work_id": op.work_id, "token": op.token}), principal)
-        except Problem as problem:
-            if isinstance(op, Complete) or problem.kind.retryable:
+        except RequestError as error:
+            if isinstance(op, Complete) or Problem.of(error).kind.retryable:
                 raise
             return op
         assert isinstance(own, Complete)

@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ringraft.api.games import game_catalog
-from ringraft.api.training import continuation, setups
-from ringraft.api.training.branches import fork_point
-from ringraft.auth.problems import Problem
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import Field, shown
 from ringraft.games.loop_settings import LoopSettings
 from ringraft.responses.parts import Json
@@ -20,11 +17,13 @@ from ringraft.state.training.changes import named_params
 from ringraft.training.history.experiments import differing, newest_loop
 from ringraft.training.history.loops import config_of, settings_of
 from ringraft.training.history.recipes import Recipe, deleted_sources, planned_recipe, recipe_of
+from ringraft.training.requests import continuation, game_catalog, variants
+from ringraft.training.requests.branches import fork_point
 
 SAME_AS: Final = "same_as"
 FIELDS: Final = {
     SAME_AS: Field(
-        setups.EXPERIMENT,
+        variants.RUN_NAME,
         "Take omitted settings from the run of this name, and refuse any that would put the new run in another group.",
         refers=True,
     )
@@ -33,7 +32,7 @@ OTHER_NAME: Final = "start the new seeds under another name"
 
 
 def with_settings(tables: Tables, key: str, name: str, body: Mapping[str, Any]) -> Json:
-    """Return the request of the run ``key`` with the omitted settings of the run ``name``. Raises Problem."""
+    """Return the request of the run ``key`` with the omitted settings of the run ``name``. Raises RequestError."""
     loop, recipe = _example(tables, key, name)
     given = LoopSettings.of_unchecked(recipe.config).given
     kept = {setting: value for setting, value in given.items() if setting in continuation.KEPT}
@@ -47,7 +46,7 @@ def with_settings(tables: Tables, key: str, name: str, body: Mapping[str, Any]) 
 
 
 def check(tables: Tables, key: str, name: str, config: Json) -> None:
-    """Raise Problem, with the differences, if a loop with this config would not be in the group of the run ``name``."""
+    """Raise RequestError, with the differences, if this config would not be in the group of the run ``name``."""
     loop, recipe = _example(tables, key, name)
     forked_from = None
     if "from" in config:
@@ -64,7 +63,7 @@ def check(tables: Tables, key: str, name: str, config: Json) -> None:
     fix = f"give no settings to get those of the group, or {OTHER_NAME}"
     if recipe.restore:
         fix = f"the game's code has changed since, so {OTHER_NAME}, or go back to it: {recipe.restore}"
-    raise Problem("conflict", f"{key} would not be in the group of {loop.key}: {differences}; {fix}")
+    raise RequestError("conflict", f"{key} would not be in the group of {loop.key}: {differences}; {fix}")
 
 
 def _text(value: object) -> str:
@@ -72,14 +71,14 @@ def _text(value: object) -> str:
 
 
 def _example(tables: Tables, key: str, name: str) -> tuple[LoopRecord, Recipe]:
-    """Return the newest loop and the recipe of the named run. Raises Problem if no new run can have that recipe."""
+    """Return the named run's newest loop and recipe. Raises RequestError if no new run can have that recipe."""
     example = RunKey.join(RunKey.of(key).variant, name)
     if (loop := newest_loop(tables, example)) is None:
-        raise Problem("not_found", f"no loop of {example} is on record, so its settings are unknown; {OTHER_NAME}")
+        raise RequestError("not_found", f"no loop of {example} is on record, so its settings are unknown; {OTHER_NAME}")
     recipe = recipe_of(tables, example, loop, game_catalog.of_config(tables, config_of(loop)))
     if recipe.changes:
         changed = recipe.view()["changed"]
-        raise Problem("conflict", f"{example} has changed {changed}, which a new run cannot repeat; {OTHER_NAME}")
+        raise RequestError("conflict", f"{example} has changed {changed}, which a new run cannot repeat; {OTHER_NAME}")
     if deleted_sources(tables, loop) or generations.is_remains(recipe.settings.get("from", "")):
-        raise Problem("conflict", f"{example} has started from a run that is deleted; {OTHER_NAME}")
+        raise RequestError("conflict", f"{example} has started from a run that is deleted; {OTHER_NAME}")
     return loop, recipe

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from ringraft.api.games import game_catalog, model_names
 from ringraft.base import player_name
 from ringraft.base.schema import Array, Checker, Fault, Field, Object, String, nearest, shown
 from ringraft.games.arguments import MODEL_FIELDS, NAMED_AGENT
@@ -21,6 +20,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
 from ringraft.training.ratings.results import model_of
+from ringraft.training.requests import game_catalog, model_names
 
 WITH_SIMULATIONS: Final = re.compile(r"(.+)(@[0-9]+)")
 AGENT_OR_NAME: Final = String(NAMED_AGENT.max_chars, 1, what=NAMED_AGENT.what)

@@ -7,9 +7,7 @@ import shlex
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.api.games import game_catalog, variants
-from ringraft.api.training.branches import fork_point, named_source
-from ringraft.auth.problems import Problem
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import Boolean, Field
 from ringraft.games.loop_settings import SETTINGS, fields_where, with_defaults
 from ringraft.games.loop_traits import GameDefault, Warn
@@ -26,6 +24,8 @@ from ringraft.training.controller.recovery import as_it_trained
 from ringraft.training.history.changes import original
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import settings_of
+from ringraft.training.requests import game_catalog, variants
+from ringraft.training.requests.branches import fork_point, named_source
 
 KEEP = "keep_settings"
 FIELDS = {KEEP: Field(Boolean(), "Take omitted settings from those that trained the generation it goes on from.")}
@@ -51,7 +51,7 @@ def _trainer_of(tables: Tables, generation: GenerationRecord) -> LoopRecord | No
 
 
 def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """Fill a request with the old settings that it leaves out. Raises Problem."""
+    """Fill a request with the old settings that it leaves out. Raises RequestError."""
     run, number = key, generations.head(tables, key)
     if "from" in body:
         run, number, _ = fork_point(tables, key, body)
@@ -60,7 +60,7 @@ def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, An
         trained = body.get("from", key)
         hint = "" if run in all_runs(tables) else variants.missing_run_hint(tables, run)
         fault = f"/{KEEP} is true, but no loop that trained {trained} is on record"
-        raise Problem("not_found", fault + (hint if RunKey.of(run).name and hint else "; leave it out"))
+        raise RequestError("not_found", fault + (hint if RunKey.of(run).name and hint else "; leave it out"))
     kept = {name: value for name, value in settings_of(earlier).given.items() if name in KEPT}
     if earlier.class_key != RunKey.of(key).variant and share_boards(tables, key, earlier.key):
         kept.pop("games_from", None)  # Games do not pass between variants.

@@ -6,23 +6,26 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Any, TypeVar, cast
 
-from ringraft.api.games import game_catalog
-from ringraft.auth.problems import Problem
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.outcomes import first_few
+from ringraft.base.request_error import RequestError
 from ringraft.base.run_name import group_hint, with_seed
-from ringraft.base.schema import shown
+from ringraft.base.schema import ID_CHARS_MAX, String, shown
 from ringraft.games.description import Description
 from ringraft.games.manifest import PLAYERS_MAX, PLAYERS_MIN
-from ringraft.run_key import VARIANT, RunKey
+from ringraft.run_key import UNNAMED, VARIANT, RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.deletions import is_of_game
 from ringraft.state.training.games import STAGE_TYPES
 from ringraft.state.training.generations import is_remains, numbers
 from ringraft.state.training.runs import all_runs
+from ringraft.training.history.experiments import keys_of
+from ringraft.training.requests import game_catalog
 
 NAMES_SHOWN = 10
 WHAT = "A run, as `GAME[:NAME]`: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
+RUN_NAME = String(ID_CHARS_MAX, 1, what="a run's name")
+RUN_NAMES_WHAT = f"Names of runs; `{UNNAMED}` is the run without a name."
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Mapping[str, object])
@@ -69,7 +72,7 @@ def fitting(tables: Tables, given: str, keys: Iterable[str]) -> list[str]:
 
 
 def find(tables: Tables, given: str, use: Use) -> str:
-    """Return the key that ``given`` stands for, which may not exist. Raises Problem if it could mean two runs.
+    """Return the key that ``given`` stands for, which may not exist. Raises RequestError if it could mean two runs.
 
     It is the key ``with_defaults`` if that run exists, is to be created, or has no name. Otherwise it is the only run
     that fits. For a change, deleted runs fit too, so that a command which is given again cannot reach another run.
@@ -81,7 +84,9 @@ def find(tables: Tables, given: str, use: Use) -> str:
     found = fitting(tables, given, runs | deleted)
     if len(found) > 1 and not deleted.issuperset(found):
         choices = [f"{run} (deleted)" if run in deleted else run for run in found]
-        raise Problem("not_found", f"{given} could mean {first_few(choices, NAMES_SHOWN)}; write the one that you mean")
+        raise RequestError(
+            "not_found", f"{given} could mean {first_few(choices, NAMES_SHOWN)}; write the one that you mean"
+        )
     return found[0] if len(found) == 1 else key
 
 
@@ -92,9 +97,9 @@ def is_of_unknown_game(tables: Tables, given: str, key: str) -> bool:
 
 
 def resolved(tables: Tables, given: str, use: Use) -> str:
-    """Like ``find``, but it also raises Problem for an unknown game."""
+    """Like ``find``, but it also raises RequestError for an unknown game."""
     if is_of_unknown_game(tables, given, key := find(tables, given, use)):
-        raise Problem("not_found", game_catalog.why_unknown(tables, RunKey.of(given).variant))
+        raise RequestError("not_found", game_catalog.why_unknown(tables, RunKey.of(given).variant))
     return key
 
 
@@ -130,7 +135,15 @@ def used_key(tables: Tables, given: str, use: Use) -> str:
     """Like ``resolved``, for a variant or a run that has games or models."""
     if not is_used(tables, key := resolved(tables, given, use)):
         fault = "is not a run" if is_remains(key) else "has no games or models"
-        raise Problem("not_found", f"{key} {fault}{missing_run_hint(tables, key)}")
+        raise RequestError("not_found", f"{key} {fault}{missing_run_hint(tables, key)}")
+    return key
+
+
+def key_of_name(tables: Tables, variant: str, name: str) -> str:
+    """Raises RequestError if the variant has no such run."""
+    key = RunKey.join(variant, name)
+    if key not in keys_of(tables, variant):
+        raise RequestError("not_found", f"{variant} has no run {shown(name)}{missing_run_hint(tables, key)}")
     return key
 
 
@@ -149,7 +162,7 @@ def missing_run_hint(tables: Tables, key: str, for_seeds: str = "name one of its
 
 
 def split_variant(tables: Tables, config: dict[str, Any]) -> dict[str, Any]:
-    """Replace a variant in ``board_type`` with its game and ``num_players``. Raises Problem if those disagree.
+    """Replace a variant in ``board_type`` with its game and ``num_players``. Raises RequestError if those disagree.
 
     A game that has boards is replaced with its first board.
     """
@@ -161,7 +174,7 @@ def split_variant(tables: Tables, config: dict[str, Any]) -> dict[str, Any]:
         return config
     if config.get("num_players") not in (None, players):
         detail = f"num_players is {shown(config['num_players'])}, but {name} has {players} players"
-        raise Problem("conflict", f"{detail}; leave num_players out, or give {game} as board_type")
+        raise RequestError("conflict", f"{detail}; leave num_players out, or give {game} as board_type")
     return dict(
         sorted({**config, "board_type": game_catalog.board_type_of(tables, game), "num_players": players}.items())
     )
@@ -188,10 +201,10 @@ def of_item(tables: Tables | None, config: dict[str, Any], work_type: str) -> tu
 
 
 def scheduled_variant(tables: Tables, given: str) -> str:
-    """The variant under which the items of ``given`` are scheduled. Raises Problem."""
+    """The variant under which the items of ``given`` are scheduled. Raises RequestError."""
     name = RunKey.of(given).variant
     if RunKey.has_name(given):
-        raise Problem("not_found", f"{given} is a named run, but work is scheduled by variant; give {name}")
+        raise RequestError("not_found", f"{given} is a named run, but work is scheduled by variant; give {name}")
     if not is_variant(tables, name):
         default = game_catalog.with_players(tables, {"board_type": name})[1]
         if default and any(variant == default for _, variant, *_ in (*tables.classes, *tables.faults)):
@@ -200,7 +213,7 @@ def scheduled_variant(tables: Tables, given: str) -> str:
 
 
 def by_variant(tables: Tables, given: Mapping[str, T | None], stored: Container[str]) -> dict[str, T | None]:
-    """Key the changes of a scheduling setting by variant. None removes a value. Raises Problem.
+    """Key the changes of a scheduling setting by variant. None removes a value. Raises RequestError.
 
     ``stored`` has the names with a value. Earlier releases stored any name, so a game's own entry is removed. Programs
     rely on that, so an unknown name is stored too, and ``with_warnings`` tells of it.
@@ -209,10 +222,10 @@ def by_variant(tables: Tables, given: Mapping[str, T | None], stored: Container[
     for name, value in given.items():
         try:
             variant = scheduled_variant(tables, name)
-        except Problem:
+        except RequestError:
             variant = name
         if changes.setdefault(variant, value) != value:
-            raise Problem("conflict", f"{variant} is given twice, also by its game's name; keep one")
+            raise RequestError("conflict", f"{variant} is given twice, also by its game's name; keep one")
         if name != variant and name in stored:
             changes[name] = None
     return changes

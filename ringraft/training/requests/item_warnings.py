@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ringraft.api.games import game_catalog, variants
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.schema import Checker, Fault, nearest
 from ringraft.games.arguments import STAGES
@@ -18,6 +17,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import has_games
 from ringraft.state.training.games import OPEN_SPIEL, offered_types, offers_of, takes_any_game
 from ringraft.training import catalog
+from ringraft.training.requests import game_catalog, variants
 from ringraft.training.stages.resolve import NO_GAMES, NO_MODEL
 
 BUILT_IN_TYPES: Final = frozenset({*STAGES, *WORK_TYPE_ALIASES, "sync", "plan"})

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from ringraft.api.games import game_catalog
 from ringraft.base.schema import shown
 from ringraft.games.arguments import MODEL_FIELDS
 from ringraft.games.description import Description, Params
@@ -27,6 +26,7 @@ from ringraft.state.training.runs import runs_of
 from ringraft.training.history.experiments import newest_loop, params_of
 from ringraft.training.history.loops import settings_of
 from ringraft.training.ratings.results import model_of
+from ringraft.training.requests import game_catalog
 
 WORK_TYPES: Final = (*MATCH_TYPES, TRAINING)
 """Those of the items that are matches, or that start one."""

@@ -6,9 +6,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from ringraft.api.games import game_catalog, variants
-from ringraft.auth.problems import Problem
 from ringraft.base.outcomes import first_few
+from ringraft.base.request_error import RequestError
 from ringraft.base.run_name import group_hint, players_of
 from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import BEST, GENERATION_NAME, MODEL_FIELDS
@@ -19,6 +18,7 @@ from ringraft.state.training.boards import game_of_variant, share_boards
 from ringraft.state.training.games import STAGE_TYPES, has_own_executor
 from ringraft.state.training.runs import all_runs
 from ringraft.training import catalog
+from ringraft.training.requests import game_catalog, variants
 
 _NAMED: Final = re.compile(rf"(?![0-9a-f]{{64}}@)({GENERATION_NAME}|{BEST})(@[1-9][0-9]{{0,5}})?")
 """A model's name, and the simulations that it plays with."""
@@ -38,8 +38,8 @@ def key_of(tables: Tables, name: str, variant: str = "") -> str | None:
     runs = all_runs(tables)
     try:
         keys = _possible_keys(tables, name, variant) if variant else [variants.find(tables, name, variants.Use.READ)]
-    except Problem as problem:
-        raise UnknownModel(problem.detail) from None
+    except RequestError as error:
+        raise UnknownModel(error.detail) from None
     found = next((key for key in keys if key in runs or variants.is_used(tables, key)), None)
     if found is None and variant and RunKey.has_name(name):
         return key_of(tables, name)

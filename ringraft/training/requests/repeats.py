@@ -12,7 +12,6 @@ from typing import Any
 
 import msgpack
 
-from ringraft.api.games import game_catalog, model_names
 from ringraft.games.arguments import BEST, MODEL_FIELDS
 from ringraft.run_key import RunKey
 from ringraft.state.model import NewItem
@@ -23,6 +22,7 @@ from ringraft.state.training import changes
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import TRAINING
 from ringraft.training.history.experiments import params_of
+from ringraft.training.requests import game_catalog, model_names
 
 
 def config_of_item(stored: NewItem, sent: Mapping[str, Any]) -> dict[str, Any]:

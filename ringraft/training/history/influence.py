@@ -11,7 +11,6 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from ringraft.api.training import exclusions
 from ringraft.base.timeslice import yield_to_others
 from ringraft.responses.admin import ModelsOfNode
 from ringraft.run_key import RunKey
@@ -22,6 +21,7 @@ from ringraft.state.training import generations
 from ringraft.state.training.datasets import fixed_window, games_of
 from ringraft.state.training.exclusions import Filter, rules_of
 from ringraft.state.training.volumes import concerning, volumes_of
+from ringraft.training.history import listed_games
 
 VOLUMES_AT_ONCE: Final = 50
 GENERATIONS_AT_ONCE: Final = 500
@@ -58,7 +58,7 @@ async def models_of(tables: Tables, ban: Selection) -> list[ModelsOfNode]:
 
 
 async def _find_items(tables: Tables, dataset: DatasetRecord, ban: Selection) -> _WorkersItems:
-    positions = array("q", [position async for position in exclusions.positions(tables, dataset, Filter([ban]))])
+    positions = array("q", [position async for position in listed_games.positions(tables, dataset, Filter([ban]))])
     volumes = []
     # More of the list may have been moved to volumes meanwhile.
     for count, volume in enumerate(volumes_of(tables, tables.datasets.get(dataset.key, dataset))):

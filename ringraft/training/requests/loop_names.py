@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ringraft.api.games import game_catalog, variants
-from ringraft.api.training.plans import IDS_SHOWN, PREFIX_DIGITS_MIN
-from ringraft.auth.problems import Problem
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import Field, String
 from ringraft.run_key import RunKey
 from ringraft.state.model import LOOP_PREFIX
@@ -14,7 +12,11 @@ from ringraft.state.records import LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import registered_name
 from ringraft.training.history.loops import settings_of
+from ringraft.training.requests import game_catalog, variants
 
+PREFIX_DIGITS_MIN = 3
+"""A shorter start of an id is likely a slip, and could cancel the wrong plan."""
+IDS_SHOWN = 5
 _WORD: Final = "[A-Za-z0-9][A-Za-z0-9._-]*"
 LOOP: Final = Field(
     String(256, 1, f"^{_WORD}(?::(?:-|{_WORD}))?$", "a run as GAME[:NAME], or a loop's id"),
@@ -24,7 +26,7 @@ LOOP: Final = Field(
 
 
 def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
-    """Return the id of the loop that ``given`` names. Raises Problem if it is ambiguous, or a run without a loop.
+    """Return the id of the loop that ``given`` names. Raises RequestError if it is ambiguous, or a run without a loop.
 
     Any other unknown word is returned, because the archive may know it as an id.
 
@@ -54,12 +56,12 @@ def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
         loops = _current(of_game)
     if len(loops) > 1:
         choices = ", ".join(f"{loop.loop_id} ({loop.key})" for loop in loops[-IDS_SHOWN:])
-        raise Problem("not_found", f"{given} stands for {len(loops)} loops; give a whole id or run: {choices}")
+        raise RequestError("not_found", f"{given} stands for {len(loops)} loops; give a whole id or run: {choices}")
     if loops:
         return loops[0].loop_id
     if has_own_run or game_catalog.find(tables, given) is not None:
         hint = variants.missing_run_hint(tables, key, "add --all-seeds, or name one of its runs")
-        raise Problem("not_found", f"there is no loop of the run {given}{hint}")
+        raise RequestError("not_found", f"there is no loop of the run {given}{hint}")
     return word
 
 

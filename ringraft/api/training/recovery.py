@@ -1,4 +1,4 @@
-"""Checks the requests about a loop's safeguards: ``on_collapse``, ``on_plateau``, ``budget`` and ``loop recover``."""
+"""Plans the command of ``loop recover``."""
 
 from __future__ import annotations
 
@@ -7,39 +7,13 @@ from dataclasses import replace
 from ringraft.api.server.route import Call
 from ringraft.api.training.generations import check_files
 from ringraft.auth.problems import Problem
-from ringraft.games.loop_settings import LoopSettings
 from ringraft.problems.strength import generation_to_recover
 from ringraft.state.commands import RecoverLoop
 from ringraft.state.model import Rejected
-from ringraft.state.records import PAUSED, StopCause
-from ringraft.state.tables import Tables
+from ringraft.state.records import StopCause
 from ringraft.state.training import protection
 from ringraft.state.training.games import loops_of
 from ringraft.training.controller import recovery
-from ringraft.training.controller.safeguards import why_over_budget
-from ringraft.training.history.loops import settings_of
-
-
-def warnings(call: Call, settings: LoopSettings) -> list[str]:
-    """Name the safeguards that cannot work."""
-    tables, found = call.node.replica.machine.tables, []
-    has_prices = bool(tables.pools) or any(node.price is not None for node in tables.nodes.values())
-    if settings.budget and not has_prices:
-        found.append("budget counts nothing, because no worker has a price: set node.cost_per_hour on each")
-    if settings.rating_share == 0 and settings.on_collapse != "warn":
-        found.append("with rating_share=0, on_collapse sees only the games of gates and milestones")
-    if settings.rating_share == 0 and settings.on_plateau != "warn":
-        found.append("with rating_share=0, on_plateau has no games that could show a plateau: raise rating_share")
-    return found
-
-
-def check_budget(tables: Tables, loop_id: str) -> None:
-    """Raise Problem if a paused loop would pause again at once."""
-    loop = tables.loops.get(loop_id)
-    if loop is None or loop.state != PAUSED:
-        return
-    if (why := why_over_budget(tables, loop, settings_of(loop).budget)) is not None:
-        raise Problem("conflict", f"{loop_id} stays paused, because {why}: raise budget with 'ringraft loop set'")
 
 
 def recovery_of(call: Call, loop_id: str) -> tuple[RecoverLoop, list[str]]:

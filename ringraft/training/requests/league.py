@@ -6,9 +6,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from ringraft.api.games import model_names
-from ringraft.api.games.model_names import UnknownModel
-from ringraft.auth.problems import problem_from_faults
 from ringraft.base.schema import Array, Checker, Fault, Field, String, shown
 from ringraft.games.description import Description
 from ringraft.games.loop_settings import MEMBER, NAMED_MEMBERS_MAX, LoopSettings
@@ -19,6 +16,8 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.decide.agent_name import names_of
 from ringraft.state.training.decide.file import is_kept_for_a_run
 from ringraft.training import catalog
+from ringraft.training.requests import model_names
+from ringraft.training.requests.model_names import UnknownModel
 
 FORMS: Final = "a run as GAME:NAME, or a model as GAME[:NAME]@N or by its name from 'ringraft elo name'"
 MEMBERS_OR_NAMES: Final = Array(String(MEMBER.max_chars, 1, what=MEMBER.what), NAMED_MEMBERS_MAX)
@@ -31,26 +30,30 @@ def taking_names(fields: Mapping[str, Field]) -> dict[str, Field]:
 
 
 def checked(
-    tables: Tables, game: Description, key: str, settings: Mapping[str, Any], request: Mapping[str, Any]
+    tables: Tables,
+    game: Description,
+    key: str,
+    settings: Mapping[str, Any],
+    request: Mapping[str, Any],
+    faults: list[Fault],
 ) -> dict[str, Any]:
-    """Return ``settings`` with each member as an agent's name, a run's key or a model's hash. Raises Problem.
+    """Return ``settings`` with each member as an agent's name, a run's key or a model's hash.
 
-    ``request`` has those of them that the user has just given.
+    ``request`` has those of them that the user has just given. What is wrong is added to ``faults``.
     """
     given = LoopSettings.of(request).league_names
     if given and not game.opponent_types and game.source != catalog.EXECUTOR:
         why = NO_OPPONENT if game.source == catalog.BUNDLE else "a built-in game plays only itself; leave it out"
-        raise problem_from_faults([Fault(f"/{name}", f"has no effect in {game.name}: {why}") for name in given])
+        faults += [Fault(f"/{name}", f"has no effect in {game.name}: {why}") for name in given]
+        return dict(settings)
     if not settings.get("league"):
         return dict(settings)
-    members, faults = [], []
+    members = []
     for place, name in enumerate(settings["league"]):
         try:
             members.append(_member(tables, game, key, name))
         except UnknownModel as error:
             faults.append(Fault(f"/league/{place}", str(error)))
-    if faults:
-        raise problem_from_faults(faults)
     return {**settings, "league": list(dict.fromkeys(members))}
 
 

@@ -1,27 +1,21 @@
-"""The fields ``from`` and ``games_from`` of a loop: the commands that they stand for, and their warnings."""
+"""The fields ``from`` and ``games_from`` of a loop: the runs that they name, and their warnings."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.api.games import game_catalog, model_names
-from ringraft.api.server.leader import commit
-from ringraft.api.server.route import Call
-from ringraft.api.training.generations import check_files
-from ringraft.api.training.older_games import open_volumes
-from ringraft.auth.problems import Problem
+from ringraft.base.request_error import RequestError
 from ringraft.base.schema import shown
 from ringraft.games.loop_settings import LoopSettings
 from ringraft.run_key import RunKey
-from ringraft.state.commands import Fork, SetGamesFrom
-from ringraft.state.model import Command
 from ringraft.state.tables import Tables
-from ringraft.state.training.datasets import games_of, span_of, unlisted
+from ringraft.state.training.datasets import games_of, unlisted
 from ringraft.state.training.generations import ancestry_of
 from ringraft.state.training.runs import all_runs
 from ringraft.training.history.experiments import newest_loop, params_of
 from ringraft.training.history.loops import settings_of
+from ringraft.training.requests import game_catalog, model_names
 
 
 def named_source(tables: Tables, key: str, name: str) -> str | None:
@@ -33,57 +27,25 @@ def named_source(tables: Tables, key: str, name: str) -> str | None:
 
 
 def source_of(tables: Tables, key: str, config: Mapping[str, Any]) -> str:
-    """The key that a loop's ``games_from`` names; empty if it has none. Raises Problem."""
+    """The key that a loop's ``games_from`` names; empty if it has none. Raises RequestError."""
     settings = LoopSettings.of(config)
     if (name := settings.games_from) is None:
         return ""
     source = named_source(tables, key, name)
     if source is None:
         ending = model_names.seeds_hint(tables, name, RunKey.of(key).variant) or "; `ringraft dataset list` shows them"
-        raise Problem("not_found", f"/games_from {shown(name)} names no run{ending}")
+        raise RequestError("not_found", f"/games_from {shown(name)} names no run{ending}")
     if not settings.endless and not games_of(tables, source).totals.items:
-        raise Problem("conflict", f"/games_from {source} has no games yet; wait for some, or give endless=true")
+        raise RequestError("conflict", f"/games_from {source} has no games yet; wait for some, or give endless=true")
     return source
 
 
 def fork_point(tables: Tables, key: str, config: Mapping[str, Any]) -> tuple[str, int, str]:
-    """The run, the generation and the model that a loop's ``from`` names. Raises Problem."""
+    """The run, the generation and the model that a loop's ``from`` names. Raises RequestError."""
     try:
         return model_names.generation(tables, config["from"], RunKey.of(key).variant)
     except model_names.UnknownModel as error:
-        raise Problem("not_found", f"/from {error}") from None
-
-
-def fork_of(call: Call, key: str, config: Mapping[str, Any]) -> tuple[Fork, str]:
-    """The command for a loop's ``from``, and the model that it starts with. Raises Problem."""
-    tables = call.node.replica.machine.tables
-    if "model" in config:
-        raise Problem("conflict", "/model cannot be combined with from, which names the model too; leave one out")
-    parent, number, model = fork_point(tables, key, config)
-    check_files(call, tables.generations[parent, number])
-    return Fork(key, parent, number, source_of(tables, key, config)), model
-
-
-async def commit_fork(call: Call, op: Fork) -> None:
-    """Fork, with the games of the generation's window also if they are sealed. Raises what ``commit`` raises."""
-    tables = call.node.replica.machine.tables
-    found, source = tables.generations.get((op.parent, op.generation)), games_of(tables, op.parent)
-    copies_games = not op.games_from and RunKey.of(op.key).variant == RunKey.of(op.parent).variant
-    if found is not None and copies_games:
-        span = span_of(found)
-        if span is None:
-            await open_volumes(call, source, found.position - 1, found.position)
-        elif span.born == source.born:
-            await open_volumes(call, source, span.start.items, found.position)
-    await commit(call, Command(op))
-
-
-async def set_source(call: Call, key: str, loop_id: str, config: Mapping[str, Any]) -> None:
-    """Make the dataset take its games from where the loop's config says. Raises what ``commit`` raises."""
-    tables = call.node.replica.machine.tables
-    source = source_of(tables, key, config)
-    if source != (tables.datasets[key].games_from if key in tables.datasets else ""):
-        await commit(call, Command(SetGamesFrom(key, source, loop_id)))
+        raise RequestError("not_found", f"/from {error}") from None
 
 
 def warnings(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:

@@ -1,1 +1,0 @@
-"""Resolves the games, runs and models that a request names, and checks it against them. It has no routes."""
