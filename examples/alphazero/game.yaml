@@ -13,7 +13,7 @@ params:
 
 # Defaults for the fields of "ringraft loop start".
 loop:
-  on_collapse: warn   # rollback goes back to the strongest model, with its settings and code
+  on_collapse: pause  # rollback goes back to the strongest model, with its settings and code
   on_plateau: warn    # pause stops the loop when its models gain little
 
 # A stage sees a GPU only if it requests one. To use GPUs, uncomment the three "requirements" lines

@@ -31,7 +31,7 @@ loop:
   games_per_item: 100
   window_games: 1200
   lead_games: 800
-  on_collapse: warn   # rollback goes back to the strongest model, with its settings and code
+  on_collapse: pause  # rollback goes back to the strongest model, with its settings and code
   on_plateau: warn    # pause stops the loop when its models gain little
 
 selfplay:

@@ -29,7 +29,7 @@ loop:
   num_games: 20000     # at 60 rows a game, about samples_max
   window_games: 250000
   lead_games: 200000   # self-play waits for a trainer that is down, before games would leave the window unused
-  on_collapse: warn   # rollback goes back to the strongest model, with its settings and code
+  on_collapse: pause  # rollback goes back to the strongest model, with its settings and code
   on_plateau: warn    # pause stops the loop when its models gain little
 
 selfplay:

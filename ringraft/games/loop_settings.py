@@ -378,15 +378,15 @@ class LoopSettings:
     on_collapse: Literal["warn", "pause", "rollback"] = setting(
         Field(
             Choice(("warn", "pause", "rollback")),
-            "What the loop does when its models fall far below their peak. By default it only warns. `rollback` "
+            "What the loop does when its models fall far below their peak. Default: {default}. `rollback` "
             "goes back to the strongest with its settings and code, and pauses if they fall again before passing it.",
         ),
-        default="warn",
+        default="pause",
         traits=replace(SAFEGUARD, guard=Guard.ROLLBACK),
         unused_in=(),
         affects=(),
         since=9,
-        summary=Summary("or pause, or rollback, when a model gets far worse"),
+        summary=Summary("or rollback, or warn, when a model gets far worse"),
     )
     on_plateau: Literal["warn", "pause"] = setting(
         Field(

@@ -10,7 +10,7 @@ params:
 
 # Defaults for the fields of "ringraft loop start".
 loop:
-  on_collapse: warn   # rollback goes back to the strongest model, with its settings and code
+  on_collapse: pause  # rollback goes back to the strongest model, with its settings and code
   on_plateau: warn    # pause stops the loop when its models gain little
   # budget: 50        # stop at this many dollars
 

@@ -3,7 +3,7 @@
 It is a gauntlet, so it counts repeated games once, and lets a second worker confirm a one-sided score.
 
 Behind a gate, fallen models play only the best one and lose nearly every game, so their ratings cannot show a rise.
-Before such a fall is undone, a second gauntlet therefore plays the newest of them against the oldest.
+Before the loop acts on such a fall, a second gauntlet therefore plays the newest of them against the oldest.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def awaits_rise_match(tables: Tables, loop: LoopRecord, fall: Check) -> bool:
 
 
 def _needs_rise_match(tables: Tables, loop: LoopRecord, strength: Strength) -> bool:
-    if tables.version < protection.TRENDS_SINCE or settings_of(loop).on_collapse != "rollback" or not strength.suspects:
+    if tables.version < protection.TRENDS_SINCE or settings_of(loop).on_collapse == "warn" or not strength.suspects:
         return False
     newest, oldest = (tables.generations[loop.key, strength.suspects[place]].model for place in (0, -1))
     config = tables.configs[loop.key]

@@ -30,11 +30,11 @@ BILLION: Final = 1_000_000_000
 def react(tables: Tables, loop: LoopRecord, now_wall_ms: int) -> Op | None:
     """Return the command with which an active loop protects itself, or None if it goes on as it is."""
     settings = settings_of(loop)
-    if (fall := unanswered_fall(tables, loop)) is not None:
+    fall = unanswered_fall(tables, loop)
+    if fall is not None and not checks.awaits_rise_match(tables, loop, fall):
         if settings.on_collapse == "pause":
             return _stop(tables, loop, StopCause.COLLAPSE, COLLAPSED)
-        if not checks.awaits_rise_match(tables, loop, fall):
-            return _go_back(tables, loop, fall, now_wall_ms)
+        return _go_back(tables, loop, fall, now_wall_ms)
     if (why := why_over_budget(tables, loop, settings.budget)) is not None:
         return _stop(tables, loop, StopCause.BUDGET, why)
     if settings.on_plateau == "pause" and _has_plateau(tables, loop):
@@ -43,12 +43,11 @@ def react(tables: Tables, loop: LoopRecord, now_wall_ms: int) -> Op | None:
 
 
 def unanswered_fall(tables: Tables, loop: LoopRecord) -> Check | None:
-    """Return the fall that the loop is about to act on. It does not undo one whose models are rising."""
+    """Return the fall that the loop is about to act on. It leaves one alone whose models are rising."""
     fall = protection.fall_of(tables, loop.key)
     if fall is None or fall.loop_id != loop.loop_id or loop.state != ACTIVE:
         return None
-    action = settings_of(loop).on_collapse
-    if action == "warn" or (action == "rollback" and protection.rise_elo(tables, loop.key)):
+    if settings_of(loop).on_collapse == "warn" or protection.rise_elo(tables, loop.key):
         return None
     return fall
 

@@ -193,10 +193,19 @@ async def test_single_weak_or_lucky_models_are_no_collapse(run, toy, gate):
     assert (protection.check_of(run.tables, KEY), toy.told) == (None, {})
 
 
-async def test_by_default_a_collapse_is_one_problem_and_the_way_back_stays_open(run, toy):
+@pytest.mark.parametrize("kind", KINDS)
+async def test_by_default_a_collapsed_loop_pauses_says_why_and_wants_no_machines(run, toy, kind):
+    await toy.start(kind)
+    good = await toy.collapse()
+    assert toy.loop.state == "PAUSED" and toy.rollbacks == [] and not toy.wants_machines()
+    assert (await run.get(f"/loop/status?id={toy.id}"))["why"] == Naming("collapsed")
+    assert toy.problems["models_collapsed"].fix.endswith(f"ringraft loop recover {KEY}@{good}")
+
+
+async def test_with_warn_a_collapse_is_one_problem_and_the_way_back_stays_open(run, toy):
     node = run.api.node
     node.cluster.append(Command(Configure(replace(run.tables.limits, kept_states_max=4))))
-    await toy.start()
+    await toy.start(on_collapse="warn")
     await toy.until(2)
     await toy.set(judge_games=50)
     await toy.until(5)
@@ -246,17 +255,19 @@ async def test_after_a_fall_is_accepted_a_plateau_is_measured_from_the_new_level
 
 
 async def test_a_fall_that_only_warns_ends_when_the_run_has_caught_up(toy):
-    await toy.start()
+    await toy.start(on_collapse="warn")
     await toy.step(150, 0, 0, 0, -300, 0, 0, 300, 0)
     assert list(toy.problems) == ["models_collapsed"]
     await toy.step(0)
     assert toy.problems == {}
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("kind", "gate"), [("endless", True), ("with an end", False)])
-async def test_a_fall_whose_models_rise_is_told_and_not_undone(toy, kind, gate):
-    await toy.start(kind, gate=gate, on_collapse="rollback")
+@pytest.mark.parametrize("action", sampled(["pause", "rollback"], usual=["pause"]))
+@pytest.mark.parametrize(
+    ("kind", "gate"), [("endless", True), pytest.param("with an end", False, marks=pytest.mark.long)]
+)
+async def test_a_fall_whose_models_rise_is_told_and_the_loop_goes_on(toy, kind, gate, action):
+    await toy.start(kind, gate=gate, on_collapse=action)
     await toy.step(150, 150, 0, 0, -1200, 80, 80, 80)
     problem = toy.problems["models_collapsed"]
     assert (problem.cause, problem.fix) == (Naming("rising", "goes on"), Naming("games_from"))
