@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgpack
 
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
-from ringraft.pools.document import Pool
+from ringraft.pools.document import Pool, pool_of
 from ringraft.pools.providers.base import MachineOffer
 from ringraft.state.cluster.decide.secret import ALLOWED, with_stored_secrets
 from ringraft.state.matching import WHOLE_GPU, is_suspect, mismatch, need_of, unpack_map
@@ -29,7 +29,10 @@ UNKNOWN: Final = 1_000_000
 """Stands for CPUs or memory that nobody has stated."""
 BUILT_IN_TYPES: Final = frozenset({*STAGE_TYPES, *WORK_TYPE_ALIASES, "plan", "sync"})
 
+NO_GPU: Final = "they ask for no GPU, and would see none"
+
 FIXES: Final = {
+    NO_GPU: "run them with --gpus 1, or with --label pool=NAME to rent a machine for its CPUs",
     "work_type": "give its workers an executor for that work type (worker.executors, worker.work_types, or the image)",
     NO_CODE: "set worker: {allow_code: true}",
     "secret": "store the secret with ringraft secret set, and set worker: {allow_secrets: [NAME]}",
@@ -45,7 +48,7 @@ FIXES: Final = {
 
 
 def software_refusal(tables: Tables, record: PoolRecord, pool: Pool, shape: ShapeKey) -> str | None:
-    """Why none of the pool's workers could take such items, whatever its hardware; None if one could."""
+    """Why none of the pool's workers could take such items, or should be rented for them; None if one could."""
     work_type = shape.work_type
     if limit_of(tables, EVERY_NODE, work_type) == 0:
         return "node_limit"
@@ -54,8 +57,25 @@ def software_refusal(tables: Tables, record: PoolRecord, pool: Pool, shape: Shap
         return NO_CODE if is_run_shape(shape) and not pool.setting("allow_code") else "work_type"
     games = with_stored_secrets(tables, games)
     if is_run_shape(shape):
-        return run_refusal(shape.requirements, games)
+        return run_refusal(shape.requirements, games) or (NO_GPU if _leaves_gpus_idle(pool, shape) else None)
     return game_refusal(tables, shape, games) if games else None
+
+
+def _leaves_gpus_idle(pool: Pool, shape: ShapeKey) -> bool:
+    """Whether a job would pay for GPUs that it cannot see. One that names its pool has chosen that."""
+    wanted = unpack_map(shape.requirements)
+    return pool.spec.gpu_count > 0 and not wanted.get("gpu") and "pool" not in (wanted.get("labels") or {})
+
+
+def why_no_pool_rents(tables: Tables, shape: ShapeKey) -> str | None:
+    """Advise the owner of a job for which no pool rents, because it asks for no GPU."""
+    pools = [pool_of(record.order) for record in tables.pools.values()]
+    if not pools or not is_run_shape(shape) or not all(_leaves_gpus_idle(pool, shape) for pool in pools):
+        return None
+    return (
+        "no pool rents a machine for a job that asks for no GPU: run it with --gpus 1, "
+        f"or with --label pool={min(tables.pools)} to rent one for its CPUs"
+    )
 
 
 def _predicted(tables: Tables, pool: Pool, shape: ShapeKey) -> tuple[Collection[str], bytes]:

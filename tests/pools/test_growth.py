@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import msgpack
 import pytest
 
+from ringraft.pools.fit import why_no_pool_rents
 from ringraft.pools.providers.base import Cause, MachineOffer, Phase, ProviderError
 from ringraft.problems.nodes import drained_nodes
 from ringraft.state import commands as ops
@@ -19,6 +20,7 @@ from tests.state.support import new_item
 from tests.waiting import advance
 from tests.wording import Naming
 
+ONE_GPU, NAMED = {"gpu": {"count": 1}}, {"labels": {"pool": "cheap"}}
 SLURM = {"provider": "slurm", "gpu": None, "image": None, "price_max_per_hour": None}
 
 
@@ -89,7 +91,11 @@ async def test_nothing_is_rented_for_items_that_its_machines_could_not_take(worl
     [
         ({}, new_item(requirements=msgpack.packb({"gpu": "NVIDIA RTX_4090", "labels": {"pool": "cheap"}}))),
         ({}, new_item(work_type="plan", class_key="hex8_2p")),
-        ({"allow_code": "yes"}, new_item(work_type=RUN_TYPE, requirements=run_requirements(b"", ()))),
+        (
+            {"allow_code": "yes"},
+            new_item(work_type=RUN_TYPE, requirements=run_requirements(msgpack.packb(ONE_GPU), ())),
+        ),
+        ({"allow_code": "yes"}, new_item(work_type=RUN_TYPE, requirements=run_requirements(msgpack.packb(NAMED), ()))),
         ({"executors": {"render": {"command": ["true"]}}}, new_item(work_type="render")),
     ],
 )
@@ -98,6 +104,16 @@ async def test_a_machine_is_rented_for_items_that_it_could_take(world, worker, i
     world.add_pool(worker=worker)
     world.done(ops.Add(item))
     await world.until(world.market.live, 5)
+
+
+@simulated
+async def test_no_gpu_is_rented_for_a_job_that_would_not_see_it(world):
+    world.add_pool(worker={"allow_code": True})
+    world.add(1, {"work_type": RUN_TYPE}, code=True)
+    await world.after(6)
+    assert not world.market.requests and world.verdict().fix == Naming("--gpus 1", "--label pool=NAME")
+    [item] = world.tables.items.values()
+    assert why_no_pool_rents(world.tables, item.spec.shape) == Naming("--gpus 1", "--label pool=cheap")
 
 
 @simulated

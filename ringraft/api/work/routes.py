@@ -24,6 +24,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.schema import ID, NAME, NODE_ID, Array, Boolean, Choice, Fault, Field, Integer, Number
 from ringraft.membership.base import closed_workers
+from ringraft.pools.fit import why_no_pool_rents
 from ringraft.replica.replica import WaitersFull
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.work import (
@@ -260,6 +261,10 @@ async def why(call: Call) -> Why:
         }
     if found is None:
         raise await no_item(call, work_id, " in the queue")
+    if item is not None and (advice := why_no_pool_rents(replica.tables, item.spec.shape)) is not None:
+        for reason in found["reasons"]:
+            if reason["code"] in ("NoMatchingWorker", "Unsatisfiable"):
+                reason["detail"] += f"; {advice}"
     return found
 
 
