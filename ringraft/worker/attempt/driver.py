@@ -179,7 +179,11 @@ class Attempt:
         self.token: int = item["lease"]["token"]
         self.stretch = stretch
         """The lease lasts this many times ``worker.lease_s``."""
-        self.state = State(item.get("grace_s", executor and executor.grace_s), bool(executor and executor.inline))
+        self.state = State(
+            grace_s=item.get("grace_s", executor and executor.grace_s),
+            is_inline=bool(executor and executor.inline),
+            starts_once=item.get("max_attempts") == 1,
+        )
         self.loop_id = loop_id_of(item)
         self.is_selfplay = self.work_type in TRAINING_DATA_TYPES
         self.inputs: list[str] = []

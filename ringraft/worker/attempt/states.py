@@ -83,6 +83,10 @@ class Outcome(NamedTuple):
 NO_REPORT: Final = Outcome(None)
 RELEASED: Final = Outcome("release")
 PASSED_ON: Final = Outcome("release", is_passed_on=True)
+STOPPED_FOR_GOOD: Final = Outcome(
+    "fail",
+    {"error": "its worker stopped it, and max_attempts is 1; work retry starts it again", "retryable": False},
+)
 
 
 @record
@@ -171,6 +175,8 @@ class State(Compact, frozen=True):
     grace_s: float | None = None
     """The grace period that the item, its stage or its executor sets."""
     is_inline: bool = False
+    starts_once: bool = False
+    """True if ``max_attempts`` is 1, so that the item must not return to the queue once its program has started."""
     phase: Phase = Phase.CHECKING
     stop: Stop | None = None
     """The first stop. Later ones can only make it ``at_once``."""
@@ -262,7 +268,9 @@ def _drain(state: State, grace_s: float) -> Transition:
 
 def _give_up(state: State) -> State:
     is_released = state.is_draining or (state.stop is not None and state.stop.release)
-    return _report(state, RELEASED if is_released else NO_REPORT)
+    if not is_released:
+        return _report(state, NO_REPORT)
+    return _report(state, STOPPED_FOR_GOOD if state.starts_once and state.phase > Phase.FETCHING else RELEASED)
 
 
 def _report(state: State, outcome: Outcome) -> State:

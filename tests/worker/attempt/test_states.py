@@ -9,6 +9,7 @@ from ringraft.worker.attempt.states import (
     NO_REPORT,
     PASSED_ON,
     RELEASED,
+    STOPPED_FOR_GOOD,
     Do,
     Drain,
     Exited,
@@ -41,6 +42,14 @@ def trace(start, *lines, **facts):
         assert (state.phase, list(instructions)) == (phase, expected), event
     assert state.phase is REPORTING
     return state.outcome
+
+
+@pytest.mark.parametrize("stop", [Drain(None), Notice.ORPHANED, Stop("gpu_failed", release=True)])
+def test_an_item_with_one_attempt_is_released_only_before_its_program_has_started(stop):
+    assert RELEASED == trace(FETCHING, (stop, FETCHING, ABORT), (NEXT, REPORTING), starts_once=True)
+    stopped = (stop, RUNNING, Signal(None)), (TERMINATED, SAVING, FREE), (NEXT, REPORTING)
+    assert STOPPED_FOR_GOOD == trace(RUNNING, *stopped, starts_once=True)
+    assert RELEASED == trace(RUNNING, *stopped)
 
 
 def test_an_item_is_completed_after_its_artifacts_are_stored():

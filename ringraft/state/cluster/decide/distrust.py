@@ -13,10 +13,10 @@ from typing import Any
 from ringraft.state.cluster import commands as ops
 from ringraft.state.cluster.decide.drain import DRAINED_MAX, original_id
 from ringraft.state.cluster.records import ClusterTables
-from ringraft.state.model import Done, Rejected
+from ringraft.state.model import RUNNING, Done, Rejected
 from ringraft.state.queue.decide.checkpoint import with_gang_delay
 from ringraft.state.queue.decide.control import key_lifetime
-from ringraft.state.queue.decide.item import cancelled, lease_event_data, requeued
+from ringraft.state.queue.decide.item import after_failed_attempt, cancelled, failed_event, lease_event_data, requeued
 from ringraft.state.queue.decide.workers import held_by
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import DistrustRecord, DrainedRecord, Item
@@ -26,6 +26,8 @@ FOLLOW_UPS_MAX = 2000
 """The most follow-ups that one command cancels."""
 WHY_CHARS_MAX = 200
 DRAINED_BY = "distrust"
+STARTS_ONCE_SINCE = 14
+"""Since this version, a ban ends a running item whose ``max_attempts`` is 1, so that it does not start twice."""
 
 
 @decides(ops.DistrustNode)
@@ -54,15 +56,24 @@ def distrust(tables: ClusterTables, op: ops.DistrustNode, at: EntryContext) -> D
     follow_ups = len(items)
     for item in held_by(tables, name):
         if item.spec.id not in items and item.grant is not None:
-            back = with_gang_delay(tables, requeued(item, at, tables.limits, "released", reason), at)
+            back = _taken_back(tables, item, reason, at)
             # Its checkpoint and progress would let the next attempt continue from what this worker wrote.
             items[item.spec.id] = back._replace(checkpoint=None, progress=None)
-            events.append(("WORK_RELEASED", lease_event_data(item.spec, item.grant) | {"reason": "distrusted"}))
+            data = lease_event_data(item.spec, item.grant) | {"reason": "distrusted"}
+            events.append(
+                failed_event(tables, back, data | {"attempt": 1}) if back.is_final else ("WORK_RELEASED", data)
+            )
     records |= tables.after_distrust(record, at)
     done = Done(
         {"status": "distrusted", "node_id": node_id, "released": len(items) - follow_ups, "cancelled": follow_ups}
     )
     return Decision(done, items, events, records=records, key_lifetime=key_lifetime(tables, at))
+
+
+def _taken_back(tables: ClusterTables, item: Item, reason: str, at: EntryContext) -> Item:
+    if tables.version >= STARTS_ONCE_SINCE and item.state is RUNNING and item.spec.new.max_attempts == 1:
+        return after_failed_attempt(item, at, tables.limits, "released", reason=reason)
+    return with_gang_delay(tables, requeued(item, at, tables.limits, "released", reason), at)
 
 
 def follow_ups_of(tables: ClusterTables, name: str, since_wall_ms: int) -> list[Item]:

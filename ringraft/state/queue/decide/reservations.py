@@ -13,7 +13,7 @@ from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.checkpoint import with_save_delay
 from ringraft.state.queue.decide.item import item_event_data, lease_event_data
-from ringraft.state.queue.decide.restarts import may_restart, released
+from ringraft.state.queue.decide.restarts import has_restarts_left, released
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
 from ringraft.state.queue.records import (
     Item,
@@ -66,7 +66,8 @@ def has_checkpoint(item: Item) -> bool:
 
 def is_preemptible(item: Item) -> bool:
     """Whether a stop would make room, and the item could go on elsewhere."""
-    return item.state is WorkState.RUNNING and not item.has_exited and has_checkpoint(item) and may_restart(item)
+    is_running = item.state is WorkState.RUNNING and not item.has_exited
+    return is_running and has_checkpoint(item) and has_restarts_left(item)
 
 
 def with_preemptions(tables: QueueTables, renewal: Decision, at: EntryContext) -> Decision:

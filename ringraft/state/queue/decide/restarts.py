@@ -53,9 +53,14 @@ def limit_of(item: Item) -> int:
     return min(SHORT_RESTARTS_MAX, max(RESTARTS_MAX, needed))
 
 
-def may_restart(item: Item) -> bool:
-    """Whether a release cannot be the running item's last. Only such an item is preempted."""
+def has_restarts_left(item: Item) -> bool:
+    """Whether a release cannot be the running item's last."""
     return restarts_of(item) + 1 < RESTARTS_MAX
+
+
+def may_restart(item: Item) -> bool:
+    """Whether the leader may stop the item for other work. ``max_attempts`` 1 means at most once."""
+    return item.spec.new.max_attempts > 1 and has_restarts_left(item)
 
 
 def released(tables: QueueTables, item: Item, at: EntryContext, outcome: str, reason: str | None = None) -> Item:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from bisect import bisect_right
 from dataclasses import replace
 
-from ringraft.state.model import Done, Rejected, WorkState
+from ringraft.state.model import RUN_TYPE, Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide import lost_machines, retries
 from ringraft.state.queue.decide.add import BROKEN
-from ringraft.state.queue.decide.checkpoint import with_save_delay
+from ringraft.state.queue.decide.checkpoint import SAVE_DELAY_MS, delayed, with_save_delay
 from ringraft.state.queue.decide.failing_workers import Effects
 from ringraft.state.queue.decide.item import (
     cancelled,
@@ -22,7 +22,7 @@ from ringraft.state.queue.decide.item import (
 )
 from ringraft.state.queue.decide.workers import RETIRES_SINCE
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
-from ringraft.state.queue.records import AgendaRecord, Grant, Item, KeyId, KeyRecord, member_with
+from ringraft.state.queue.records import AgendaRecord, End, Grant, Item, KeyId, KeyRecord, member_with
 from ringraft.state.queue.tables import QueueTables
 
 KEY_RECHECK_MS = 1_000
@@ -30,6 +30,10 @@ KEY_RECHECK_MS = 1_000
 
 TIME_OUT_SINCE = 10
 """The command version that introduced ``TimeOut``."""
+
+LAST_TIMEOUT_SINCE = 14
+"""Since this version, a job that runs out of time is tried again only if that attempt has saved a checkpoint."""
+NOT_TRIED_AGAIN = "it saved no checkpoint, so it is not tried again: rerun it with a longer --timeout-s"
 
 BATCH_DEPENDENTS_SINCE = 5
 """Since this version, an item that is cancelled as it is added or retried notifies all of its dependents.
@@ -75,7 +79,34 @@ def item_due(tables: QueueTables, work_id: str, at: EntryContext) -> Decision:
         return Decision(Done({}), {work_id: tables.check_kept(item, at.log_ms)})
     if item.is_ready:
         return Decision(Done({}), {work_id: retries.checked(tables, item, at)})
+    if _would_time_out_again(tables, item):
+        return _fail_for_good(tables, item, at)
     return _wake(item, at)
+
+
+def _would_time_out_again(tables: QueueTables, item: Item) -> bool:
+    """Whether a job has run out of time, and its next attempt would begin where that one did."""
+    grant = item.grant
+    if tables.version < LAST_TIMEOUT_SINCE or item.spec.new.work_type != RUN_TYPE:
+        return False
+    if grant is None or grant.verdict != "timeout" or not item.attempt:
+        return False
+    tokens = {grant.token, *(member.token for member in item.members)}
+    return item.checkpoint is None or tokens.isdisjoint(save.token for save in item.checkpoint.kept)
+
+
+def _fail_for_good(tables: QueueTables, item: Item, at: EntryContext) -> Decision:
+    assert item.grant is not None
+    failed = item._replace(
+        state=WorkState.FAILED,
+        wake_log_ms=None,
+        wake_wall_ms=None,
+        error=f"{item.error}; {NOT_TRIED_AGAIN}",
+        end=End(at.wall_ms, at.log_ms + tables.limits.retention_ms),
+    )
+    data = lease_event_data(item.spec, item.grant) | {"attempt": item.attempt}
+    items: dict[str, Item | None] = {item.spec.id: retries.avoiding(tables, failed, at)}
+    return Decision(Done({}), items, [failed_event(tables, failed, data)])
 
 
 def item_due_by_wall(tables: QueueTables, work_id: str, at: EntryContext) -> Decision:
@@ -120,6 +151,8 @@ def _timed_out(tables: QueueTables, item: Item, reason: str, at: EntryContext, *
     effects = Effects(tables, at)
     blamed = None if item.members or is_last else item.grant.node_id
     after = with_save_delay(effects.fail(item, blamed, "timeout", reason, is_last=is_last), at)
+    if _would_time_out_again(tables, after):  # It may yet save on SIGTERM.
+        after = delayed(after, at, SAVE_DELAY_MS)
     data = lease_event_data(item.spec, item.grant) | {"attempt": after.attempt}
     ended = _ended(tables, item, after, "WORK_TIMEOUT", data)
     items, events = {**effects.items, **ended.items}, [*ended.events, *effects.events]
