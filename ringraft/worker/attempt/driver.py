@@ -89,7 +89,7 @@ from ringraft.worker.reporting.batches import Batches
 from ringraft.worker.reporting.capture import Uploader
 from ringraft.worker.reporting.logs import Logs
 from ringraft.worker.reporting.metrics import MetricsReader
-from ringraft.worker.reporting.redaction import Redactor
+from ringraft.worker.reporting.redaction import Redactor, setting_values
 from ringraft.worker.reporting.reports import CREDENTIAL_STATUSES, Cluster, Reports
 from ringraft.worker.reporting.tensorboard import EventFiles
 from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError
@@ -380,7 +380,8 @@ class Attempt:
         # A running engine keeps the values that it was started with.
         self._masked = [*secrets.values(), *(() if self._engine is None else self._engine.context.variables.values())]
         if self._masked:
-            self._context, self._redactor = replace(self._context, variables=secrets), Redactor(self._masked)
+            self._context = replace(self._context, variables=secrets)
+            self._redactor = Redactor(self._masked, setting_values(secrets))
         return None
 
     async def _is_for_another_worker(self) -> bool:

@@ -176,7 +176,9 @@ class Engine:
         if self._log is not None:
             self._log.write(data)
         else:
-            self._unlogged = (self._unlogged + data)[-OUTPUT_BYTES_MAX:]
+            self._unlogged += data
+            if len(self._unlogged) > OUTPUT_BYTES_MAX:  # The first line is cut, and may start in a secret.
+                self._unlogged = self._unlogged[-OUTPUT_BYTES_MAX:].split(b"\n", 1)[-1]
 
     def on_object(self, fields: dict[str, Any]) -> None:
         """Take a line of standard output that is a JSON object."""

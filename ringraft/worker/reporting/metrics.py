@@ -231,8 +231,7 @@ class MetricsReader:
 
     def _text(self, value: dict[str, Any]) -> str | None:
         try:
-            # A short secret can be a part of a sample's key or of its numbers.
-            return point_text(value if value.keys() == {resource_use.KEY} else self._redactor.value(value))
+            return point_text(self._redactor.value(value))
         except (ValueError, RecursionError) as error:
             self.first_error = self.first_error or str(error)
             return None

@@ -1,102 +1,211 @@
-"""Removes the values of an item's secrets from everything that its program reports."""
+"""Removes the values of an item's secrets from everything that its program reports.
+
+A *short* value, such as ``test``, also occurs by chance. So in a result it is masked only as a word of its own in a
+string, and never in a key, a number or a file's name. Any other value is masked wherever it occurs.
+"""
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
+from ringraft.worker.reporting import secret_spellings
+
 MASK: Final = "***"
-PART_CHARS_MIN: Final = 8
-"""A line of a multi-line secret, or the start of a secret in a truncated error, is masked from this length on."""
+START_BYTES_MIN: Final = 8
+"""The start of a secret is masked from this length on, before ``...`` and at the end of an error or the output."""
+
+_SHORT: Final = re.compile(r".{,7}|[A-Z]?[a-z]{,12}", re.DOTALL)
+_SETTING: Final = re.compile(
+    r".*(USER|NAME|DATABASE|DB|SCHEMA|HOST|PORT|REGION|BUCKET|PROJECT|ENTITY|MODE)", re.IGNORECASE
+)
+_ANCHOR: Final = re.compile(rb"\W*.{,4}", re.DOTALL)
+"""The start of a spelling that is searched for. It reaches past the dashes of a PEM key, which output is full of."""
+_ELLIPSIS: Final = "…".encode()
+"""The worker ends a text with it that it has shortened, before that text gets here."""
+_JOINED_BEFORE: Final = re.compile(rb"\w[./-]?\Z")
+_ESCAPE_BEFORE: Final = re.compile(rb"(%[0-9A-Fa-f]{2}|\\[nrt])\Z")
+"""These end in a letter or a digit, but are no part of the next word."""
+_JOINED_AFTER: Final = re.compile(rb"[./-]?\w")
+_CONTEXT_BYTES: Final = 4
+_UNDECIDED: Final = (b"", b".", b"..", b"/", b"-", _ELLIPSIS[:1], _ELLIPSIS[:2])
+"""If only this follows a match, the next chunk decides what is masked."""
+
+
+def setting_values(secrets: Mapping[str, str]) -> set[str]:
+    """Return the values of the secrets that are only named like settings, as ``PGUSER`` is."""
+    others = {value for name, value in secrets.items() if not _SETTING.fullmatch(name)}
+    return set(secrets.values()) - others
 
 
 class Redactor:
-    """Masks secrets, both verbatim and in their JSON or Python escapes. Other encodings, such as base64, are missed."""
+    """Masks secrets and their parts, in the spellings of ``secret_spellings``.
 
-    def __init__(self, secrets: Iterable[str] = ()) -> None:
-        forms: set[str] = set()
-        for secret in filter(None, (secret.strip() for secret in secrets)):
-            forms |= {secret, json.dumps(secret)[1:-1], repr(secret)[1:-1]}
-            forms |= {line.strip() for line in secret.splitlines() if len(line.strip()) >= PART_CHARS_MIN}
-        self._forms = sorted((_encoded(form) for form in forms), key=len, reverse=True)
-        self._pattern = re.compile(b"|".join(map(re.escape, self._forms))) if forms else None
-        self._held = b""
+    A short value that is among ``settings`` is left in results, and masked only as a word in output and errors.
+    """
+
+    def __init__(self, secrets: Iterable[str] = (), settings: Collection[str] = ()) -> None:
+        anywhere: set[str] = set()
+        short: set[str] = set()
+        short_settings: set[str] = set()
+        for given in secrets:
+            secret = given.strip().encode(errors="replace").decode()
+            anywhere |= {piece for piece in secret_spellings.pieces(secret) if not _SHORT.fullmatch(piece)}
+            for value in filter(None, (secret, *secret_spellings.passwords(secret))):
+                if not _SHORT.fullmatch(value):
+                    anywhere |= secret_spellings.escapes(value)
+                elif value in settings:
+                    short_settings |= secret_spellings.escapes(value)
+                else:
+                    short |= secret_spellings.escapes(value)
+                if len(value) >= START_BYTES_MIN:
+                    anywhere |= secret_spellings.encodings(value)
+        self._has_secrets = bool(anywhere or short or short_settings)
+        self._in_output = self._in_results = self._in_names = _NOTHING
+        if self._has_secrets:
+            self._in_output = _Matcher(anywhere | short, words=short_settings)
+            self._in_results = _Matcher(anywhere, words=short)
+            self._in_names = _Matcher(anywhere, words=())
+        self._context = self._held = b""
 
     def feed(self, data: bytes) -> bytes:
         """Redact the next chunk of output. A suffix that may be the start of a secret is held until the next chunk."""
-        if self._pattern is None:
+        if not self._has_secrets:
             return data
-        data = self._held + data
-        cut = self._open_end(data)
-        for match in self._pattern.finditer(data):
-            if match.start() < cut < match.end():
-                cut = match.start()
-        self._held = data[cut:]
-        return self._pattern.sub(MASK.encode(), data[:cut])
+        data = self._context + self._held + data
+        masked, end = self._in_output.mask(data, len(self._context), has_more=True)
+        self._context, self._held = data[max(0, end - _CONTEXT_BYTES) : end], data[end:]
+        return masked
 
     def flush(self) -> bytes:
         """Return the last bytes, which were held back as the possible start of a secret.
 
         Call it at the end of the output.
         """
-        held, self._held = self._held, b""
-        return self._masked(held, is_truncated=True)
+        masked, _ = self._in_output.mask(self._context + self._held, len(self._context), is_truncated=True)
+        self._context = self._held = b""
+        return masked
 
     def text(self, text: str, *, is_truncated: bool = False) -> str:
         """``text`` without secrets. With ``is_truncated``, it may end in the middle of one."""
-        if self._pattern is None:
-            return text
-        return self._masked(_encoded(text), is_truncated=is_truncated).decode(errors="replace")
+        return self._in_output.text(text, is_truncated=is_truncated)
 
     def value(self, value: Any) -> Any:
-        """A JSON value without secrets in its strings, keys and numbers."""
-        if self._pattern is None or value is None or isinstance(value, bool):
+        """A JSON value without secrets. Keys that differ stay different."""
+        if not self._has_secrets:
             return value
         if isinstance(value, dict):
-            return {self.text(key): self.value(member) for key, member in value.items()}
+            return dict(zip(self._names(value), map(self.value, value.values()), strict=True))
         if isinstance(value, list | tuple):
             return [self.value(member) for member in value]
         if isinstance(value, str):
-            return self.text(value)
-        return MASK if _encoded(str(value)) in self._forms else value
+            return self._in_results.text(value)
+        return MASK if self._in_names.text(str(value)) == MASK else value
 
     def report(self, body: dict[str, Any]) -> dict[str, Any]:
-        """The body of a completion or failure without secrets. The hashes and sizes of artifacts are left intact."""
-        if self._pattern is None:
+        """The body of a completion or failure without secrets. Files with different names keep different names."""
+        if not self._has_secrets:
             return body
         clean = {name: self.value(part) for name, part in body.items()}
         if "error" in body:
             clean["error"] = self.text(body["error"], is_truncated=True)
-        if isinstance(body.get("artifacts"), list):
-            for entry, original in zip(clean["artifacts"], body["artifacts"], strict=True):
-                if isinstance(original, dict) and re.fullmatch("[0-9a-f]{64}", str(original.get("sha256"))):
-                    if _encoded(original["sha256"]) not in self._forms:
-                        entry.update({name: original[name] for name in ("sha256", "bytes") if name in original})
+        if isinstance(listed := body.get("artifacts"), list):
+            names = {
+                place: entry["name"]
+                for place, entry in enumerate(listed)
+                if isinstance(entry, dict) and isinstance(entry.get("name"), str)
+            }
+            for place, name in zip(names, self._names(names.values()), strict=True):
+                clean["artifacts"][place]["name"] = name
         return clean
 
-    def _masked(self, data: bytes, *, is_truncated: bool) -> bytes:
-        if self._pattern is None:
-            return data
-        data = self._pattern.sub(MASK.encode(), data)
-        if is_truncated and len(data) - (cut := self._open_end(data)) >= PART_CHARS_MIN:
-            return data[:cut] + MASK.encode()
-        return data
-
-    def _open_end(self, data: bytes) -> int:
-        """Return the offset of the longest suffix of ``data`` that is a proper prefix of a secret."""
-        cut = len(data)
-        for form in self._forms:
-            at = max(0, len(data) - len(form) + 1)
-            while 0 <= (at := data.find(form[:1], at, cut)) and not form.startswith(data[at:]):
-                at += 1
-            cut = cut if at < 0 else at
-        return cut
+    def _names(self, names: Collection[str]) -> list[str]:
+        """Mask keys or files' names. One that would then equal another gets a number behind its mask."""
+        taken, masked_names = set(names), []
+        for name in names:
+            masked = numbered = self._in_names.text(name)
+            number = 1
+            while masked != name and numbered in taken:
+                number += 1
+                numbered = masked.replace(MASK, f"{MASK}{number}", 1)
+            taken.add(numbered)
+            masked_names.append(numbered)
+        return masked_names
 
 
-def _encoded(text: str) -> bytes:
-    try:
-        return text.encode(errors="surrogateescape")
-    except UnicodeEncodeError:
-        return text.encode(errors="replace")
+class _Matcher:
+    """Finds spellings that count ``anywhere``, those that count as whole ``words``, and the starts of both."""
+
+    def __init__(self, anywhere: Collection[str], words: Collection[str]) -> None:
+        self._words = {word.encode() for word in words if word not in anywhere}
+        self._by_first_byte: dict[int, list[bytes]] = defaultdict(list)
+        anchors: dict[bytes, set[bytes]] = defaultdict(set)
+        self._unfinished_anchors: set[bytes] = set()
+        for spelling in {one.encode() for one in (*anywhere, *words) if one}:
+            self._by_first_byte[spelling[0]].append(spelling)
+            anchor = _ANCHOR.findall(spelling)[0]
+            anchors[anchor[:1]].add(re.escape(anchor[1:]))
+            self._unfinished_anchors |= {anchor[:end] for end in range(1, len(anchor))}
+        self._unfinished_bytes = max(map(len, self._unfinished_anchors), default=0)
+        # Grouped by the first byte, because ``re`` tries alternatives one by one.
+        groups = [re.escape(first) + b"(?:" + b"|".join(rests) + b")" for first, rests in anchors.items()]
+        self._anchors = re.compile(b"|".join(groups) or b"(?!)")
+
+    def text(self, text: str, *, is_truncated: bool = False) -> str:
+        if not self._by_first_byte:
+            return text
+        data = text.encode(errors="surrogatepass")
+        masked, _ = self.mask(data, 0, is_truncated=is_truncated)
+        return text if masked == data else masked.decode(errors="replace")
+
+    def mask(self, data: bytes, start: int, *, has_more: bool = False, is_truncated: bool = False) -> tuple[bytes, int]:
+        """Mask ``data`` from ``start``. Return it, and its end: with ``has_more``, the rest is undecided."""
+        parts, at = [], start
+        end = self._unfinished_anchor(data, at) if has_more else len(data)
+        while (anchor := self._anchors.search(data, at)) and anchor.start() < end:
+            at = anchor.start()
+            matches = [(one, _shared_bytes(one, data, at)) for one in self._by_first_byte[data[at]]]
+            if has_more and any(data[at + size : at + size + _CONTEXT_BYTES] in _UNDECIDED for _, size in matches):
+                end = at
+                break
+            sizes = [size for one, size in matches if self._is_secret(one, size, data, at, is_truncated=is_truncated)]
+            if sizes:
+                parts += [data[start:at], MASK.encode()]
+                start = at + max(sizes)
+                end = self._unfinished_anchor(data, start) if has_more else end
+            at = max(at + 1, start)
+        return b"".join((*parts, data[start:end])), end
+
+    def _unfinished_anchor(self, data: bytes, start: int) -> int:
+        """Return the offset from which the end of ``data`` may become an anchor."""
+        offsets = range(max(start, len(data) - self._unfinished_bytes), len(data))
+        return next((at for at in offsets if data[at:] in self._unfinished_anchors), len(data))
+
+    def _is_secret(self, spelling: bytes, size: int, data: bytes, at: int, *, is_truncated: bool) -> bool:
+        """Whether to mask the ``size`` bytes at ``at``, which are the start of ``spelling`` or all of it."""
+        end = at + size
+        if size == len(spelling):
+            return spelling not in self._words or _is_word(data, at, end)
+        if data.startswith(_ELLIPSIS, end):
+            return size >= len(_ANCHOR.findall(spelling)[0])
+        if data.startswith(b"...", end) or (is_truncated and end == len(data)):
+            return size >= START_BYTES_MIN
+        return secret_spellings.is_like_a_key(data[at:end].decode(errors="replace"))
+
+
+_NOTHING: Final = _Matcher((), ())
+"""Most items have no secrets, and each makes several redactors."""
+
+
+def _shared_bytes(spelling: bytes, data: bytes, at: int) -> int:
+    """How much of ``spelling`` stands in ``data`` at ``at``."""
+    found = data[at : at + len(spelling)]
+    return next((size for size, byte in enumerate(found) if byte != spelling[size]), len(found))
+
+
+def _is_word(data: bytes, start: int, end: int) -> bool:
+    before = data[max(0, start - _CONTEXT_BYTES) : start]
+    is_joined = _JOINED_BEFORE.search(before) and not _ESCAPE_BEFORE.search(before)
+    return not is_joined and not _JOINED_AFTER.match(data, end)

@@ -32,7 +32,7 @@ from ringraft.worker.machine.local_gpus import local_gpus
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, INPUTS_DIRECTORY, Recording, RunContext
 from ringraft.worker.process.run_files import Finished
 from ringraft.worker.reporting.logs import ItemLog
-from ringraft.worker.reporting.redaction import Redactor
+from ringraft.worker.reporting.redaction import Redactor, setting_values
 from ringraft.worker.reproduce import question
 from ringraft.worker.reproduce.downloads import ProgressBar, Wanted, download
 from ringraft.worker.reproduce.inputs import InputsGone, Original, Refused, find_config, find_state, find_window
@@ -262,7 +262,7 @@ class Reproduction:
 
     def _open_log(self, secrets: Mapping[str, str], name: str = LOG_FILE) -> ItemLog:
         log = ItemLog(self.root / name)
-        log.copy, log.redactor = self._options.on_output, Redactor(secrets.values())
+        log.copy, log.redactor = self._options.on_output, Redactor(secrets.values(), setting_values(secrets))
         return log
 
 

@@ -1,40 +1,133 @@
-"""Secrets are masked however the output is cut into chunks."""
+"""Secrets are masked in their usual spellings and parts, and results keep their names and numbers."""
 
+import base64
+import html
 import json
+import shlex
+from urllib.parse import quote, quote_plus, urlencode
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringraft.worker.reporting.redaction import Redactor
+from ringraft.base.schema import shown
+from ringraft.worker.reporting.redaction import Redactor, setting_values
 
-KEY = '-----BEGIN KEY-----\nc2VjcmV0"c2VjcmV0\n-----END KEY-----\n'
+PEM = '-----BEGIN KEY-----\nc2VjcmV0"c2VjcmV0\nbWFkZSB1cA+kZm9yIGEgdGVzdA\n-----END KEY-----'
+TOKEN = "hf_Qw3rTy7uI0pAs5dFg9hJk2LzX4cVb6nM"
+PASSWORD = "p@ss w/rd+'é\"&<9"
+POSTGRES = {"PGUSER": "test", "PGDATABASE": "train", "PGPORT": "5432", "PGPASSWORD": "hunter2"}
 
 
-@given(st.lists(st.text("abc", min_size=1, max_size=5), min_size=1, max_size=3), st.lists(st.text("abc", max_size=6)))
-def test_redaction_is_independent_of_chunk_boundaries(secrets, chunks):
-    redactor = Redactor(secrets)
-    written = b"".join(redactor.feed(chunk.encode()) for chunk in chunks) + redactor.flush()
-    assert written.decode() == Redactor(secrets).text("".join(chunks))
-    assert not any(secret.encode() in written for secret in secrets)
+def of(secrets):
+    return Redactor(secrets.values(), setting_values(secrets))
+
+
+def streamed(redactor, chunks):
+    return (b"".join(map(redactor.feed, chunks)) + redactor.flush()).decode()
+
+
+FRAGMENTS = st.sampled_from(["a", "b", "1a", "ab1ab1", " ", ".", "-", "…", "%3D"])
+TEXTS = st.lists(FRAGMENTS, min_size=1, max_size=5).map("".join)
+
+
+@given(st.lists(TEXTS, min_size=1, max_size=3), st.data())
+def test_redaction_is_independent_of_chunk_boundaries(secrets, data):
+    starts = st.sampled_from([secret[:end] for secret in secrets for end in (5, 9, 13, None)])
+    text = "".join(data.draw(st.lists(TEXTS | starts, max_size=6)))
+    size, raw = data.draw(st.integers(1, 7)), text.encode()
+    written = streamed(Redactor(secrets, secrets[:1]), [raw[at : at + size] for at in range(0, len(raw), size)])
+    assert written == Redactor(secrets, secrets[:1]).text(text, is_truncated=True)
 
 
 def test_output_that_cannot_start_a_secret_is_not_held_back():
-    assert Redactor(["hf_token"]).feed(b"epoch 1\n") == b"epoch 1\n"
+    assert Redactor([TOKEN]).feed(b"epoch 1\n") == b"epoch 1\n"
+    assert Redactor([TOKEN]).feed(f"{TOKEN}\n".encode()) == b"***\n"
 
 
-def test_escaped_partial_and_truncated_secrets_are_masked():
-    redactor = Redactor([KEY, "hf_0123456789", "123456"])
-    assert redactor.text(json.dumps(KEY.strip())) == '"***"'
-    assert redactor.text(KEY.splitlines()[1]) == "***"
-    assert redactor.report({"error": "bad token hf_012345", "retryable": True}) == {
-        "error": "bad token ***",
-        "retryable": True,
+@pytest.mark.parametrize(
+    ("printed", "expected"),
+    [
+        (quote(PASSWORD), "***"),
+        (quote(PASSWORD, safe=""), "***"),
+        (quote_plus(PASSWORD).replace("%2F", "%2f").replace("%2B", "%2b").replace("%3C", "%3c").lower(), "***"),
+        (urlencode({"key": PASSWORD, "page": 2}), "key=***&page=2"),
+        (json.dumps(PASSWORD), '"***"'),
+        (json.dumps(PASSWORD, ensure_ascii=False), '"***"'),
+        (repr(json.dumps(PASSWORD)), "'\"***\"'"),
+        (repr(PASSWORD.encode()), "b'***'"),
+        (html.escape(PASSWORD), "***"),
+        (shlex.quote(PASSWORD), "'***'"),
+        (base64.b64encode(PASSWORD.encode()).decode(), "***"),
+        (PASSWORD.encode().hex(), "***"),
+    ],
+)
+def test_a_secret_is_masked_in_each_usual_spelling(printed, expected):
+    assert Redactor([PASSWORD]).value(printed) == expected
+    assert streamed(Redactor([PASSWORD]), [bytes([byte]) for byte in printed.encode()]) == expected
+
+
+@pytest.mark.parametrize(("user", "expected"), [("me", "bWU6***"), ("api", "YXBpOm***"), ("user", "dXNlcjp***Q==")])
+def test_a_key_is_masked_in_a_basic_authorization_header(user, expected):
+    header = base64.b64encode(f"{user}:{TOKEN}".encode()).decode()
+    assert Redactor([TOKEN]).text(header) == expected
+
+
+@pytest.mark.parametrize(
+    ("secret", "printed", "expected"),
+    [
+        ("https://alice:s3cret%21pw@pypi.example/simple", "alice s3cret!pw pypi.example", "alice *** pypi.example"),
+        ("postgres://me:pw1@db/x", "password='pw1' for postgres://db", "password='***' for postgres://db"),
+        ("host=db password=open-sesame", "db refused open-sesame", "db refused ***"),
+        ("alice:open-sesame", "alice, open-sesame", "alice, ***"),
+        (f"https://hooks.example/services/{TOKEN}", f"url: /services/{TOKEN}", "url: /services/***"),
+        (f"Bearer {TOKEN}", TOKEN, "***"),
+        (PEM, PEM.splitlines()[1], "***"),
+        (PEM, json.dumps(PEM), '"***"'),
+        (json.dumps({"type": "account", "private_key": PEM}), f"account {PEM.splitlines()[2]}", "account ***"),
+        (TOKEN, f"key {TOKEN[:14]} is refused", "key *** is refused"),
+        (TOKEN, f"key {TOKEN[:8]}... is refused", "key ***... is refused"),
+    ],
+)
+def test_a_part_of_a_secret_is_masked_and_its_public_parts_are_not(secret, printed, expected):
+    assert Redactor([secret]).text(printed) == Redactor([secret]).value(printed) == expected
+
+
+@pytest.mark.parametrize("secret", [TOKEN * 3, "correct horse battery staple" * 3, PASSWORD * 5], ids=range(3))
+@pytest.mark.parametrize("before", [0, 20, 45, 54])
+def test_a_secret_is_masked_in_a_text_that_was_shortened(secret, before):
+    error = f"its last line was {shown('x' * before + secret)}; expected JSON"
+    assert Redactor([secret]).report({"error": error}) == {
+        "error": f"its last line was '{'x' * before}***…; expected JSON"
     }
-    assert redactor.value({"hf_0123456789": [123456, 1.5, None, "a hf_0123456789"]}) == {
-        "***": ["***", 1.5, None, "a ***"]
-    }
 
 
-def test_an_artifact_keeps_a_hash_that_happens_to_contain_a_short_secret():
-    artifact = {"name": "abc.pt", "sha256": "abc" + "0" * 61, "bytes": 3}
-    assert Redactor(["abc"]).report({"artifacts": [artifact]}) == {"artifacts": [artifact | {"name": "***.pt"}]}
+def test_a_secret_is_masked_at_the_end_of_an_error_that_was_cut():
+    body = {"error": f"bad token {TOKEN[:9]}", "retryable": True}
+    assert Redactor([TOKEN]).report(body) == {"error": "bad token ***", "retryable": True}
+
+
+def test_short_secrets_change_no_key_number_or_file_name():
+    result = {"train_acc": 0.9, "test_acc": 0.8, "train": 1, "test": 5432, "split": "test", "best": "train/latest.pt"}
+    artifacts = [{"name": name, "sha256": "5432" * 16, "bytes": 5432} for name in ("latest.pt", "test", "hunter2")]
+    body = {"result": result, "artifacts": artifacts}
+    assert of(POSTGRES).report(body) == body
+
+
+def test_a_short_password_is_masked_in_output_and_strings_and_a_short_setting_only_in_output():
+    printed = "test_acc of train/latest.pt: test:hunter2@db, -phunter2"
+    assert of(POSTGRES).text(printed) == "test_acc of train/latest.pt: ***:***@db, -p***"
+    assert of(POSTGRES).value(["test:hunter2@db", "pw%3Dhunter2."]) == ["test:***@db", "pw%3D***."]
+    assert of({"PGUSER": "test", "PGPASSWORD": "test"}).value(["test", "test.pt"]) == ["***", "test.pt"]
+
+
+def test_keys_and_files_stay_apart_when_their_names_are_masked():
+    redactor = Redactor([TOKEN, "other-secret", "123456789"])
+    assert redactor.value({TOKEN: [123456789, 1.5, None], "other-secret": 2}) == {"***": ["***", 1.5, None], "***2": 2}
+    listed = [{"name": f"{TOKEN}.pt"}, "https://example.com/a", {"name": "other-secret.pt"}]
+    assert redactor.report({"artifacts": listed})["artifacts"] == [{"name": "***.pt"}, listed[1], {"name": "***2.pt"}]
+
+
+def test_a_text_that_only_starts_like_a_secret_is_left():
+    result = {"url": "https://pypi.example/other", "data": "s3://my-bucket", "rule": "-" * 20, "name": "caf\udce9"}
+    assert Redactor(["https://pypi.example/simple", "s3://my-bucket/private", PEM]).value(result) == result
