@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from aiohttp import web
 
 from ringraft.api.admin import archive_sync, audit, backup, config, notify, tokens
 from ringraft.api.admin import node as admin
-from ringraft.api.admin.archive_sync import ARCHIVE_SYNC_DEADLINE_S, ARCHIVE_SYNC_S, ArchiveSync
-from ringraft.api.admin.archive_upkeep import UPKEEP_DEADLINE_S, UPKEEP_S, ArchiveUpkeep
-from ringraft.api.admin.audit_log import AUDIT_LOG, STORE_S, AuditLog
+from ringraft.api.admin.audit import AUDIT_LOG
 from ringraft.api.cluster import (
     dashboard,
     digests,
@@ -42,6 +41,7 @@ from ringraft.api.files.check import CHECK_DEADLINE_S, CHECK_POLL_S, FILE_CHECK,
 from ringraft.api.server import openapi
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.middleware import Middleware, WebHandler, add_headers
+from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.relay import RELAY, Relay
 from ringraft.api.server.review.reports import REVIEW, Review
 from ringraft.api.server.review.steps import Steps
@@ -68,7 +68,7 @@ from ringraft.api.training import (
     result_exclusions,
     result_imports,
 )
-from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
+from ringraft.api.training.elo import ELO_SYNC
 from ringraft.api.work import (
     campaigns,
     compare,
@@ -86,10 +86,16 @@ from ringraft.api.work import (
 from ringraft.api.work import routes as work
 from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
 from ringraft.api.work.offline import OFFLINE_ADDS, OfflineAdds
-from ringraft.api.work.output_sync import OUTPUT_SYNC, OUTPUT_SYNC_DEADLINE_S, OUTPUT_SYNC_S, OutputSync
+from ringraft.api.work.output_sync import OUTPUT_SYNC
 from ringraft.auth.principals import Credentials, Role
 from ringraft.base.clock import STEADY
 from ringraft.base.loops import Loops
+from ringraft.duties.archive_upkeep import UPKEEP_DEADLINE_S, UPKEEP_S, ArchiveUpkeep
+from ringraft.duties.copying.archive import ARCHIVE_SYNC_DEADLINE_S, ARCHIVE_SYNC_S, ArchiveSync
+from ringraft.duties.copying.audit_log import STORE_S, AuditLog
+from ringraft.duties.copying.handover import Handovers
+from ringraft.duties.copying.output import OUTPUT_SYNC_DEADLINE_S, OUTPUT_SYNC_S, OutputSync
+from ringraft.duties.copying.results import ELO_SYNC_DEADLINE_S, ELO_SYNC_S, ResultSync
 from ringraft.problems.gpu_load import SelfPlayLoads
 from ringraft.problems.listing import LOOK_S
 from ringraft.problems.strength import RATINGS_EVERY_S
@@ -101,6 +107,7 @@ HEAD_PATHS = frozenset({"/health", "/livez", "/readyz"})
 """Load balancers probe these paths with HEAD."""
 
 ROUTES: web.AppKey[list[Route]] = web.AppKey("routes", list)
+ARCHIVE_SYNC: web.AppKey[ArchiveSync] = web.AppKey("archive_sync", ArchiveSync)
 ARCHIVE_UPKEEP: web.AppKey[ArchiveUpkeep] = web.AppKey("archive_upkeep", ArchiveUpkeep)
 SERVICE: web.AppKey[Service] = web.AppKey("service", Service)
 
@@ -185,6 +192,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     """
     service = Service(node, credentials)
     pipeline = Middleware(service)
+    ask = partial(ask_voter, service)
 
     @web.middleware
     async def middleware(request: web.Request, handler: WebHandler) -> web.StreamResponse:
@@ -198,7 +206,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app[RELAY] = Relay(service, table)
     app[REVIEW] = Review(service, Steps(service))
     app[DISPATCHER] = Dispatcher(service, app[REVIEW])
-    app[ELO_SYNC] = EloSync(service)
+    app[ELO_SYNC] = ResultSync(node, ask)
     app[FILE_CHECK], app[older_games.COUNTS] = FileCheck(service), {}
     app.on_cleanup.append(lambda app: app[FILE_CHECK].close())
     app[usage.USAGE], app[deletion.INVENTORIES] = usage.Usage(usage.Counts()), usage.Counts()
@@ -208,8 +216,8 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app.on_cleanup.append(lambda app: app[release.PACKER].close())
     app[RELEASE_FAULTS] = ReleaseFaults(service, app[release.PACKER])
     app[REFUSED_JOINS] = RefusedJoins(service)
-    app[OUTPUT_SYNC] = OutputSync(service)
-    app[handover.HANDOVERS] = handover.Handovers(service, app[ELO_SYNC], app[OUTPUT_SYNC])
+    app[OUTPUT_SYNC] = OutputSync(node, ask)
+    app[handover.HANDOVERS] = Handovers(node, ask, app[ELO_SYNC], app[OUTPUT_SYNC])
     app.on_shutdown.append(lambda app: app[handover.HANDOVERS].close())
     app.on_cleanup.append(lambda app: app[OUTPUT_SYNC].close())
     if node.local_adds is not None:
@@ -224,9 +232,10 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
         service.problems.include(
             releases=lambda _: app[RELEASE_FAULTS].problems(), joins=lambda _: app[REFUSED_JOINS].problems()
         )
-        app[ARCHIVE_UPKEEP] = ArchiveUpkeep(service, app[OUTPUT_SYNC])
+        app[ARCHIVE_UPKEEP] = ArchiveUpkeep(node, app[OUTPUT_SYNC])
         service.problems.include(storage=app[ARCHIVE_UPKEEP].problems)
-        app[AUDIT_LOG] = AuditLog(service)
+        app[AUDIT_LOG] = AuditLog(node, ask)
+        app[ARCHIVE_SYNC] = ArchiveSync(node, ask, app[ELO_SYNC], app[AUDIT_LOG])
         node.replica.listen(app[AUDIT_LOG].take_new)
         limits = _LimitsWatcher(service, pipeline, node.replica)
         limits.refresh()
@@ -260,9 +269,8 @@ def start_loops(app: web.Application, loops: Loops) -> None:
     loops.every("verdicts", RATINGS_EVERY_S, problems.verdict_check(service))
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
     loops.every("audit_log", STORE_S, app[AUDIT_LOG].store, deadline_s=UPKEEP_DEADLINE_S)
-    archive_fill = ArchiveSync(service, app[ELO_SYNC], app[AUDIT_LOG])
     loops.every("archive_upkeep", UPKEEP_S, app[ARCHIVE_UPKEEP].run, deadline_s=UPKEEP_DEADLINE_S)
-    loops.every("archive_fill", ARCHIVE_SYNC_S, archive_fill.run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)
+    loops.every("archive_fill", ARCHIVE_SYNC_S, app[ARCHIVE_SYNC].run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)
 
 
 class _LimitsWatcher:

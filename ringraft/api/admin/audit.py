@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from ringraft.api.admin.audit_log import AUDIT_LOG, PEER_PATH
+from aiohttp import web
+
 from ringraft.api.server.audit import PATH, append_entry
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
@@ -12,6 +13,7 @@ from ringraft.archive.audit import ARCHIVED_MAX
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, NODE_ID, Choice, Field, Integer, Object, String
+from ringraft.duties.copying.audit_log import PEER_PATH, AuditLog
 from ringraft.responses.admin import Audited, AuditEntry
 from ringraft.responses.parts import Items, Page
 from ringraft.state.cluster.decide.audit import CLUSTER, DETAIL_CHARS_MAX
@@ -27,6 +29,7 @@ NOTE = Object(
         "node_id": Field(NODE_ID, "The node concerned. Default: the node that receives this request."),
     }
 )
+AUDIT_LOG: web.AppKey[AuditLog] = web.AppKey("audit_log", AuditLog)
 
 
 async def audit(call: Call) -> Page[AuditEntry]:

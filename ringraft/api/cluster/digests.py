@@ -14,8 +14,9 @@ from typing import Final
 
 import aiohttp
 
-from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.service import Service
+from ringraft.duties.copying.peers import PeerError
 from ringraft.problems.digests import differing_states
 from ringraft.problems.problem import Problem
 from ringraft.replica.replica import WaitersFull

@@ -13,9 +13,10 @@ from datetime import datetime
 
 import aiohttp
 
-from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.service import Service
 from ringraft.base.clock import STEP_S, SteadyTime
+from ringraft.duties.copying.peers import PeerError
 
 
 def agreed_error_s(errors_s: Sequence[float], voters: int) -> float:

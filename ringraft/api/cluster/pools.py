@@ -10,13 +10,14 @@ from typing import Any, NamedTuple, cast
 import aiohttp
 
 from ringraft.api.server.leader import commit
-from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.providers import KUBERNETES, PAID
 from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Object
+from ringraft.duties.copying.peers import PeerError
 from ringraft.duties.pools import Pools
 from ringraft.gpu_models import is_other_vendor
 from ringraft.pools import accounts, document, growth, start, status

@@ -10,7 +10,7 @@ from typing import Final
 import aiohttp
 
 from ringraft.api.cluster.health import checks
-from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.service import Service
 from ringraft.archive.store import ArchiveBusy
@@ -19,6 +19,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.sealing import secrets_cipher
 from ringraft.base.clock import STEADY
 from ringraft.base.schema import Field, String
+from ringraft.duties.copying.peers import PeerError
 from ringraft.membership.machines import Machine, machines
 from ringraft.problems import files, nodes, work
 from ringraft.problems.gpu_load import SelfPlayLoads

@@ -6,10 +6,11 @@ import asyncio
 
 import aiohttp
 
-from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.service import Service
 from ringraft.auth.principals import Role
+from ringraft.duties.copying.peers import PeerError
 from ringraft.problems.nodes import over_quota
 from ringraft.problems.problem import Problem
 from ringraft.responses.cluster import QuotaRefusal

@@ -13,9 +13,10 @@ from typing import Final
 import aiohttp
 from aiohttp import web
 
-from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.service import Service
 from ringraft.base.problem_kinds import Kind
+from ringraft.duties.copying.peers import PeerError
 from ringraft.problems.problem import WARNING, Problem
 from ringraft.responses.cluster import JoinRefusal
 from ringraft.state.cluster.decide.enrolment import NEW_TOKEN

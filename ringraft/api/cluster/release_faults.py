@@ -10,9 +10,10 @@ import aiohttp
 from aiohttp import web
 
 from ringraft.api.cluster.release import Packer
-from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.service import Service
 from ringraft.base.problem_kinds import Kind
+from ringraft.duties.copying.peers import PeerError
 from ringraft.problems.problem import ERROR, WARNING, Problem, then_check
 
 ASK_S: Final = 15.0

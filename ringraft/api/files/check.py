@@ -12,13 +12,14 @@ from aiohttp import web
 
 from ringraft.api.files.routes import EXAMPLE, SHA256
 from ringraft.api.files.sync import leader_replicator
-from ringraft.api.server.peer_call import PeerError, ask_voter
+from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.service import Service
 from ringraft.auth.principals import Role
 from ringraft.base.schema import Array, Boolean, Field, Integer, Object
 from ringraft.consensus.base import ProposalError
 from ringraft.data.objects.bucket import StoreFault
+from ringraft.duties.copying.peers import PeerError
 from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, Undecided, find_missing, on_no_voter
 from ringraft.responses.files import DataCheck, Lacking, MissingReference, ReferenceKind
 from ringraft.state.training.datasets import WINDOW_FILES_MAX

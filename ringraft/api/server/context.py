@@ -8,16 +8,13 @@ from typing import Any, Protocol
 import aiohttp
 
 from ringraft.archive.usage import Usage
-from ringraft.base.clock import Clock
 from ringraft.base.cluster_id import full_id
 from ringraft.base.datadir import Identity
 from ringraft.base.serving_clock import ServingClock
-from ringraft.data.files import Files
-from ringraft.data.objects.service import ObjectStore
-from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.duties.pools import Pools
 from ringraft.duties.store_upkeep import StoreUpkeep
+from ringraft.duties.voter_node import VoterNode
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import Member
 from ringraft.membership.heartbeat import Leader
@@ -26,12 +23,10 @@ from ringraft.relay.route import NodeRoute
 from ringraft.relay.tunnel import Tunnel
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.responses.consensus import Announcement, Election
-from ringraft.settings.tree import Settings
 from ringraft.state.commands import founding_id
 from ringraft.telemetry.history import History
 from ringraft.telemetry.metrics import Metrics
 from ringraft.tls.channel import Channel
-from ringraft.training.history.results import Results
 
 
 class LeaderLease(Protocol):
@@ -75,15 +70,12 @@ def founding_id_of(node: ServedNode) -> str | None:
     return founding_id(node.replica.voter_table.formation_id) or None
 
 
-class ServedNode(Protocol):
+class ServedNode(VoterNode, Protocol):
     """The node behind the API.
 
     ``replica``, ``consensus`` and ``archive`` are None on a node without a Raft log. ``worker`` is None on a node that
     runs no items. These parts can be replaced, so the API looks them up on each use.
     """
-
-    @property
-    def settings(self) -> Settings: ...
 
     @property
     def identity(self) -> Identity: ...
@@ -92,9 +84,6 @@ class ServedNode(Protocol):
     def url(self) -> str:
         """The URL at which other nodes reach this one."""
         ...
-
-    @property
-    def replica(self) -> Any: ...
 
     @property
     def consensus(self) -> Any: ...
@@ -114,14 +103,6 @@ class ServedNode(Protocol):
         ...
 
     @property
-    def archive(self) -> Any: ...
-
-    @property
-    def results(self) -> Results | None:
-        """The log of game results; None unless this node is a voter."""
-        ...
-
-    @property
     def usage(self) -> Usage | None:
         """The record of GPU use and cost; None unless this node is a voter."""
         ...
@@ -137,11 +118,6 @@ class ServedNode(Protocol):
         ...
 
     @property
-    def objects(self) -> ObjectStore | None:
-        """The object store; None unless this node is a voter with ``data.store``."""
-        ...
-
-    @property
     def store_upkeep(self) -> StoreUpkeep | None:
         """Changes the object store while this node leads; None without ``objects``."""
         ...
@@ -153,18 +129,6 @@ class ServedNode(Protocol):
     def local_adds(self) -> LocalAdds | None:
         """Items that are stored on this node until a quorum is reachable; None unless this node is a voter."""
         ...
-
-    @property
-    def files(self) -> Files:
-        """This node's content store."""
-
-    @property
-    def transfers(self) -> Transfers:
-        """Transfers files between this node and others."""
-        ...
-
-    @property
-    def clock(self) -> Clock: ...
 
     @property
     def serving_clock(self) -> ServingClock: ...

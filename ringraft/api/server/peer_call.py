@@ -10,18 +10,10 @@ from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.service import Service, generate_key
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import Principal, Role
+from ringraft.duties.copying.peers import ANSWER_BYTES_MAX, PeerBehind, PeerError
 
 REQUEST_S: Final = 5.0
-ANSWER_BYTES_MAX: Final = 4 * 1024 * 1024
 DETAIL_CHARS_MAX: Final = 300
-
-
-class PeerError(Exception):
-    """A voter did not return a usable response."""
-
-
-class PeerBehind(PeerError):
-    """A voter cannot answer yet, because it is starting or has not caught up with the log."""
 
 
 async def ask_voter(

@@ -12,12 +12,13 @@ from collections.abc import Callable, Container
 from dataclasses import replace
 from typing import Final
 
+from aiohttp import web
+
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import commit, ensure_key
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training.elo_sync import ELO_SYNC, PAGE_RESULTS
 from ringraft.api.training.progress import line_of
 from ringraft.api.work.routes import archived
 from ringraft.archive.store import ArchiveBusy, BadCursor
@@ -26,6 +27,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import player_name
 from ringraft.base.request_error import RequestError
 from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Number, Object, String
+from ringraft.duties.copying.results import PAGE_RESULTS, ResultSync
 from ringraft.games.arguments import SIMULATIONS, SIMULATIONS_MAX
 from ringraft.games.description import Description
 from ringraft.responses.parts import Items, Json, Page
@@ -113,6 +115,7 @@ FORMS: Final = tuple({"required": [*PAIR, name], "properties": {name: {"minimum"
 
 ``seats`` and ``points`` constrain each other and are documented separately.
 """
+ELO_SYNC = web.AppKey("elo_sync", ResultSync)
 
 
 def results_of(call: Call) -> Results:

@@ -6,16 +6,15 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from ringraft.api.admin import archive_sync, audit_log
-from ringraft.api.admin.archive_sync import ArchiveSync
-from ringraft.api.admin.audit_log import AUDIT_LOG
+from ringraft.api.admin import archive_sync
+from ringraft.api.app import ARCHIVE_SYNC
 from ringraft.api.cluster import members
-from ringraft.api.training.elo_sync import ELO_SYNC
 from ringraft.archive import store
 from ringraft.archive.row import ArchiveRow, to_row
 from ringraft.archive.store import Archive
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.client import Client
+from ringraft.duties.copying import audit_log
 from ringraft.rescue.live import Backups
 from ringraft.state.cluster.decide import audit
 from ringraft.state.commands import Audit
@@ -47,7 +46,7 @@ def real_archive(node: FakeNode) -> Archive:
 
 
 async def sync(node: FakeNode) -> None:
-    await ArchiveSync(node.service, node.app[ELO_SYNC], node.app[AUDIT_LOG]).run()
+    await node.app[ARCHIVE_SYNC].run()
 
 
 async def test_a_voter_copies_the_audit_entries_that_a_snapshot_has_skipped(cluster, monkeypatch):

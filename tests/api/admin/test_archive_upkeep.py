@@ -9,16 +9,13 @@ from functools import partial
 import pytest
 
 from bench.archive import GAMES, LOOP, VARIANT, loop_item, row_of
-from ringraft.api.admin.archive_sync import ArchiveSync
-from ringraft.api.admin.archive_upkeep import ArchiveUpkeep
-from ringraft.api.admin.audit_log import AUDIT_LOG
-from ringraft.api.app import ARCHIVE_UPKEEP
-from ringraft.api.training.elo_sync import ELO_SYNC
+from ringraft.api.app import ARCHIVE_SYNC, ARCHIVE_UPKEEP
 from ringraft.api.work.output_sync import OUTPUT_SYNC
 from ringraft.archive import folding, store
 from ringraft.client import Client
 from ringraft.client.artifacts import folded_note
 from ringraft.data.output import Position, Update
+from ringraft.duties.archive_upkeep import ArchiveUpkeep
 from ringraft.state.commands import Tick, Unarchive
 from ringraft.state.model import Command
 from ringraft.training.history.progress import games_by_minute
@@ -192,7 +189,7 @@ async def test_a_voter_that_missed_items_ends_with_the_same_totals(api, own_fold
     count = await lacking.archive.count()
     await later(lacking, 2 * DAY_MS)
     assert await lacking.archive.count() == count, "an incomplete archive is not folded"
-    await ArchiveSync(lacking.service, lacking.app[ELO_SYNC], lacking.app[AUDIT_LOG]).run()
+    await lacking.app[ARCHIVE_SYNC].run()
     for node in (whole, lacking):
         await upkeep(node)
         async with ApiClient(node) as asked:

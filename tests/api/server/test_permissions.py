@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ringraft import __version__
-from ringraft.api.admin.audit_log import AUDIT_LOG
+from ringraft.api.admin.audit import AUDIT_LOG
 from ringraft.api.server.permissions.rows import ROWS
 from ringraft.api.server.trust import OPEN_TO_BANNED
 from ringraft.archive import audit as archived

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from ringraft.api.training import elo, elo_sync
+from ringraft.api.training import elo
 from ringraft.archive.row import to_row
 from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.duties.copying import results as result_sync
 from ringraft.state.commands import Configure
 from ringraft.state.model import FINAL, Command
 from ringraft.training.history import results as results_module
@@ -304,7 +305,7 @@ async def test_an_unreadable_row_does_not_hide_later_rows(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     n1, _, n3 = cluster.nodes.values()
-    monkeypatch.setattr(elo_sync, "PAGE_RESULTS", 1)
+    monkeypatch.setattr(result_sync, "PAGE_RESULTS", 1)
     strange = GameResult("k0", "hex5_2p", "k0", "elo_result", 1, ("a", "b"), (1, 0, 0))
     others = [replace(strange, key=f"k{number}") for number in range(1, 4000)]
     same = [one for one in others if one.bucket == strange.bucket][:3]
@@ -317,7 +318,7 @@ async def test_an_unreadable_row_does_not_hide_later_rows(
         def of_map(fields: dict[str, Any]) -> GameResult | None:
             return None if fields["key"] == "k0" else GameResult.of_map(fields)
 
-    monkeypatch.setattr(elo_sync, "GameResult", Older)
+    monkeypatch.setattr(result_sync, "GameResult", Older)
     async with ApiClient(n3) as behind:
         _, status, _ = await behind.post("/elo/sync/trigger")
     assert status["results"] == 3

@@ -12,11 +12,10 @@ import sqlite3
 from typing import Any, Final
 
 import aiohttp
-from aiohttp import web
 
-from ringraft.api.server.peer_call import PeerError, ask_voter
-from ringraft.api.server.service import Service
 from ringraft.archive.store import ArchiveBusy
+from ringraft.duties.copying.peers import Ask, PeerError
+from ringraft.duties.voter_node import VoterNode
 from ringraft.responses.ratings import VoterSync
 from ringraft.state.view import rfc3339
 from ringraft.training.history.result_table import Bucket, digest_of
@@ -34,11 +33,12 @@ PAGES_MAX: Final = 10_000
 """The maximum number of pages per bucket, in case a peer never stops paging."""
 
 
-class EloSync:
+class ResultSync:
     """Syncs one node's result log. ``last`` holds the latest comparison with each voter."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
+    def __init__(self, node: VoterNode, ask: Ask) -> None:
+        self._node = node
+        self._ask = ask
         self._lock = asyncio.Lock()
         self.pulled = 0
         self.share = 0.0
@@ -47,19 +47,19 @@ class EloSync:
 
     async def run(self) -> None:
         """Compare with each other voter in turn, and fetch the missing results."""
-        results = self._service.node.results
+        results = self._node.results
         if results is None:
             return
         async with self._lock:
-            others = sorted(voter.node_id for voter in self._service.status().voters)
+            others = sorted(voter.node_id for voter in self._node.replica.status().voters)
             self.last = {node_id: report for node_id, report in self.last.items() if node_id in others}
             for node_id in others:
-                if node_id != self._service.node_id:
+                if node_id != self._node.settings.node.node_id:
                     self.last[node_id] = await self._sync_with(results, node_id)
 
     async def copy_from(self, node_id: str) -> None:
         """Fetch all results that one voter has and this one lacks. Raises PeerError."""
-        results = self._service.node.results
+        results = self._node.results
         assert results is not None, "only voters have results"
         report = await self._sync_with(results, node_id)
         if report["error"] is not None:
@@ -68,14 +68,14 @@ class EloSync:
     async def _sync_with(self, results: Results, node_id: str) -> VoterSync:
         report: VoterSync = {
             "node_id": node_id,
-            "at": rfc3339(self._service.node.clock.wall_ms()),
+            "at": rfc3339(self._node.clock.wall_ms()),
             "results": None,
             "is_same": None,
             "pulled": 0,
             "error": None,
         }
         try:
-            theirs = _buckets(await ask_voter(self._service, node_id, "/elo/sync/buckets", {}))
+            theirs = _buckets(await self._ask(node_id, "/elo/sync/buckets", {}))
             report["results"] = sum(each.count for each in theirs.values())
             ours = await results.buckets()
             for number in sorted(theirs):
@@ -95,7 +95,7 @@ class EloSync:
         after, new = "", 0
         for _ in range(PAGES_MAX):
             query = {"bucket": bucket, "limit": PAGE_RESULTS} | ({"after": after} if after else {})
-            rows = (await ask_voter(self._service, node_id, "/elo/sync/results", query)).get("items")
+            rows = (await self._ask(node_id, "/elo/sync/results", query)).get("items")
             if not isinstance(rows, list):
                 raise PeerError(f"{node_id} did not return a list of results")
             found = [GameResult.of_map(row) for row in rows[:PAGE_RESULTS]]
@@ -122,6 +122,3 @@ def _buckets(report: dict[str, Any]) -> dict[int, Bucket]:
             case _:
                 raise PeerError("another voter sent a malformed digest of its game results")
     return found
-
-
-ELO_SYNC = web.AppKey("elo_sync", EloSync)

@@ -10,12 +10,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from ringraft.api.server.service import Service
-from ringraft.api.work.output_sync import OutputSync
 from ringraft.archive import folding
 from ringraft.archive.folding import Sweep
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth import problems as errors
+from ringraft.duties.copying.output import OutputSync
+from ringraft.duties.voter_node import VoterNode
 from ringraft.problems import storage
 from ringraft.problems.problem import Problem
 from ringraft.state.tables import Tables
@@ -33,8 +33,8 @@ EARLY_FOLD_SHARE: Final = 0.5
 class ArchiveUpkeep:
     """Runs on every voter."""
 
-    def __init__(self, service: Service, output: OutputSync) -> None:
-        self._service = service
+    def __init__(self, node: VoterNode, output: OutputSync) -> None:
+        self._node = node
         self._output = output
         self._seen: tuple[int, float] = (-1, 0.0)
         """The newest log index that a round has seen, and the monotonic time of the first such round."""
@@ -56,14 +56,14 @@ class ArchiveUpkeep:
             await self._release_spared()
             for sweep, before_ms in self._limits().items():
                 has_more |= await self._sweep(sweep, before_ms)
-        return await self._service.node.archive.tidy() or has_more
+        return await self._node.archive.tidy() or has_more
 
     def _is_complete(self) -> bool:
-        return not self._service.node.archive.is_lacking
+        return not self._node.archive.is_lacking
 
     def _limits(self) -> dict[Sweep, int]:
         """For each sweep, the time before which an item must have finished to be removed; 0 if the sweep is off."""
-        node = self._service.node
+        node = self._node
         machine, now_s = node.replica.machine, node.clock.monotonic_s()
         if machine.index != self._seen[0]:
             self._seen = machine.index, now_s
@@ -79,7 +79,7 @@ class ArchiveUpkeep:
         return {sweep: now_ms - max(age_ms, limits.retention_ms) if age_ms else 0 for sweep, age_ms in ages_ms.items()}
 
     async def _sweep(self, sweep: Sweep, before_ms: int) -> bool:
-        node = self._service.node
+        node = self._node
         step = await node.archive.read(partial(folding.next_step, sweep=sweep, before_ms=before_ms))
         if step is None or not self._is_complete():
             return False
@@ -89,7 +89,7 @@ class ArchiveUpkeep:
         return True
 
     async def _release_spared(self) -> None:
-        node = self._service.node
+        node = self._node
         keys = await node.archive.read(partial(folding.spared_keys, after=self._spared_after))
         self._spared_after = keys[-1] if len(keys) == folding.SWEPT_AT_ONCE else ""
         if left := [key for key in keys if key not in node.replica.machine.tables.items]:
@@ -97,12 +97,12 @@ class ArchiveUpkeep:
 
     async def _forget(self, keys: list[str]) -> None:
         # A new item may have taken the id. Output that stays behind is evicted in its turn.
-        if gone := [key for key in keys if key not in self._service.node.replica.machine.tables.items]:
+        if gone := [key for key in keys if key not in self._node.replica.machine.tables.items]:
             with suppress(errors.Problem):
                 await self._output.on_disk(self._output.store.forget, gone)
 
     def problems(self, tables: Tables) -> Iterator[Problem]:
         """The voters store the same items and output, so the leader's sizes stand for all."""
-        node, node_id = self._service.node, self._service.node_id
+        node, node_id = self._node, self._node.settings.node.node_id
         yield from storage.large_archive(node_id, node.archive.used_bytes, tables.limits, self._is_complete())
         yield from storage.large_output(node_id, self._output.store.used_bytes, node.settings.data.output_bytes_max)

@@ -11,13 +11,12 @@ from itertools import chain, takewhile
 from typing import Any, Final
 
 import msgspec
-from aiohttp import web
 
-from ringraft.api.server.peer_call import PeerError, ask_voter
-from ringraft.api.server.service import Service
 from ringraft.archive import audit
 from ringraft.archive.store import ArchiveBusy
 from ringraft.base.schema import INTEGER_MAX
+from ringraft.duties.copying.peers import Ask, PeerError
+from ringraft.duties.voter_node import VoterNode
 from ringraft.state.cluster.decide.audit import SHARES_SINCE, role_of
 from ringraft.state.model import Applied
 from ringraft.state.records import AuditRecord
@@ -34,15 +33,16 @@ PAGE_BYTES_MAX: Final = 16 << 20
 
 
 class AuditLog:
-    def __init__(self, service: Service) -> None:
-        self._service = service
+    def __init__(self, node: VoterNode, ask: Ask) -> None:
+        self._node = node
+        self._ask = ask
         self._seen = 0
         """The number of the newest entry that was taken from the state."""
         self._waiting: defaultdict[str, deque[AuditRecord]] = defaultdict(partial(deque, maxlen=WAITING_MAX))
 
     def take_new(self, _applied: Applied | None = None) -> None:
         """Take the state's new entries. This follows each log entry, so that none leaves the state unseen."""
-        entries = self._service.node.replica.machine.tables.audit
+        entries = self._node.replica.machine.tables.audit
         if next(reversed(entries), 0) <= self._seen:
             return
         new = list(takewhile(lambda entry: entry.number > self._seen, reversed(entries.values())))
@@ -57,7 +57,7 @@ class AuditLog:
         if not entries:
             return
         try:
-            await self._service.node.archive.write(partial(audit.store, entries=entries))
+            await self._node.archive.write(partial(audit.store, entries=entries))
         except (ArchiveBusy, sqlite3.Error) as error:
             log.debug("cannot archive the audit log yet action=audit_waits error=%s", error)
             return
@@ -74,24 +74,24 @@ class AuditLog:
             for entry in chain.from_iterable(self._waiting.values())
             if entry.number < end and role in (None, role_of(entry.by))
         }
-        for entry in await self._service.node.archive.read(partial(audit.read, before=end, limit=limit, role=role)):
+        for entry in await self._node.archive.read(partial(audit.read, before=end, limit=limit, role=role)):
             by_number.setdefault(entry.number, entry)
         return [by_number[number] for number in sorted(by_number, reverse=True)[:limit]]
 
     async def page_for_voter(self, before: int) -> list[list[Any]]:
         """Return the entries that this voter has, even if its own archive is incomplete. Raises ArchiveBusy."""
         await self.store()
-        entries = await self._service.node.archive.read_present(partial(audit.read, before=before, limit=PAGE_ENTRIES))
+        entries = await self._node.archive.read_present(partial(audit.read, before=before, limit=PAGE_ENTRIES))
         return [list(astuple(entry)) for entry in entries]
 
     async def copy_from(self, node_id: str) -> None:
-        """Copy another voter's entries, after a snapshot has skipped some. Raises what ``ask_voter`` and writes do."""
-        node = self._service.node
+        """Copy another voter's entries, after a snapshot has skipped some. Raises what ``Ask`` and writes do."""
+        node = self._node
         if node.replica.machine.tables.version < SHARES_SINCE:
             return  # The other voter may lack the route.
         before = INTEGER_MAX
         while True:
-            answer = await ask_voter(self._service, node_id, PEER_PATH, {"before": before}, bytes_max=PAGE_BYTES_MAX)
+            answer = await self._ask(node_id, PEER_PATH, {"before": before}, bytes_max=PAGE_BYTES_MAX)
             entries = _entries_of(answer, before)
             if not entries:
                 return
@@ -108,6 +108,3 @@ def _entries_of(answer: dict[str, Any], before: int) -> list[AuditRecord]:
     if any(entry.number >= before for entry in entries):
         raise PeerError("another voter sent the wrong page of the audit log")
     return entries
-
-
-AUDIT_LOG: web.AppKey[AuditLog] = web.AppKey("audit_log", AuditLog)
