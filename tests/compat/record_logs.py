@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+from contextlib import suppress
 from dataclasses import fields, is_dataclass, replace
 from pathlib import Path
 from weakref import WeakKeyDictionary
@@ -119,6 +120,8 @@ def plain(value):
 
 
 def encode(entry):
+    with suppress(codec.CodecError):
+        return codec.encode_entry(entry)
     commands = tuple(type(one)(plain(one.op), one.key) for one in entry.commands)
     return codec.encode_entry(type(entry)(entry.log_ms, entry.wall_ms, entry.epoch, commands))
 

@@ -36,6 +36,7 @@ from ringraft.rescue.recover import StoppedNode
 from ringraft.state.encoding.versions import KINDS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION
+from ringraft.state.queue.decide.reservations import REPLACED_KINDS
 from ringraft.state.snapshot import FrozenState
 from tests.integration.backup_kit import address, ringraft
 from tests.integration.cluster import Cluster, Process
@@ -64,6 +65,7 @@ RESUMABLE = """
 import json, os, pathlib, time
 saved = pathlib.Path(os.environ["RINGRAFT_CHECKPOINT_DIR"], "step.txt")
 if not saved.exists():
+    pathlib.Path(os.environ["RINGRAFT_OUTPUT_DIR"], "early.txt").write_text("before the checkpoint")
     saved.write_text("step 7")
     with open(os.environ["RINGRAFT_METRICS_FILE"], "a") as metrics:
         print(json.dumps(dict(step=7, loss=0.5)), file=metrics)
@@ -86,7 +88,7 @@ READS = (
     "/models/nim_2p:fork/generations", "/elo/history?config=nim_2p", "/elo/history?config=square8_2p",
     "/datasets/hex8_2p:sealed", "/models/nim_2p:endless/details", "/models/nim_2p:endless/records?first=1&last=1",
     "/games/piles", "/elo/exclusions?config=hex8_2p", "/datasets/nim_2p:heir", "/models/nim_2p:heir",
-    "/work/item/emptied", "/work/item/broke", "/work/item/broke.2",
+    "/work/item/emptied", "/work/item/broke", "/work/item/broke.2", "/secrets",
 )  # fmt: skip
 OUTPUT_READS = ("/work/item/resumes/output", "/work/item/resumes/metrics", "/datasets/hex8_2p:sealed/items?end=3")
 """Reads of ``output.db`` and of a volume, which backups leave out."""
@@ -281,17 +283,9 @@ class Recording:
         self.add("metered", "selfplay", config={"board_type": "hex5"}, priority=100)
         self.start("selfplay", "x4")
 
-    def copies_and_lengths(self):
-        """Leave two campaigns whose items differ in length, and a loop's item that runs on two workers."""
+    def copies(self):
+        """Leave a loop's item that runs on two workers."""
         labelled = {"labels": {"by": "hand"}}
-        for name, took_s in (("short", 0.1), ("long", 1)):
-            self.register(name, ["selfplay"], labels={"by": name})
-            campaign = {"campaign_id": name, "work_type": "selfplay", "config": {"board_type": "hex6"}, "target": 1000}
-            self.post("/campaigns", {**campaign, "requirements": {"labels": {"by": name}}})
-            lease = self.start("selfplay", name, capabilities={"labels": {"by": name}})
-            time.sleep(took_s)
-            self.post("/work/complete", {**lease, "result": {"games": 10}})
-        eventually(lambda: '"set_lengths"' in json.dumps(self.get("/raft/log")))
         loop = {"board_type": "hex7", "generations": 1, "num_games": 1, "requirements": labelled}
         self.post("/loop/start", loop)
         for name in ("holder", "copier"):
@@ -343,21 +337,11 @@ class Recording:
         return self.post("/admin/tokens", {"role": "submitter", "name": "alice"})["token"]
 
     def short_lived_records(self):
-        """Create the records of a preemption reservation, a gang cooldown, a gang reservation and deferred work."""
-        self.register("g1", ["low", "high"], **GPU)
-        self.add("low", requirements={"gpu": {}})
-        low = {**self.start("low", "g1", capabilities=GPU), "progress": {"files": [hashlib.sha256(MODEL).hexdigest()]}}
-        self.add("high", priority=90, requirements={"gpu": {}})
-        eventually(
-            lambda: time.sleep(1) or not self.post("/work/renew", {"node_id": "g1", "leases": [low]})["leases"][0]["ok"]
-        )
-        self.register("g2", ["gang", "other-gang"])
-        self.register("g3", ["gang", "other-gang"])
-        self.add("gang", gang={"size": 2, "timeout_s": 5})
-        self.cluster.claim("gang", "g2")
-        eventually(lambda: time.sleep(0.1) or "GANG_TIMED_OUT" in str(self.get("/events?newest=true")))
-        self.add("other-gang", gang={"size": 2, "timeout_s": 3600})
-        self.cluster.claim("other-gang", "g3")
+        """Create the records of a gang's reservation and deferred work."""
+        self.register("g2", ["gang"])
+        self.register("g3", ["gang"])
+        self.add("gang", gang={"size": 2, "timeout_s": 3600})
+        self.cluster.claim("gang", "g3")
         self.add("awaited")
         waiting = [{"work_type": "waits", "depends_on": ["awaited"]}] * DEPENDENTS
         self.post("/work/add_batch", {"items": waiting})
@@ -440,8 +424,9 @@ def record(scratch, provider):
         at.pools_and_notices()
         at.league_and_results(scratch)
         at.worker_records()
-        at.copies_and_lengths()
+        at.copies()
         at.reserved_worker()
+        at.post("/secrets/set", {"name": "RECORDED_KEY", "secret": "the-value-of-the-recorded-key"})
         at.short_lived_records()
         backup = cluster.get("n1", "/admin/backup", headers={"X-Ringraft-Command-Version": str(COMMAND_VERSION)})
         (scratch / "queue.backup").write_bytes(backup.raw)
@@ -466,7 +451,7 @@ def record(scratch, provider):
     stopped = StoppedNode(scratch / "n1")
     stopped.close()
     backed_up = StateMachine.restore(state_chunks(scratch / "queue.backup"))
-    missing = set(KINDS) - set(kinds_in(backed_up))
+    missing = set(KINDS) - set(kinds_in(backed_up)) - set(REPLACED_KINDS)
     assert missing == {"store_folder"}, f"only the cluster with a bucket should have further kinds: {missing}"
     expected = {
         "secret": SECRET, "token": token, "program": PROGRAM, "kinds": sorted(KINDS),

@@ -26,6 +26,7 @@ RELEASES = {
     "0.6.0": Release("a63894a", 10),
     "0.7.0": Release("a974dfd", 11),
     "0.8.0": Release("5ca3057", 12),
+    "0.9.0": Release("d2a1c72", 13),
 }
 
 
