@@ -451,6 +451,7 @@ def declaration_of(game: Manifest) -> Declaration:
         match_placeholders=tuple(sorted(match.placeholders & {"agents", "first_game"})) if match else (),
         state_with_model=game.has_state and "model" in game.stages["train"].placeholders,
         play_params=_used_params(game, game.stages.get("selfplay")),
+        train_params=_used_params(game, game.stages.get("train")),
         takes_simulations=bool(match and match.simulations),
         trainer_plays=game.trainer_plays,
         opponent_types=tuple(name for name in OPPONENT_TYPES if STAGE_NAMES[name] in game.opponent_stages),

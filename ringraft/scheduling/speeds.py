@@ -6,6 +6,7 @@ Workers are compared by self-play, whose items are alike. Node ids are in lower 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import islice
 from statistics import geometric_mean, median
 from typing import Final, NamedTuple
@@ -23,6 +24,8 @@ SLOWER: Final = 1.5
 SLOWER_AT_FIRST: Final = 2
 TIMINGS_MIN: Final = 4
 """The same while either has fewer timings than this, because equal workers' single timings differ too."""
+WARM_UP_MS: Final = 60_000
+"""So much of a worker's first item may have gone into compiling, as with JAX."""
 WORKERS_SAMPLED: Final = 8
 """So many workers stand for the rest of the fleet."""
 HOUR_MS: Final = 3_600_000
@@ -95,10 +98,19 @@ def compare(timings: Sequence[Timing], others: Sequence[Timing]) -> float:
 
     With the geometric mean, one item that stalled or was lucky does not hide a difference.
     """
-    own_ms, others_ms = (geometric_mean(timing.game_ms for timing in side) for side in (timings, others))
-    ratio = round(own_ms / others_ms, 6)  # Logarithms leave a ratio such as 2 inexact.
     least = SLOWER if min(len(timings), len(others)) >= TIMINGS_MIN else SLOWER_AT_FIRST
-    return ratio if ratio >= least else 1
+    ratio = _ratio(timings, others)
+    return ratio if min(ratio, _ratio(_without_warm_up(timings), others)) >= least else 1
+
+
+def _ratio(timings: Sequence[Timing], others: Sequence[Timing]) -> float:
+    own_ms, others_ms = (geometric_mean(timing.game_ms for timing in side) for side in (timings, others))
+    return round(own_ms / others_ms, 6)  # Logarithms leave a ratio such as 2 inexact.
+
+
+def _without_warm_up(timings: Sequence[Timing]) -> Sequence[Timing]:
+    """Leave out the oldest timing, which may be a worker's first. If it is the only one, allow for a warm-up."""
+    return timings[1:] or [replace(timings[0], took_ms=max(1, timings[0].took_ms - WARM_UP_MS))]
 
 
 def slowness(tables: Tables, variant: str, node_id: str, other: str) -> float:

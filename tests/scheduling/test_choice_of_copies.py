@@ -25,12 +25,19 @@ from tests.wording import Naming
     [
         *[(1, 1.4, False), (1, 1.6, True), (1.4, 0, False)],
         *[(5, 0, True), (5, 3.9, True), (5, 4.1, False), (5, 7.6, True)],
-        *[(0.5, 3, False), (0.5, 4, True)],
         *[(None, 0.4, True), (None, 0.6, False), (None, 1.6, True)],
     ],
 )
 def test_an_item_is_copied_if_it_is_overdue_or_the_copy_would_end_first(holder, ran, is_copied):
     leader = measured(other=1) if holder is None else measured(holder=holder, other=1)
+    leader.start("holder")
+    leader.advance(ran)
+    assert bool(leader.start("other")) == is_copied
+
+
+@pytest.mark.parametrize(("ran", "is_copied"), [(9, False), (11, True)])
+def test_a_slower_worker_copies_only_an_item_that_seems_to_hang(ran, is_copied):
+    leader = measured(holder=1, other=3)
     leader.start("holder")
     leader.advance(ran)
     assert bool(leader.start("other")) == is_copied
@@ -59,6 +66,18 @@ def test_a_worker_that_differs_from_the_fleet_is_found():
     equal = dict.fromkeys("abc", 1)
     assert slower_pairs(fleet_with_runs(equal | {"slow": 1.7}, spread=0)) == {("slow", node) for node in equal}
     assert slower_pairs(fleet_with_runs(equal | {"fast": 0.6}, spread=0)) == {(node, "fast") for node in equal}
+
+
+@pytest.mark.parametrize(
+    ("times_s", "is_slower"), [([4.2], False), ([4.2, 0.2], False), ([4.2, 4.2], True), ([70], True)]
+)
+def test_a_worker_that_compiles_in_its_first_item_is_not_slow(times_s, is_slower):
+    leader = measured(9999)
+    for node, seconds in (("first", [4.2, *[0.2] * 5]), ("second", times_s)):
+        leader.register(node)
+        for took_s in seconds:
+            leader.finish(leader.start(node)[0], 1000 * took_s / ITEM_MS)
+    assert speeds.is_slower(leader.tables, HEX, "second", "first") == is_slower
 
 
 def test_games_that_nothing_waits_for_are_copied_only_if_they_seem_to_hang():

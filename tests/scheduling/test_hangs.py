@@ -6,10 +6,12 @@ import msgpack
 import pytest
 
 from ringraft.base.setup_wait import CHECKPOINT_WAIT
+from ringraft.games import manifest
 from ringraft.problems.work import hung_items
 from ringraft.scheduling import hangs
 from ringraft.state import commands as ops
 from ringraft.state.model import WorkState
+from ringraft.state.training.declaration import encode
 from ringraft.state.training.timings import STAGES, size_of
 from tests.scheduling.leader import HEX, ITEM_MS, measured
 from tests.state.support import code, restored
@@ -17,6 +19,13 @@ from tests.wording import Naming
 
 HOUR = 60
 """In usual items."""
+GAME = b"""
+name: own
+params: {of_selfplay: 1, of_train: 1, of_match: 1}
+selfplay: {command: "play {model} {num_games} {seed} {out} {params.of_selfplay}"}
+train: {command: "train {files} {out} {params.of_train}"}
+match: {command: "match {candidate} {opponent} {num_games} {seed} {params.of_match}"}
+"""
 
 
 def outcomes(leader, lease):
@@ -143,6 +152,20 @@ def test_changed_parameters_or_code_make_a_new_kind_in_every_stage(work_type):
 
     assert len({kind(), kind(b"b"), kind(params={"visits": 9}), kind(epochs=10)}) == 4
     assert kind(seed=1) == kind(seed=2)
+
+
+@pytest.mark.parametrize("work_type", STAGES)
+def test_a_parameter_makes_a_new_kind_only_in_the_stage_that_uses_it(work_type):
+    leader = measured(a=1)
+    item = leader.tables.item(leader.start("a")[0][0])
+    stages = {"selfplay": "selfplay", "train": "training", "match": "evaluation"}
+    leader.done(ops.AddGame("own", bytes(32), ("random",), (), encode(manifest.declaration_of(manifest.parse(GAME)))))
+    new = replace(item.spec.new, work_type=work_type, game=("own", 1, bytes(32)))
+
+    def kind(**fields):
+        return size_of(leader.tables, with_config(item._replace(spec=replace(item.spec, new=new)), **fields)).kind
+
+    assert [stages[name] for name in stages if kind(params={f"of_{name}": 2}) != kind()] == [work_type]
 
 
 @pytest.mark.parametrize(("usual", "hung", "limit"), [(1, HOUR, 24 * HOUR), (30, 25 * 30, 100 * 30)])

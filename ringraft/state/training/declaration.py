@@ -32,6 +32,8 @@ class Declaration:
     """Whether the train command gets a model beside its trainer's state."""
     play_params: tuple[str, ...] | None = None
     """The parameters that self-play uses. None if it gets all and may use any."""
+    train_params: tuple[str, ...] | None = None
+    """The same for training. Releases before 0.10 did not store it."""
     takes_simulations: bool = False
     """Whether game.yaml lets the players of a match be ``MODEL@SIMULATIONS``."""
     trainer_plays: bool = False
@@ -58,6 +60,11 @@ class Declaration:
     """Whether self-play runs until it is stopped."""
     stage_hashes: Mapping[str, str] = field(default_factory=dict)
     """By work type, a hash of all that its stage depends on. A stage that does not name its files is left out."""
+
+    def params_of(self, work_type: str) -> tuple[str, ...] | None:
+        """Return the parameters that the stage of a work type uses. None if it may use any."""
+        used = {"selfplay": self.play_params, "training": self.train_params, "evaluation": self.match_params}
+        return used.get(work_type)
 
     def plays_in_batches(self, stage: str) -> bool:
         """Return whether the stage plays several games at once, so that a small item wastes its machine."""

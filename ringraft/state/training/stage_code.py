@@ -26,11 +26,21 @@ def code_of_item(tables: TrainingTables, new: NewItem) -> bytes:
     """Return ``code_of_stage`` for an item's version; no bytes if it is of no registered game."""
     if new.game is None:
         return b""
+    game = _version_of(tables, new)
+    return new.game[2] if game is None else code_of_stage(tables, game, new.work_type)
+
+
+def params_of_item(tables: TrainingTables, new: NewItem) -> tuple[str, ...] | None:
+    """Return the parameters that an item's stage uses. None if it may use any."""
+    game = _version_of(tables, new)
+    return None if game is None else _stage_params(game.description, new.work_type)
+
+
+def _version_of(tables: TrainingTables, new: NewItem) -> GameRecord | None:
+    if new.game is None:
+        return None
     name, _, bundle = new.game
-    for game in reversed(versions_of(tables, name)):
-        if game.bundle == bundle:
-            return code_of_stage(tables, game, new.work_type)
-    return bundle
+    return next((game for game in reversed(versions_of(tables, name)) if game.bundle == bundle), None)
 
 
 def is_stage_unchanged(tables: TrainingTables, name: str, work_type: str, old: int, new: int) -> bool:
@@ -43,3 +53,8 @@ def is_stage_unchanged(tables: TrainingTables, name: str, work_type: str, old: i
 @lru_cache(maxsize=1024)
 def _stage_hash(description: bytes, work_type: str) -> bytes:
     return decode(description).stage_hashes.get(work_type, "").encode()
+
+
+@lru_cache(maxsize=1024)
+def _stage_params(description: bytes, work_type: str) -> tuple[str, ...] | None:
+    return decode(description).params_of(work_type)

@@ -23,9 +23,11 @@ from ringraft.state.training.datasets import TOTAL_MAX, fixed_window, key_of
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.league import LEAGUES_SINCE
 from ringraft.state.training.records import PaceRecord, StageRecord, Timing, TimingEnd, TrainingTables
-from ringraft.state.training.stage_code import code_of_item
+from ringraft.state.training.stage_code import code_of_item, params_of_item
 
 TIMINGS_SINCE = 9
+USED_PARAMS_SINCE = 14
+"""Since this version, only the parameters that a stage uses make a new kind."""
 SELFPLAY = "selfplay"
 STAGES = (TRAINING, "evaluation", SELFPLAY)
 WORKER_TIMINGS_MAX = 5
@@ -51,7 +53,8 @@ def size_of(tables: TrainingTables, item: Item) -> Size:
     new = item.spec.new
     bundle = code_of_item(tables, new)
     ignores_changes, has_leagues = legacy_kinds.ignores_changes(tables), tables.version >= LEAGUES_SINCE
-    size = _size_in_config(key_of(new), new.work_type, new.config, bundle, ignores_changes, has_leagues)
+    used = params_of_item(tables, new) if tables.version >= USED_PARAMS_SINCE else None
+    size = _size_in_config(key_of(new), new.work_type, new.config, bundle, used, ignores_changes, has_leagues)
     if new.work_type != TRAINING:
         return size
     window = fixed_window(new)
@@ -61,9 +64,18 @@ def size_of(tables: TrainingTables, item: Item) -> Size:
 
 @lru_cache(maxsize=4096)
 def _size_in_config(
-    key: str, work_type: str, packed: bytes, bundle: bytes, ignores_changes: bool, has_leagues: bool
+    key: str,
+    work_type: str,
+    packed: bytes,
+    bundle: bytes,
+    used: tuple[str, ...] | None,
+    ignores_changes: bool,
+    has_leagues: bool,
 ) -> Size:
     config = unpacked_map(packed)
+    if used is not None and isinstance(params := config.pop("params", None), dict):
+        if own := {name: params[name] for name in used if name in params}:
+            config["params"] = own
     games = config.pop("num_games", None)
     if type(games) is not int or not 1 <= games <= TOTAL_MAX:
         games = 1

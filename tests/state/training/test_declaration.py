@@ -29,6 +29,7 @@ STORED = {
         "match_placeholders": ["agents", "first_game"],
         "state_with_model": True,
         "play_params": ["size"],
+        "train_params": [],
         "takes_simulations": True,
         "opponent_types": ["selfplay"],
         "loop": {"num_games": 40},
