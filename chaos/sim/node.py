@@ -44,6 +44,7 @@ from ringraft.node.modes import modes
 from ringraft.replica.events import EventRing
 from ringraft.replica.replica import Rebuilding, Replica
 from ringraft.state.encoding.codec import decode_entry
+from ringraft.state.encoding.versions import why_not_live
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Entry, Limits
 
@@ -509,7 +510,7 @@ class Process:
             await upkeep.run()
 
     def _leads(self) -> bool:
-        return self.consensus.brief_status().role is Role.LEADER
+        return self.consensus.brief_status().role is Role.LEADER and why_not_live(self.replica.voter_table) is None
 
     def _failed(self, error: BaseException) -> None:
         self.machine.world.process_failed(self, error)

@@ -148,8 +148,6 @@ class Status(BriefStatus):
     """The tail of this node's write-ahead log was truncated at startup, so acknowledged entries may be missing."""
     refusals: Mapping[str, str] = field(default_factory=dict)
     """Why the handshake fails, for each peer with which it does."""
-    is_formed: bool = True
-    """Whether this node has applied the entry that names the first voters. Until then it knows no command version."""
 
 
 @record

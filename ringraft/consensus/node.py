@@ -49,7 +49,7 @@ from ringraft.consensus.voter_changes import MembershipDriver
 from ringraft.consensus.voters import LocalNode
 from ringraft.state.commands import RemoveVoter
 from ringraft.state.encoding.codec import decode_entry
-from ringraft.state.encoding.versions import fit_to_version
+from ringraft.state.encoding.versions import admit
 from ringraft.state.model import Command, Epoch, Outcome, Rejected
 
 logger = logging.getLogger(__name__)
@@ -258,7 +258,7 @@ class RaftNode:
             return failed(_not_running())
         if not self.log.is_leader():
             return failed(NotLeader(self.log.leader_id()))
-        supported = fit_to_version(command, self.voter_set.table)
+        supported = admit(command, self.voter_set.table)
         if isinstance(supported, Rejected):
             rejected: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
             rejected.set_result(supported)

@@ -74,7 +74,6 @@ class StatusView:
             standing=self._voter_set.status.state.name.lower(),
             leader_last_index=max(log.last_index(), log.leader_last_index),
             has_vote_floor=log.vote_floor() is not None,
-            is_formed=self._voter_set.is_formed,
         )
 
     def _voter_status(self, voter: str, now_s: float) -> VoterStatus:

@@ -18,19 +18,19 @@ from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.duties.duty import PROPOSE_S
 from ringraft.membership.base import Member, MemberChange, MemberState
 from ringraft.state.commands import Configure, NodeStatus, Op, Tick
+from ringraft.state.encoding.versions import why_not_live
 from ringraft.state.model import Applied, Command, Event, Limits, Outcome, Rejected
-from ringraft.state.records import NodeRecord
+from ringraft.state.records import NodeRecord, VoterTable
 
 log = logging.getLogger(__name__)
 
 RETRY_S = 0.2
 """Delay after a proposal that failed without an outcome."""
 
-UNSUPPORTED_CODES = ("starting", "upgrading")
-"""Rejection codes for a command that not every voter supports yet."""
 
 UNSUPPORTED_RETRY_S = 0.5
 """Retry interval after a command was rejected because not every voter supports it yet."""
+
 
 TICK_GAP_S = 0.005
 """Minimum gap between ticks. Leftover timers fire almost at once, but not in a busy loop."""
@@ -61,6 +61,9 @@ class State(Protocol):
 
     @property
     def is_configured(self) -> bool: ...
+
+    @property
+    def voter_table(self) -> VoterTable: ...
 
     def next_due(self) -> tuple[int | None, int | None]: ...
 
@@ -135,6 +138,7 @@ class Duties:
         self._clock = clock
         self._next_initial_command = next_initial_command
         self._is_leading = False
+        self._has_applied = asyncio.Event()
         self._rearm = asyncio.Event()
         self._members_changed = asyncio.Event()
         self._armed_for: tuple[int | None, int | None] = (None, None)
@@ -159,6 +163,9 @@ class Duties:
                     lead.cancel()
 
     async def _lead(self) -> None:
+        while why_not_live(self._replica.machine.voter_table) is not None:
+            self._has_applied.clear()
+            await self._has_applied.wait()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._configure(), name="duties-configure")
             group.create_task(self._initialize(), name="duties-initialize")
@@ -175,6 +182,7 @@ class Duties:
         entry.
         """
         if self._is_leading:
+            self._has_applied.set()
             for event in applied.events:
                 if event.type in ("NODE_OUT_OF_SERVICE", "NODE_IN_SERVICE"):
                     _log_service_change(event)
@@ -208,10 +216,10 @@ class Duties:
 
         Default limits are written too; otherwise a later leader would find none and write its own. A proposal with an
         unknown outcome may still be applied, so the state is read again before each retry. Limits that need a newer
-        command version wait until all voters have announced it. That wait also occurs during bootstrap.
+        command version wait until all voters have announced it.
         """
         outcome = None
-        while outcome is None or (isinstance(outcome, Rejected) and outcome.code in UNSUPPORTED_CODES):
+        while outcome is None or (isinstance(outcome, Rejected) and outcome.code == "upgrading"):
             await asyncio.sleep(0 if outcome is None else UNSUPPORTED_RETRY_S)
             await self._catch_up()
             if self._replica.machine.is_configured:

@@ -57,6 +57,7 @@ from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
 from ringraft.settings.tree import ScalingSettings, Settings
 from ringraft.state.commands import Op, SetMembership, founding_id
+from ringraft.state.encoding.versions import why_not_live
 from ringraft.state.fields import CodecError
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied
@@ -382,7 +383,9 @@ class Voter:
         return anchor_of(self.replica.machine.tables, config)
 
     def _leads(self) -> bool:
-        return self.consensus.brief_status().acting_leader_id == self._node_id
+        """Return whether the duties act here: this node leads, and the cluster takes work."""
+        is_leader = self.consensus.brief_status().acting_leader_id == self._node_id
+        return is_leader and why_not_live(self.replica.voter_table) is None
 
     async def transfer_leadership(self) -> None:
         """If this node is the leader, transfer leadership to another voter within ``TRANSFER_S``."""

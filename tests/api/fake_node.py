@@ -64,7 +64,7 @@ from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
 from ringraft.state.commands import Begin, Configure, FormVoters
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import COMMAND_VERSION, Command, Entry, Epoch, Outcome
+from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Entry, Epoch, Outcome
 from ringraft.state.records import VoterRecord
 from ringraft.state.training.deletions import loops_of_reused_names
 from ringraft.state.training.outliers import set_aside
@@ -110,7 +110,6 @@ class FakeLog:
             leader_contact_s=0.0 if leads else self.contact_s,
             voters=[VoterStatus(n, cluster.index, 0.1, cluster.is_connected) for n in others],
             timeouts=Timeouts(300, 500, 4000),
-            is_formed=not cluster.needs_forming or bool(cluster.nodes[self.node_id].replica.machine.tables.voters),
         )
 
     def brief_status(self) -> Status:
@@ -409,7 +408,7 @@ class FakeCluster:
         self.entries: list[Entry] = []
         self.is_connected = True
         self.needs_forming = False
-        """Whether a node takes writes only once it has applied ``form``, as a real one does."""
+        """Whether the log starts at the oldest version, as a real one does, so that writes wait for ``form``."""
         self.proposed: list[Command] = []
         self.lagging: set[str] = set()
         """Nodes that apply nothing until ``catch_up``."""
@@ -467,7 +466,7 @@ class FakeCluster:
         replica = consensus = None
         if not is_worker:
             replica = Replica(
-                machine=StateMachine(strict=True),
+                machine=StateMachine(strict=True, version=BASELINE if self.needs_forming else COMMAND_VERSION),
                 clock=self.clock,
                 archive=None,
                 events=EventRing(4096),

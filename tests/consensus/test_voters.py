@@ -41,7 +41,7 @@ async def test_three_fresh_voters_have_a_leader_well_under_a_second() -> None:
         assert sorted(table.voters) == c.names
         assert [record.data_id for record in table.voters.values()] == [c.data_ids[n] for n in table.voters]
         assert table.formation_id and table == c.states[leader].voter_table
-        assert voter_state(c, name) == "member" and c.nodes[name].status().is_formed
+        assert voter_state(c, name) == "member" and c.nodes[name].voter_set.is_formed
     await c.stop()
 
 
@@ -69,7 +69,7 @@ async def test_one_of_three_does_not_bootstrap() -> None:
     await c.start("n1")
     await advance(20)
     assert voter_state(c, "n1") == "fresh"
-    assert c.nodes["n1"].status().epoch.number == 0 and not c.nodes["n1"].status().is_formed
+    assert c.nodes["n1"].status().epoch.number == 0 and not c.nodes["n1"].voter_set.is_formed
     await c.stop()
 
 

@@ -110,13 +110,12 @@ async def test_limits_with_an_unknown_outcome_are_not_written_twice():
         assert log.proposed == [Configure(Limits())] * 2
 
 
-@pytest.mark.parametrize("code", ["starting", "upgrading"])
-async def test_new_limits_are_written_once_the_voters_support_them(code, monkeypatch):
+async def test_new_limits_are_written_once_the_voters_support_them(monkeypatch):
     monkeypatch.setattr(duties, "UNSUPPORTED_RETRY_S", 0)
     async with leader() as (replica, log, _):
         await until(lambda: replica.machine.is_configured)
         replica.machine.is_configured = False
-        log.refusals = [Rejected(code, "it needs command version 5")] * 2
+        log.refusals = [Rejected("upgrading", "it needs command version 14")] * 2
         log.lead("n1", 2)
         await until(lambda: replica.machine.is_configured)
 

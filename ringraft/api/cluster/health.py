@@ -23,6 +23,7 @@ from ringraft.responses import parts
 from ringraft.responses.cluster import ClusterStatus, ClusterSummary, Health, Leadership, Peer
 from ringraft.scheduling.speeds import keeps_being_late, shown_per_dollar
 from ringraft.settings.tree import NodeEntry
+from ringraft.state.model import Rejected
 from ringraft.state.view import rfc3339, traffic_view
 from ringraft.state.waiting.explain import out_of_service
 
@@ -56,7 +57,7 @@ def checks(service: Service) -> list[Check]:
         out.append(
             ("quorum", status.has_quorum, "reached" if status.has_quorum else "no majority is in contact with a leader")
         )
-        out.append(_voter_check(status))
+        out.append(_voter_check(status, service.why_not_live()))
         if status.refusals:
             # With a leader, the fault is the other node's, which reports it.
             refusals = "; ".join(f"no link to {peer}: {why}" for peer, why in sorted(status.refusals.items()))
@@ -86,7 +87,7 @@ def checks(service: Service) -> list[Check]:
     return out
 
 
-def _voter_check(status: Status) -> Check:
+def _voter_check(status: Status, refusal: Rejected | None) -> Check:
     """Check that this node is a voter. A learner is not one yet."""
     if status.standing == "learner":
         behind = max(0, status.leader_last_index - status.applied_index)
@@ -95,8 +96,8 @@ def _voter_check(status: Status) -> Check:
         return ("voter", False, "new: waiting for the other voters to start, or to be added to the cluster")
     if status.has_vote_floor:
         return ("voter", False, "the Raft log was truncated: waiting for a leader, or for all other voters")
-    if status.standing == "member" and not status.is_formed:
-        return ("voter", False, "starting: waiting for the log entry that names the first voters")
+    if status.standing == "member" and refusal is not None:
+        return ("voter", False, f"{refusal.code}: {refusal.detail}")
     return ("voter", status.standing == "member", status.standing)
 
 

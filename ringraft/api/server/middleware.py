@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from aiohttp import web
 
-from ringraft.api.server import strictjson
+from ringraft.api.server import audit, strictjson
 from ringraft.api.server.admission import WAITING_KEPT
 from ringraft.api.server.audit import audit_request, is_audited
 from ringraft.api.server.context import founding_id_of
@@ -149,7 +149,8 @@ class Middleware:
         call.end_s += call.wait_s
         needs_leader = route.writes and not (route.is_local or route.tag == "election" or call.query.get("local"))
         if needs_leader and self._service.has_log:
-            await self._service.wait_formed(call.end_s)
+            # A follower writes the audit entry of a change of the voters through that route.
+            await self._service.wait_live(call.end_s, changes_voters=route.tag == "raft" or route.path == audit.PATH)
         if is_audited(route) and not call.is_forwarded:
             body = call.body if route.audit_fields is None else {**await route.audit_fields(call), **call.body}
             await audit_request(call, route, call.request.path, body, self._service.node_id)

@@ -27,7 +27,8 @@ from ringraft.auth.problems import LeaderHint, Problem
 from ringraft.client.tokens import id_of
 from ringraft.consensus.base import BriefStatus, ProposalError, SnapshotInfo, Status
 from ringraft.problems.listing import ProblemList
-from ringraft.state.model import Limits
+from ringraft.state.encoding.versions import why_not_live
+from ringraft.state.model import Limits, Rejected
 from ringraft.state.records import TokenRecord
 from ringraft.state.tables import Tables
 
@@ -63,7 +64,6 @@ class Service:
         self.submission = Submission(self.limits(), self.tables, approved_dir)
         self.has_limits = asyncio.Event()
         """Set while the request schemas reflect the cluster-wide limits in the Raft log."""
-        self._is_formed = False
         self.leaders = LeaderWait(lambda: self.brief_status().leader_id is not None)
         own = [settings.node.bind, settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
         self.host_rule = HostRule(
@@ -102,20 +102,25 @@ class Service:
         except TimeoutError:
             raise self.no_leader("starting") from None
 
-    async def wait_formed(self, end_s: float) -> None:
-        """Wait until this voter knows the cluster's command version. Raises Problem (503) at ``end_s``.
+    def why_not_live(self) -> Rejected | None:
+        """Return why this voter's cluster takes no work at its command version, or None if it does."""
+        return why_not_live(self.node.replica.voter_table)
 
-        Until then its state has the oldest version, so it would refuse a newer feature or drop it from a request.
+    async def wait_live(self, end_s: float, *, changes_voters: bool = False) -> None:
+        """Wait until the cluster takes work. Raises Problem (503) at ``end_s``.
+
+        A request that ``changes_voters`` waits only until there are voters, because it may be what lets work go on.
         """
-        while not self._is_formed:
-            if (status := self.status()).is_formed:
-                self._is_formed = True
-            elif self.stopping.is_set():
+        while (refusal := self.why_not_live()) is not None:
+            if changes_voters and self.node.replica.voter_table.voters:
+                return
+            if self.stopping.is_set():
                 raise Problem("shutting_down", f"{self.node_id} is shutting down")
-            elif (left_s := end_s - asyncio.get_running_loop().time()) <= 0:
-                raise self.no_leader("no_leader" if status.acting_leader_id is None else "starting")
-            else:
-                await asyncio.sleep(min(left_s, POLL_S))
+            left_s = end_s - asyncio.get_running_loop().time()
+            if left_s <= 0:
+                has_leader = self.brief_status().acting_leader_id is not None
+                raise Problem(refusal.code, refusal.detail) if has_leader else self.no_leader()
+            await asyncio.sleep(min(left_s, POLL_S))
 
     def registered(self, answer: Mapping[str, Any]) -> None:
         """Handle the response to this node's registration. A node without the secret gets its signature key from it."""

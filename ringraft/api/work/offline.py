@@ -157,7 +157,7 @@ class OfflineAdds:
         elif self._adds.is_too_old(add, self._retention_ms()):
             message = "no quorum accepted the add within half of queue.retention_s; add it again if you still need it"
             await self._end(add, LocalState.EXPIRED, "expired", message)
-        elif (status := self._service.status()).acting_leader_id is None or not status.is_formed:
+        elif self._service.brief_status().acting_leader_id is None or self._service.why_not_live() is not None:
             await asyncio.sleep(POLL_S)
         else:
             await self._submit(add)

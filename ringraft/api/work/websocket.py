@@ -66,7 +66,7 @@ async def work_stream(call: Call) -> web.StreamResponse:
     if not call.service.has_log:
         return await proxy_to_cluster(call, PROTOCOL, FRAME_BYTES_MAX)
     await call.service.wait_limits(call.end_s)
-    await call.service.wait_formed(call.end_s)
+    await call.service.wait_live(call.end_s)
     socket = web.WebSocketResponse(
         protocols=(PROTOCOL,),
         heartbeat=PING_S,

@@ -4,6 +4,8 @@ Each voter announces the newest version that it supports through the log. The ag
 is part of the state and never decreases. A command that uses anything newer is rejected as ``upgrading``, and a changed
 rule checks ``Tables.version``. Voters of different releases therefore apply every entry identically.
 
+A cluster takes no work below ``OLDEST_LIVE_VERSION``, so only the state machine knows the rules of earlier versions.
+
 There are no migrations. Commands and records only gain trailing fields, which are omitted while they have their
 defaults. Until a new feature is used, snapshots are identical to those of the older release. An upgrade can be rolled
 back until the last voter is upgraded, and after that only by restoring a backup.
@@ -54,12 +56,38 @@ SINCE: dict[type[Any], int] = {kind: kind.declared.since for kind in _ALL if kin
 """The version that introduced each command or record type newer than ``BASELINE``."""
 RUN_SINCE = 6
 """The command version that introduced ``ringraft run`` items."""
+OLDEST_LIVE_VERSION = 13
+"""The version of release 0.9. A new cluster and older data get past it once every voter has announced its own."""
+_RAISE_THE_VERSION = (*commands.VOTER_CHANGES, commands.AnnounceVoter, commands.SetMode, commands.Audit)
+"""What passes below that version: the consensus module's own commands, and the audit entry of a voter's removal."""
 
 
 def agreed_version(voters: Iterable[VoterRecord], before: int) -> int:
     """The lowest version that the voters announced, and at least ``before``. Voters that never joined are ignored."""
     given = [one.command_version for one in voters if one.is_voter and one.data_id]
     return max(before, min(given, default=before))
+
+
+def why_not_live(table: VoterTable) -> Rejected | None:
+    """Return why the cluster takes no work at its agreed version, or None if it does."""
+    if table.version >= OLDEST_LIVE_VERSION:
+        return None
+    behind = _voters_before(table, OLDEST_LIVE_VERSION)
+    if not behind:
+        return Rejected("starting", "waiting for the voters to agree on a command version")
+    return Rejected(
+        "upgrading",
+        f"the cluster's data is from before release 0.9, so writes wait until every voter is upgraded: start "
+        f"{', '.join(behind)} with this release, or remove a lost one with: ringraft node members remove {behind[0]}",
+    )
+
+
+def admit(command: Command, table: VoterTable) -> Command | Rejected:
+    """Return the command as the leader may append it at the voters' agreed version, or why it may not."""
+    refusal = why_not_live(table)
+    if refusal is not None and not isinstance(command.op, _RAISE_THE_VERSION):
+        return refusal
+    return fit_to_version(command, table)
 
 
 def fit_to_version(command: Command, table: VoterTable) -> Command | Rejected:
@@ -74,12 +102,16 @@ def fit_to_version(command: Command, table: VoterTable) -> Command | Rejected:
     if not newer:
         return fitting
     since = max(newer.values())
-    rows = table.voters.values()
-    behind = sorted(one.node_id for one in rows if one.is_voter and one.data_id and one.command_version < since)
+    behind = _voters_before(table, since)
     message = f"using {', '.join(newer)} needs command version {since}, but the cluster is at version {table.version}"
     if not behind:
         return Rejected("starting", f"{message}: the cluster is being formed")
     return Rejected("upgrading", f"{message}: upgrade {', '.join(behind)}, then send it again")
+
+
+def _voters_before(table: VoterTable, version: int) -> list[str]:
+    joined = (voter for voter in table.voters.values() if voter.is_voter and voter.data_id)
+    return sorted(voter.node_id for voter in joined if voter.command_version < version)
 
 
 def _newer_parts(value: Any, version: int) -> Iterator[tuple[str, int]]:

@@ -34,8 +34,8 @@ async def api(tmp_path):
 async def once_formed(api, request):
     """Form the cluster while the request waits in the node."""
     service, waiting = api.node.service, []
-    wait_formed = service.wait_formed
-    service.wait_formed = lambda end_s: waiting.append(end_s) or wait_formed(end_s)
+    wait_live = service.wait_live
+    service.wait_live = lambda end_s, **options: waiting.append(end_s) or wait_live(end_s, **options)
     asked = asyncio.ensure_future(request)
     await until(lambda: waiting or asked.done())
     api.node.cluster.form()
