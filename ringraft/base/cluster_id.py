@@ -16,8 +16,6 @@ from typing import Final
 
 DIGITS: Final = 8
 EXTENDED: Final = re.compile(rf"(c-[0-9a-f]{{16}})-[0-9a-f]{{{DIGITS}}}")
-EXTENDED_SINCE: Final = 7
-"""The command version from which voters show an extended id."""
 
 
 def propose_base_id(voters: Collection[str]) -> str:

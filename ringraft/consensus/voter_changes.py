@@ -15,7 +15,6 @@ import random
 from collections.abc import Callable
 
 from ringraft.base.clock import Clock
-from ringraft.base.cluster_id import EXTENDED_SINCE
 from ringraft.consensus.base import ProposalError
 from ringraft.consensus.core.log import RaftLog
 from ringraft.consensus.core.messages import Introduce, encode
@@ -224,8 +223,7 @@ class MembershipDriver:
             return None
         if not voter_set.is_formed:
             founders = voter_set.initial_voters(log.is_linked)
-            is_mixed = any(one.data_id and one.command_version < EXTENDED_SINCE for one in founders)
-            return FormVoters(f"{'' if is_mixed else self._founding_prefix}{self._rng.getrandbits(64):016x}", founders)
+            return FormVoters(f"{self._founding_prefix}{self._rng.getrandbits(64):016x}", founders)
         is_settled = True
         for record in sorted(voter_set.table.voters.values(), key=lambda one: one.node_id):
             intro = self._introduction_of(record)

@@ -16,7 +16,6 @@ from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.settings.tree import DataSettings
 from ringraft.state.commands import Op, PauseType, ResumeType
-from ringraft.state.queue.decide.control import PAUSE_REASONS_SINCE
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets
 from ringraft.state.training.decide.promotion import GAMES
@@ -81,7 +80,7 @@ class DiskSpace(Duty):
                 samples.append((now_s, reports[name].size_bytes))
         rates = {name: growth_bytes_per_s(samples) for name, samples in self._samples.items()}
         self._files.full_in_s = {name: room[name] / rate for name, rate in rates.items() if rate}
-        if tables.version >= PAUSE_REASONS_SINCE and self._files.has_settled() and (op := self._change(tables, room)):
+        if self._files.has_settled() and (op := self._change(tables, room)):
             await self._try(op)
 
     def _change(self, tables: Tables, room: Mapping[str, int]) -> Op | None:

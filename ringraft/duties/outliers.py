@@ -9,7 +9,7 @@ from typing import Final
 from ringraft.archive.store import ArchiveBusy
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.state.commands import MarkOutlier
-from ringraft.state.training.outliers import OUTLIERS_SINCE, set_aside
+from ringraft.state.training.outliers import set_aside
 from ringraft.training.history.results import Results
 from ringraft.training.ratings.results import WALL_MS_MAX
 
@@ -25,7 +25,7 @@ class Outliers(Duty):
 
     async def run(self) -> None:
         tables = self._tables
-        if not self.leads() or tables.version < OUTLIERS_SINCE:
+        if not self.leads():
             return
         counted = {name: range(one.wall_ms, WALL_MS_MAX) for name, one in tables.outliers.items()}
         counted |= {name: range(0) for name in set_aside(tables)}

@@ -22,7 +22,7 @@ from ringraft.settings.tree import CampaignSettings
 from ringraft.state.commands import EndCampaign, HoldCampaigns, SetFactors
 from ringraft.state.queue.decide.control import WEIGHTS_MAX
 from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, worker_refused_because
-from ringraft.state.records import ACTIVE, SCHEDULER_SINCE, CampaignRecord, ShapeKey
+from ringraft.state.records import ACTIVE, CampaignRecord, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import shape_of
@@ -132,7 +132,7 @@ class Populator(Duty):
         settings, weights = self._settings, {config: weight for config, weight, _ in configs}
         # The scheduler counts a set weight against the mean of the computed ones.
         unset = [weight for config, weight in weights.items() if ("config", config) not in tables.weights]
-        scale = fmean(unset) / WEIGHT_DEFAULT if unset and tables.version >= SCHEDULER_SINCE else 1
+        scale = fmean(unset) / WEIGHT_DEFAULT if unset else 1
         loads: dict[str, float] = {}
         for work_type, class_key in dict.fromkeys(key.type_and_variant for key in tables.classes):
             wanted = tables.weights.get(("config", class_key))
@@ -143,7 +143,7 @@ class Populator(Duty):
             "training": settings.mix_training,
             "tournament": settings.mix_tournament,
         }
-        if tables.version >= SCHEDULER_SINCE and weights:
+        if weights:
             # A type's first items can stop engines at once, so its weight must be there before them.
             loads = dict.fromkeys(shares, fmean(weights.values()) / WEIGHT_DEFAULT) | loads
         return factors.mix(shares, loads)

@@ -27,7 +27,6 @@ FIRES_MAX: Final = 64
 """Maximum firings per round. Each is its own log entry."""
 SKEW_MS: Final = 120_000
 """A new leader's clock may be this far behind the old one's without a schedule firing again."""
-MOVES_SINCE: Final = 8
 
 
 class Scheduler(Duty):
@@ -57,8 +56,6 @@ class Scheduler(Duty):
 
     async def _move_back(self, now_ms: int) -> bool:
         """Correct the due times that a clock which was ahead has set. Returns whether none is left."""
-        if self._tables.version < MOVES_SINCE:
-            return False
         is_done = True
         for one in list(self._tables.schedules.values()):
             if one.due_wall_ms is None or one.due_wall_ms <= now_ms + SKEW_MS:

@@ -60,7 +60,7 @@ class Sealer(Duty):
             if (path := digests.pop(name, None)) is not None:
                 await asyncio.to_thread(path.unlink, missing_ok=True)
         self._files.volume_fault = self._files.volume_fault if self.leads() else None
-        if not self.leads() or self._tables.version < volumes.VOLUMES_SINCE:
+        if not self.leads():
             return
         faults = await self._seal_all()
         if treats_games_apart(self._settings):
@@ -92,7 +92,7 @@ class Sealer(Duty):
         needed = await needed_of(tables, key)
         if (known := tables.datasets.get(key)) is None:
             return False
-        may_stay_open = tables.version >= volumes.STAYS_OPEN_SINCE and len(known.opened) < STAYING_OPEN_MAX
+        may_stay_open = len(known.opened) < STAYING_OPEN_MAX
         first = needed.first if may_stay_open else min([needed.first, *(one.start for one in needed.queued.values())])
         end = volumes.sealable_end(tables, known, first)
         if not (pages := [tables.game_pages[key, number] for number in range(known.first_page, end)]):

@@ -28,7 +28,6 @@ from ringraft.state.records import StoreFolderRecord
 
 log = logging.getLogger(__name__)
 
-STAMPS_SINCE: Final = 9
 STAMPS_KEPT: Final = 8
 """Earlier stamps stay valid, because a deposed leader's write may arrive late."""
 OWNER_EVERY_S: Final = 60.0
@@ -77,8 +76,6 @@ class StoreOwner(Duty):
         """Make sure that no copy uses this cluster's folder. Returns the stamp in the folder, if there is one."""
         bucket, folder = self._store.bucket, self._store.folder
         has_moved = await self._has_moved(folder)
-        if self._tables.version < STAMPS_SINCE:
-            return None
         content = await bucket.read(f"{folder}/owner")
         is_shared = await bucket.head(f"{folder}/shared") is not None
         # After the reads, so that the stamp of a newer leader is not taken for that of a copy.
@@ -100,7 +97,7 @@ class StoreOwner(Duty):
     async def renew(self) -> None:
         """Confirm the folder, and give it a new stamp if the log has grown. No copy made until now has that stamp."""
         stored = await self.confirm()
-        if self._tables.version < STAMPS_SINCE or not self._store.is_ready:
+        if not self._store.is_ready:
             return
         record = self._record()
         is_current = record.index == self._replica.machine.index and (stored,) == record.stamps[-1:]

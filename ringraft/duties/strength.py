@@ -11,7 +11,7 @@ from ringraft.duties.duty import Duty, DutyContext
 from ringraft.run_key import RunKey
 from ringraft.state.commands import NoteStrength
 from ringraft.state.model import Done
-from ringraft.state.records import ACTIVE, AncestryRecord
+from ringraft.state.records import AncestryRecord
 from ringraft.state.training import generations, protection
 from ringraft.training.controller.strength import strength_in
 from ringraft.training.history.lines import RATINGS_WAIT_S, read_lines, runs_in_training
@@ -44,10 +44,8 @@ class StrengthWatch(Duty):
 
     async def run(self) -> None:
         variants = {}
-        if self.leads() and self._tables.version >= protection.PROTECTION_SINCE:
-            variants = {loop.key: loop.class_key for loop in self._tables.loops.values() if loop.state == ACTIVE}
-            if self._tables.version >= protection.OUTCLASSED_SINCE:
-                variants = {key: RunKey.of(key).variant for key in sorted(runs_in_training(self._tables))}
+        if self.leads():
+            variants = {key: RunKey.of(key).variant for key in sorted(runs_in_training(self._tables))}
         self._last = {key: reading for key, reading in self._last.items() if key in variants}
         for key, variant in variants.items():
             is_due = key not in self._last or self._clock.monotonic_s() >= self._last[key].next_s

@@ -13,8 +13,6 @@ from ringraft.fleet.survey import probe
 from ringraft.fleet.update import Goal, Update, UpdateOptions
 
 STEPS = ("accept the new secret", "send the new secret", "refuse the old secret")
-KEY_FOLLOWS_SINCE = 7
-"""Releases from this command version on send a worker its node key with each heartbeat, and not only at its start."""
 
 
 def remaining_steps(lines: Sequence[str], new: str) -> list[tuple[str, ...]]:
@@ -55,23 +53,15 @@ async def rotate(
 
 
 async def _renew_workers(pool: HostPool, plan: Deployment, options: UpdateOptions, holder: str) -> dict[str, Result]:
-    """Give a token to each worker that still has the secret, and restart those that do not learn the new node key.
-
-    A worker verifies the voters' requests with that key, which derives from the secret.
-    """
-    hosts = plan.cluster.hosts
+    """Give a token to each running worker that still has the secret. Its heartbeats bring it the new node key."""
+    workers = [host for host in plan.cluster.hosts if host not in holders(plan.cluster)]
 
     async def look(host: Host) -> Result:
         probed = await probe(pool, host)
-        version = probed["command_versions"].get(probed["current"]) or 0
-        return Result(host.name, "", facts={"follows": version >= KEY_FOLLOWS_SINCE, "runs": probed["pid"] is not None})
+        return Result(host.name, "", facts={"runs": probed["pid"] is not None})
 
-    found = {result.name: result for result in await pool.each(hosts, look)}
-    voters_tell = all(found[host.name].facts.get("follows") for host in plan.cluster.voters)
-    workers = [host for host in hosts if host not in holders(plan.cluster)]
-    results = {host.name: found[host.name] for host in workers if not found[host.name].is_ok}
+    found = {result.name: result for result in await pool.each(workers, look)}
+    results = {name: result for name, result in found.items() if not result.is_ok}
     running = [host for host in workers if found[host.name].facts.get("runs")]
-    following = [host for host in running if voters_tell and found[host.name].facts["follows"]]
-    for goal, chosen in ((Goal.SETTINGS, following), (Goal.RESTART, [one for one in running if one not in following])):
-        results |= {one.name: one for one in await Update(pool, chosen, plan, options, holder, goal).run()}
-    return results
+    renewed = await Update(pool, running, plan, options, holder, Goal.SETTINGS).run()
+    return results | {result.name: result for result in renewed}

@@ -10,8 +10,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-PACE_SINCE: Final = 9
-"""The command version from which all voters expect the longer intervals."""
 LARGE_NODES_MIN: Final = 20
 HEARTBEATS_PER_S: Final = 10
 """The rate of all workers' heartbeats together, until their interval reaches ``PACE_S_MAX``."""

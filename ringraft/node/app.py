@@ -47,7 +47,7 @@ from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import Member, Report
 from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
 from ringraft.membership.machines import Machine, machines
-from ringraft.membership.pace import PACE_SINCE, Advice
+from ringraft.membership.pace import Advice
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.certificate import open_channel, watch_certificate_files
 from ringraft.node.detection import Detection
@@ -645,7 +645,7 @@ class Node:
     def _nodes_up(self) -> int:
         assert self.voter is not None
         tables = self.voter.replica.machine.tables
-        return sum(node.is_up for node in tables.nodes.values()) if tables.version >= PACE_SINCE else 0
+        return sum(node.is_up for node in tables.nodes.values())
 
     def _call_leader_directly(self, address: str) -> None:
         """A follower would only forward this worker's writes."""

@@ -10,7 +10,6 @@ from typing import Final
 
 from ringraft.pools.providers.base import Blame, Machine, Phase
 from ringraft.state.commands import ClearSuspect, ExplainLoss
-from ringraft.state.queue.decide.lost_machines import SUSPECTS_SINCE
 from ringraft.state.tables import Tables
 
 DETECTION_MS: Final = 120_000
@@ -25,7 +24,7 @@ def explain_loss(tables: Tables, node_id: str, entry: Machine | None, why: str) 
     ``entry`` is what the provider still says of it.
     """
     node = tables.nodes.get(node_id)
-    if tables.version < SUSPECTS_SINCE or node is None or node.is_up:
+    if node is None or node.is_up:
         return
     if node.lost is None and node_id not in tables.indexes.leases:
         return

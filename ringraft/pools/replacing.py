@@ -19,16 +19,12 @@ PROBATION_MS: Final = 1_800_000
 PAUSE_MS, DOUBLINGS_MAX = 3_600_000, 5
 """The time between two replacements. It doubles with each one that the pool still lists, as the next offer may be no
 better."""
-REPLACED_SINCE: Final = 9
-"""Earlier command versions would not record that the machine was replaced."""
 
 
 def poorest(tables: Tables, record: PoolRecord, now_ms: int) -> tuple[MachineRecord, str] | None:
     """The machine to give back now, and why. None while any machine of the pool is starting or leaving."""
     machines, part = machines_of(tables, record.name), pool_of(record.order).replace_below
     if not part or record.state != ACTIVE or record.hold or any(one.state != RUNNING for one in machines):
-        return None
-    if tables.version < REPLACED_SINCE:
         return None
     earlier = [one.changed_wall_ms for one in record.ended if one.is_replaced or was_replaced(one.why)]
     if earlier and now_ms < max(earlier) + (PAUSE_MS << min(len(earlier) - 1, DOUBLINGS_MAX)):

@@ -21,14 +21,12 @@ from typing import Final
 
 import ringraft
 from ringraft.archive import blocks
-from ringraft.archive.folding import FOLDS_SINCE
-from ringraft.archive.store import Archive, Snapshot, rows_after
+from ringraft.archive.store import Archive, Snapshot
 from ringraft.base.clock import SystemClock
 from ringraft.base.cluster_id import full_id
 from ringraft.data.objects.backups import Part
 from ringraft.rescue.backup import (
     FORMAT_VERSION,
-    ITEMS_FORMAT,
     KIND_BLOCK,
     KIND_HEAD,
     KIND_SCHEMA,
@@ -69,22 +67,15 @@ class Backups:
         async with AsyncExitStack() as stack:
             snapshot = None if self._archive is None else await stack.enter_async_context(self._archive.snapshot())
             machine, writer = self._state(), Writer()
-            # Until the upgrade is complete nothing is folded, and the earlier release can read such a file.
-            has_tables = snapshot is not None and machine.tables.version >= FOLDS_SINCE
             chunks = machine.snapshot()
-            yield writer.head(self._head(machine, FORMAT_VERSION if has_tables else ITEMS_FORMAT))
+            yield writer.head(self._head(machine, FORMAT_VERSION))
             async for chunk in _paced(chunks):
                 yield writer.state(chunk)
-            if snapshot is not None and has_tables:
+            if snapshot is not None:
                 yield writer.schema(await snapshot.read(blocks.schema))
                 for table, number in await snapshot.read(blocks.ranges):
                     async for _, content in _blocks(snapshot, table, number):
                         yield writer.block(content)
-            elif snapshot is not None:
-                after, page = 0, partial(rows_after, limit=PAGE_ROWS, bytes_max=blocks.BLOCK_BYTES)
-                while (found := await snapshot.read(partial(page, after=after)))[0]:
-                    yield writer.archive(found[0])
-                    after = found[1]
             yield writer.end()
 
     async def parts(self, stored: Container[bytes]) -> AsyncGenerator[Part, None]:

@@ -84,7 +84,7 @@ class MatchWorkers(TypedDict):
     void_games: NotRequired[list[VoidGames]]
     """The workers that had any in the cluster's newest 5,000 results. Left out while the archive is busy."""
     set_aside: list[SetAside]
-    available: int | None
+    available: int
     has_slow_second: bool
     """Whether exactly two are available, and one is much slower than the other, or not measured yet."""
 

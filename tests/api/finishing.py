@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
+
+import pytest
 
 from ringraft.archive.row import to_row
 from ringraft.auth.principals import ADMIN
@@ -11,6 +15,8 @@ from ringraft.duties.controller import Controller
 from ringraft.duties.duty import DutyContext
 from ringraft.state.commands import Add
 from ringraft.state.model import Command, Origin, Purpose
+from ringraft.state.tables import Tables
+from ringraft.state.training.loops import CONTROLLER_SINCE
 from tests.api.fake_node import ApiClient, FakeNode
 
 
@@ -50,8 +56,19 @@ async def archive(node: FakeNode) -> None:
 async def control(node: FakeNode) -> None:
     """Run the leader's controller until no run needs anything."""
     controller = Controller(DutyContext(node.replica, node.consensus, node.clock, lambda: True))
-    while await controller.run_round():
+    while node.replica.machine.tables.version >= CONTROLLER_SINCE and await controller.run_round():
         pass
+
+
+@contextmanager
+def as_release_4(tables: Tables) -> Iterator[None]:
+    """Build up a state as that release left it: items have no origins, and workers compute a loop's steps."""
+    newest, tables.version = tables.version, CONTROLLER_SINCE - 1
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("ringraft.state.encoding.versions.OLDEST_LIVE_VERSION", tables.version)
+        patch.setattr("ringraft.api.training.loops.Origin", lambda *_: None)
+        yield
+    tables.version = newest
 
 
 def purpose_of(item: dict[str, Any]) -> str | None:

@@ -16,8 +16,8 @@ from ringraft.consensus.opening import VoterRemoved
 from ringraft.consensus.snapshot.send import STALL_TIMEOUT_S
 from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.voter_changes import CatchUp
-from ringraft.state.commands import AddLearner, RemoveVoter
-from ringraft.state.encoding.versions import SINCE
+from ringraft.state.commands import AddLearner, RemoveVoter, Tick
+from ringraft.state.encoding.versions import OLDEST_LIVE_VERSION, SINCE
 from ringraft.state.model import COMMAND_VERSION, Command, Done, Rejected
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
@@ -338,6 +338,30 @@ async def test_of_two_changes_at_once_one_is_refused() -> None:
         assert [isinstance(outcome, Done) for outcome in outcomes] == [True, False, False]
         late = await c.nodes[leader].propose(Command(RemoveVoter("n3", basis)), deadline_s=2)
         assert isinstance(late, Rejected) and "was based on" in late.detail
+
+
+@pytest.mark.parametrize("way_out", ["upgrade", "remove"])
+def test_a_voter_from_before_the_oldest_live_version_stops_all_work(way_out: str) -> None:
+    virtual(lambda: stop_and_go_on(way_out))()
+
+
+async def stop_and_go_on(way_out: str) -> None:
+    c = Cluster(3)
+    c.versions["n3"] = OLDEST_LIVE_VERSION - 1
+    await c.start()
+    await c.until(lambda: all(len(state.voter_table.voters) == 3 for state in c.states.values()))
+    c.kill("n3")
+    leader = await c.leader()
+    refused = await c.nodes[leader].propose(Command(Tick()), deadline_s=2)
+    assert isinstance(refused, Rejected) and refused.code == "upgrading" and "start n3 with" in refused.detail
+    if way_out == "upgrade":
+        del c.versions["n3"]
+        await c.start("n3")
+    else:
+        assert isinstance(await change(c, lambda basis: RemoveVoter("n3", basis)), Done)
+    await c.until(lambda: c.states[leader].voter_table.version == COMMAND_VERSION)
+    await c.write("work goes on")
+    await c.stop()
 
 
 @virtual

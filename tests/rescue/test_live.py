@@ -29,8 +29,8 @@ async def archive(tmp_path, monkeypatch):
         yield archive
 
 
-def backups_of(archive, version=COMMAND_VERSION):
-    machine = StateMachine(version=version)
+def backups_of(archive):
+    machine = StateMachine(version=COMMAND_VERSION)
     return Backups(lambda: machine, archive, "c", "n1")
 
 
@@ -64,12 +64,6 @@ async def test_a_file_restores_every_table_as_it_was_at_its_first_frame(archive,
         frames.append(frame)
         await fold(archive, 100)
     assert before["folded"] and await restored(tmp_path / "new", frames) == before != contents(tmp_path / "state.db")
-
-
-async def test_a_file_has_the_earlier_format_until_the_upgrade_is_complete(archive, tmp_path):
-    frames = [frame async for frame in backups_of(archive, version=7).frames()]
-    assert (await restored(tmp_path / "new", frames))["item"] == contents(tmp_path / "state.db")["item"]
-    assert check(tmp_path / "new" / "backup").head.format_version == 1
 
 
 async def test_only_what_changed_is_read_again_and_each_backup_restores_whole(archive, tmp_path):

@@ -23,7 +23,7 @@ from ringraft.state.model import Command
 from ringraft.state.pools.decide import machine_of
 from ringraft.state.records import DatasetRecord, DistrustRecord, Selection
 from ringraft.state.tables import Tables
-from ringraft.state.training.exclusions import ORIGINS_SINCE, Filter, filter_of, rules_of
+from ringraft.state.training.exclusions import Filter, filter_of, rules_of
 from ringraft.state.training.outliers import is_outlier, set_aside
 from ringraft.state.view import rfc3339, totals_view
 from ringraft.training.history import influence
@@ -52,8 +52,6 @@ def distrust_view(found: DistrustRecord) -> Distrust:
 
 async def change(call: Call) -> TrustChanged:
     """Distrust a worker, or trust it again."""
-    if call.node.replica.machine.tables.version < ORIGINS_SINCE:
-        raise Problem("upgrading", "a worker can be banned once every voter runs this release: upgrade them first")
     await at_leader(call)
     verb, body, tables = VERBS[call.request.path.rpartition("/")[2]], call.body, call.node.replica.machine.tables
     op: DistrustNode | TrustNode = TrustNode(body["node_id"], call.principal.name)

@@ -20,8 +20,6 @@ from ringraft.responses.consensus import Copying, HandoverProgress
 from ringraft.state.cluster.decide.voter import VOTERS_MAX
 
 PATH: Final = "/raft/handover"
-HANDOVER_SINCE: Final = 9
-"""The command version of the first release that has this route."""
 HANDOVERS: Final = web.AppKey("handovers", Handovers)
 
 

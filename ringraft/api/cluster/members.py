@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 
-from ringraft.api.cluster.handover import HANDOVER_SINCE, poll_voter
+from ringraft.api.cluster.handover import poll_voter
 from ringraft.api.cluster.health import progress_of
 from ringraft.api.server.context import cluster_id_of
 from ringraft.api.server.forward import Forwarded
@@ -136,7 +136,7 @@ async def _wait_copied(poll: Callable[[], Awaitable[Copying | None]], until_s: f
 async def _copying_to(call: Call, node_id: str) -> Copying | None:
     """What a new voter has yet to copy from the others."""
     record, running = _record(call, node_id), _running_voters(call)
-    if record is None or record.node_id not in running or record.command_version < HANDOVER_SINCE:
+    if record is None or record.node_id not in running:
         return None
     return await poll_voter(call, record.node_id, [name for name in running if name != record.node_id], running)
 
@@ -146,8 +146,7 @@ async def _copying_from(call: Call, node_id: str) -> Copying | None:
     record, running = _record(call, node_id), _running_voters(call)
     if record is None or not record.is_voter:
         return None
-    voters = call.node.replica.voter_table.voters
-    keepers = [name for name in running if name != record.node_id and voters[name].command_version >= HANDOVER_SINCE]
+    keepers = [name for name in running if name != record.node_id]
     is_running = record.node_id in running
     sources = [record.node_id] if is_running else []
     polled = await asyncio.gather(*(poll_voter(call, name, sources, keepers) for name in keepers))

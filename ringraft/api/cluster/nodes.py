@@ -30,7 +30,7 @@ from ringraft.base.schema import (
     Object,
     String,
 )
-from ringraft.membership.pace import LEASE_PACES, PACE_SINCE
+from ringraft.membership.pace import LEASE_PACES
 from ringraft.membership.table import MEMBERS_MAX
 from ringraft.membership.wire import (
     ADDRESSES_MAX,
@@ -169,7 +169,7 @@ async def heartbeat(call: Call) -> Heartbeat:
         answer |= {"voters": voter_addresses(call.node), "authorities": authorities_of(call.node.channel)}
     if answer["accepted"] and call.principal.role is Role.WORKER:
         answer["hop_key"] = _hop_key(call)  # It changes when the cluster secret is rotated.
-    if (tables := call.service.tables()) is not None and tables.version >= PACE_SINCE:
+    if (tables := call.service.tables()) is not None:
         answer["models_tag"] = _models_tag(tables)
         answer["lease_s"] = min(LEASE_PACES * answer.get("pace_s", 0.0), tables.limits.lease_max_ms / 1000)
         if len(tables.nodes) >= tables.limits.nodes_max and call.body["node_id"].lower() not in tables.nodes:

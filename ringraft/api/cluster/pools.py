@@ -32,8 +32,6 @@ from ringraft.state.commands import ControlPool, SetPool
 from ringraft.state.records import PAUSED, PoolOrder, PoolRecord
 
 OFFERS_SHOWN = 20
-KUBERNETES_SINCE = 12
-"""A leader of an earlier command version could serve no pool while one of them names this provider."""
 ACCESS_S = 3.5
 """The time for one voter's check. It fits the time that a voter waits for another."""
 NAMED = {"name": Field(ID, "The pool's name.")}
@@ -71,10 +69,6 @@ def _order(call: Call) -> PoolOrder:
 
 async def add(call: Call) -> PoolSet:
     """Add or change a pool."""
-    if call.body["provider"] == KUBERNETES and call.node.replica.machine.tables.version < KUBERNETES_SINCE:
-        raise Problem(
-            "upgrading", "provider kubernetes works once every voter is upgraded; see `ringraft node members`"
-        )
     op = SetPool(call.body["name"], _order(call), call.principal.name)
     done: PoolSet = await commit(call, call.command(SET, op), SET)
     warnings = list(document.warnings(call.body))

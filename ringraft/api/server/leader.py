@@ -24,7 +24,6 @@ from ringraft.consensus.base import ProposalError, Role
 from ringraft.replica.replica import WaitersFull
 from ringraft.state.commands import Claim
 from ringraft.state.model import Command, Done, Rejected
-from ringraft.state.records import SCHEDULER_SINCE
 
 ASK_LEADER_S = 1.0
 """The time that a read waits for the leader before it checks this node's replica again."""
@@ -155,7 +154,7 @@ async def ask_scheduler(call: Call) -> Reply | None:
     status = call.service.status()
     if status.leader_id is None or status.leader_id == call.service.node_id or call.is_forwarded:
         return None
-    if call.node.replica.machine.tables.version < SCHEDULER_SINCE or is_cut_off(status, call.node.membership.members()):
+    if is_cut_off(status, call.node.membership.members()):
         return None
     with suppress(TimeoutError, NotSent, NoAnswer, Problem):
         async with asyncio.timeout(ASK_LEADER_S):

@@ -10,10 +10,7 @@ from ringraft.auth.principals import Principal
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import approval, run_config
 from ringraft.base.schema import Fault
-from ringraft.state.encoding.versions import RUN_SINCE
-from ringraft.state.model import COMMAND_VERSION
-from ringraft.state.queue.scheduling.run_items import NEW_WORKER_SINCE, run_requirements
-from ringraft.state.tables import Tables
+from ringraft.state.queue.scheduling.run_items import run_requirements
 
 
 def admit(
@@ -22,7 +19,6 @@ def admit(
     requirements: bytes,
     principal: Principal,
     approved_dir: Path | None,
-    tables: Tables | None,
     pointer: str,
 ) -> bytes:
     """Check a ``ringraft run`` item, and return its packed requirements marked as authorised. Raises Problem.
@@ -43,12 +39,5 @@ def admit(
         )
     if approved_dir is not None and (why := approval.refusal(approved_dir, run_config.digest(config, work_id))):
         raise Problem("forbidden", why)
-    # Only an offline add gets here before the voters and their version are known. It is checked again when it is sent.
-    version = tables.version if tables is not None and tables.voters else COMMAND_VERSION
-    if version < RUN_SINCE:
-        # Refused here and not only at the leader, since a leader of the previous release would accept it unmarked.
-        raise Problem("upgrading", "`ringraft run` works once every voter is upgraded; see `ringraft node members`")
-    new = [name for name in run_config.NEW_FIELDS if name in config]
-    if new and version < NEW_WORKER_SINCE:
-        raise Problem("upgrading", f"{new[0]} works once every voter is upgraded; see `ringraft node members`")
-    return run_requirements(requirements, config.get("secrets", ()), needs_new_worker=bool(new))
+    has_new_fields = any(name in config for name in run_config.NEW_FIELDS)
+    return run_requirements(requirements, config.get("secrets", ()), needs_new_worker=has_new_fields)

@@ -18,7 +18,6 @@ from ringraft.state import commands as ops
 from ringraft.state.model import Command, NewItem, Outcome, Rejected
 from ringraft.state.queue.decide.add import BROKEN
 from ringraft.state.queue.decide.cancel import chosen_items
-from ringraft.state.queue.decide.unarchive import UNARCHIVE_SINCE
 
 STEP_ITEMS = 200
 STEP_BYTES = 1 << 20
@@ -100,7 +99,7 @@ class _Loader:
     async def load(self, names: Iterable[str], *, only_retryable: bool = False) -> bool:
         """Load those of the items that are archived and not in the state. Returns whether another try is worthwhile."""
         replica, archive, tables = self._node.replica, self._node.archive, self._node.replica.machine.tables
-        if archive is None or tables.version < UNARCHIVE_SINCE:
+        if archive is None:
             return False
         missing = [name for name in names if name not in tables.items]
         is_any = not missing

@@ -14,7 +14,6 @@ from typing import Any, Protocol, cast
 
 from ringraft.api.server import run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, bodies, window_size
-from ringraft.api.server.older_workers import with_true_cause
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.api.server.trust import registered_with_trust, vouched
 from ringraft.auth.principals import Principal, Role
@@ -302,9 +301,7 @@ class Submission:
         earlier = _rerun_of(body, pointer, faults, is_allowed=not (later or is_follow_up or key))
         packed_needs = b"" if needs is None else packed_requirements(needs)
         if work_type == RUN_TYPE:
-            packed_needs = run_items.admit(
-                config, find("work_id"), packed_needs, principal, self.approved_dir, self.tables(), pointer
-            )
+            packed_needs = run_items.admit(config, find("work_id"), packed_needs, principal, self.approved_dir, pointer)
         return NewItem(
             work_type=WORK_TYPE_ALIASES.get(work_type, work_type),
             config=self._payload(config, f"{pointer}/config", faults) or b"\x80",
@@ -499,7 +496,7 @@ def _fail(body: Body, principal: Principal) -> Op:
     return Fail(
         body["work_id"],
         body["token"],
-        with_true_cause(body["error"]),
+        body["error"],
         body.get("retryable") is not False,
         principal.node_id,
         _cause(body["cause"]) if "cause" in body else None,

@@ -23,7 +23,7 @@ from ringraft.run_key import RunKey
 from ringraft.state.commands import NameAgents
 from ringraft.state.model import Command
 from ringraft.state.records import AgentName
-from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
+from ringraft.state.training.decide.agent_name import names_of
 from ringraft.training import catalog
 from ringraft.training.ratings.results import identity, model_of
 from ringraft.training.requests import agent_names, game_catalog, model_names, variants
@@ -99,8 +99,6 @@ async def name_after_files(call: Call, variant: str, config: Mapping[str, Any]) 
 
 async def name_agent(call: Call) -> AgentNamed:
     """Name a model, rename it, or remove its name."""
-    if call.node.replica.machine.tables.version < NAMES_SINCE:
-        raise Problem("upgrading", "models can be named once every voter runs release 0.6: upgrade them first")
     await at_leader(call)
     tables, name = call.node.replica.machine.tables, call.body["name"]
     key = variants.resolved(tables, call.body["config"], variants.Use.CHANGE)

@@ -7,7 +7,6 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
 from ringraft.run_key import RunKey
 from ringraft.state.records import DatasetRecord
-from ringraft.state.training import datasets
 from ringraft.training.requests import game_catalog, variants
 
 NAMED = {"dataset": Field(String(256, 1), variants.WHAT)}
@@ -38,8 +37,6 @@ def key_of(call: Call) -> str:
 def dataset_of(call: Call) -> DatasetRecord:
     """The dataset that the path names. That of a variant without games is empty. Raises Problem."""
     tables, key = call.node.replica.machine.tables, key_of(call)
-    if tables.voters and tables.version < datasets.DATASETS_SINCE:
-        raise Problem("not_found", "there are no datasets until every voter runs release 0.3 or later: upgrade them")
     variant, experiment = RunKey.split(key)
     if experiment and key not in tables.datasets:
         ending = variants.missing_run_hint(tables, key)

@@ -233,7 +233,7 @@ def _item_view(position: int, one: Played, *, is_excluded: bool) -> PlayedItem:
         "position": position,
         "excluded": is_excluded,
     }
-    if origin.opponent:  # Release 0.5 exports every field, and would refuse to import a null one that it does not know.
+    if origin.opponent:
         view["opponent"] = origin.opponent
     return view
 
@@ -279,9 +279,7 @@ def _import_op(key: str, body: Body) -> ImportGames:
 
 async def change(call: Call) -> Imported | DatasetDeleted:
     """Import into a dataset, or delete it. Both can be repeated, so they need no idempotency key."""
-    # Only the leader is sure to know the game. An older leader lacks the route, so this node refuses the command.
-    if call.node.replica.machine.tables.version >= datasets.DATASETS_SINCE:
-        await at_leader(call)
+    await at_leader(call)  # Only the leader is sure to know the game.
     key = key_of(call)
     op = _import_op(key, call.body) if call.request.path.endswith("/import") else DeleteDataset(key)
     tables = call.node.replica.machine.tables

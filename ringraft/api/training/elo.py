@@ -35,7 +35,7 @@ from ringraft.responses.ratings import Buckets, EloSync, Leaderboard, MatchWorke
 from ringraft.run_key import RunKey
 from ringraft.state.commands import Add, Record
 from ringraft.state.training import generations
-from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
+from ringraft.state.training.decide.agent_name import names_of
 from ringraft.state.training.deletions import game_deleted_wall_ms
 from ringraft.state.training.outliers import set_aside
 from ringraft.state.training.result_exclusions import ResultFilter, excluded_results
@@ -50,7 +50,6 @@ from ringraft.training.ratings.results import (
     BUCKETS,
     GAMES_MAX,
     KEY_CHARS_MAX,
-    NAME,
     PLAYERS_MAX,
     POINTS_MAX,
     RECORDED,
@@ -293,8 +292,6 @@ async def record(call: Call) -> ResultRecorded:
     games = summary(body, game, faults)
     if faults:
         raise problem_from_faults(faults)
-    if tables.version < NAMES_SINCE and not all(map(NAME.match, games["agents"])):
-        raise Problem("upgrading", "a name may have spaces and other signs once every voter runs release 0.6")
     ensure_key(call, Forwarded.of(call))
     named = call.body.get("result_id")
     name = f"id\n{games['config']}\n{named}" if named is not None else f"key\n{call.principal.name}\n{call.key}"
@@ -462,8 +459,7 @@ def routes() -> list[Route]:
               answers=[Answer(200, "A page, newest first.", Page[RatedResult])],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": RANKED, **PAGING}),
         Route("GET", "/elo/workers", workers, (Role.READER,), "List the workers whose results do not count", "training",
-              doc="Planners read this. `available` is the number of workers that can play matches now; null until "
-                  "every voter runs release 0.4 or later.",
+              doc="Planners read this. `available` is the number of workers that can play matches now.",
               answers=[Answer(200, "Sorted by node id.", MatchWorkers)], consistency=Consistency.LINEARIZABLE,
               query={"config": Field(CONFIG.type, "The variant that the `available` workers must offer.")}),
         Route("POST", "/elo/result", record, (Role.SUBMITTER,), "Record games that were played elsewhere", "training",

@@ -116,8 +116,6 @@ async def _selection(call: Call, dataset: DatasetRecord, body: Body) -> tuple[Se
 
 def _by_position(call: Call, dataset: DatasetRecord, body: Body) -> Selection:
     first, last = body["positions"][0], body["positions"][-1]
-    if call.node.replica.machine.tables.version < exclusions.POSITIONS_SINCE:
-        raise Problem("upgrading", "positions needs release 0.5 on every voter: upgrade them first")
     if others := [name for name in CONDITIONS if name in body and name != "positions"]:
         raise Problem("conflict", f"positions cannot be combined with {others[0]}; leave one out")
     if last >= dataset.totals.items:
@@ -169,8 +167,6 @@ async def _still_excluding(
 
 async def change(call: Call) -> shown.ExclusionChanged:
     """Exclude games, or include them again."""
-    if call.node.replica.machine.tables.version < exclusions.ORIGINS_SINCE:
-        raise Problem("upgrading", "games can be excluded once every voter runs this release: upgrade them first")
     await at_leader(call)
     verb, body = VERBS[call.request.path.rpartition("/")[2]], call.body
     tables, dataset = call.node.replica.machine.tables, dataset_of(call)

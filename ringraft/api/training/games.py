@@ -35,9 +35,8 @@ from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestor
 from ringraft.run_key import RunKey
 from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
 from ringraft.state.encoding.versions import fit_to_version
-from ringraft.state.model import ATTEMPTS_DEFAULT, COMMAND_VERSION, NewItem, Rejected
+from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Rejected
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
-from ringraft.state.queue.scheduling.run_items import SECRETS_SINCE
 from ringraft.state.records import FAILED, GameRecord, ItemSpec
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.tables import Tables
@@ -92,7 +91,7 @@ async def add(call: Call) -> GameAdded:
     game, stage_hashes = await _manifest(call, sha256)
     replaced = call.node.replica.machine.tables.games.get(game.name)
     is_new = replaced is None
-    op = registration(game, sha256, call.principal, call.node.replica.machine.tables.version, stage_hashes)
+    op = registration(game, sha256, call.principal, stage_hashes)
     op = replace(op, git=stored_commit(call.body.get("git")))
     returning = _taken_back(call.node.replica.machine.tables, op)
     of_boards = _board_warnings(call.node.replica.machine.tables, game)
@@ -181,14 +180,13 @@ def registration(
     game: manifest.Manifest,
     sha256: str,
     principal: Principal,
-    version: int = COMMAND_VERSION,
     stage_hashes: dict[str, str] | None = None,
 ) -> AddGame:
-    """Return the command that registers a game with voters of this command version. Raises Problem."""
+    """Return the command that registers a game. Raises Problem."""
     stages = tuple(
         (
             work_type,
-            _requirements(game, stage, version),
+            _requirements(game, stage),
             None if stage.timeout_s is None else max(1, round(stage.timeout_s * 1000)),
             stage.max_attempts or ATTEMPTS_DEFAULT,
         )
@@ -217,14 +215,12 @@ def registration(
     return op.needing(game.oldest_release)
 
 
-def _requirements(game: manifest.Manifest, stage: manifest.Stage, version: int) -> bytes:
-    """Return a stage's packed requirements with its secrets and the setup's, which older voters would not match."""
+def _requirements(game: manifest.Manifest, stage: manifest.Stage) -> bytes:
+    """Return a stage's packed requirements with its secrets and the setup's."""
     requirements = packed_requirements(_ordered(stage.requirements or {}))
     names = sorted({*game.setup_secrets, *stage.secrets})
-    if names and version >= SECRETS_SINCE:
+    if names:
         return merged(requirements, strictjson.pack({"secrets": names}))
-    if stage.secrets:
-        raise Problem("upgrading", "a stage's secrets work once every voter is upgraded; see `ringraft node members`")
     return requirements
 
 

@@ -28,7 +28,6 @@ from ringraft.state.training.datasets import games_of, span_of
 from ringraft.state.training.decide.rollback import roll_back
 from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.games import versions_of
-from ringraft.state.training.generations import GENERATIONS_SINCE
 from ringraft.training.history import listed_games, unplaced_games
 from ringraft.training.history.generations import generation_view, rollback_line
 from ringraft.training.history.loops import scaled_score
@@ -60,8 +59,6 @@ async def list_generations(call: Call) -> Generations:
 
 async def rollback(call: Call) -> RolledBack:
     """Go back to a generation. A dry run asks the same decider, and commits nothing."""
-    if call.node.replica.machine.tables.version < GENERATIONS_SINCE:
-        raise Problem("upgrading", "a rollback needs release 0.4 on every voter: upgrade them first")
     await at_leader(call, Consistency.LINEARIZABLE)
     await at_leader(call)
     tables, body = call.node.replica.machine.tables, call.body

@@ -26,7 +26,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.endings import ArgumentError
 from ringraft.base.outcomes import unfinished_text
 from ringraft.base.schema import Anything, Array, Checker, Fault, Field, Integer, Object, String, shown
-from ringraft.games.arguments import GAMES_MAX, PARAMS_MAX
+from ringraft.games.arguments import PARAMS_MAX
 from ringraft.games.description import Description
 from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
 from ringraft.games.manifest import PLACES_OF_STAGE_FIELDS
@@ -46,12 +46,10 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.exclusions import rules_of
-from ringraft.state.training.loops import CONTROLLER_SINCE, TRAINER_PLAYS_SINCE
 from ringraft.state.training.protection import stop_cause
 from ringraft.state.waiting.stuck import why_waits
 from ringraft.training.catalog import BUNDLE
 from ringraft.training.controller import versions
-from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
@@ -133,8 +131,6 @@ class Loops(plans.Plans):
         game = game_catalog.of_config(tables, body)
         _refuse_board_as_name(call.body, game)
         _check_version(tables, call.body)
-        if game.trainer_plays and tables.version < TRAINER_PLAYS_SINCE:
-            raise _needs_upgrade(tables, "a loop without self-play", TRAINER_PLAYS_SINCE)
         key = RunKey.join(game.variant({**game.plan_fields, **body}), body.get("name", ""))
         keeps_settings = body.pop(continuation.KEEP, False)
         if example := body.pop(added_seeds.SAME_AS, None):
@@ -154,12 +150,6 @@ class Loops(plans.Plans):
         settings = LoopSettings.of(config)
         if added_seeds.SAME_AS in call.body and name not in tables.loops:
             added_seeds.check(tables, self._key(config), call.body[added_seeds.SAME_AS], config)
-        if why := why_no_windows(tables):
-            if settings.endless or loop.needs_dataset(settings):
-                wanted = f"name, endless, from, games_from, window_games, num_games above {GAMES_MAX} "
-                wanted += f"and a window above {loop.WINDOW_MAX}"
-                raise Problem("upgrading", f"{wanted} need release 0.3: {why}")
-            return await self._first_step(call, name, config)
         key = self._key(config)
         fork, best = forks.fork_of(call, key, config) if settings.forked_from else (None, best_of(tables, key))
         trained = await newest_generation(call, key) if fork is None else fork.generation
@@ -180,8 +170,6 @@ class Loops(plans.Plans):
     async def _first_step(self, call: Call, name: str, config: Body) -> Op:
         add = await super()._first_op(call, name, config)
         assert isinstance(add, Add)
-        if call.node.replica.machine.tables.version < CONTROLLER_SINCE:
-            return add
         return replace(add, item=replace(add.item, origin=Origin(name, 0, Purpose.STEP)))
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
@@ -275,8 +263,6 @@ class Loops(plans.Plans):
         await at_leader(call)
         tables = call.node.replica.machine.tables
         name = id_of(tables, call.body["id"])
-        if why := why_no_windows(tables):
-            raise Problem("upgrading", f"changing a loop needs release 0.3: {why}")
         record = tables.loops.get(name)
         if record is None and name in tables.indexes.loop_items:
             raise Problem("conflict", f"{name} began before the upgrade: pause and resume it, then change it")
@@ -435,12 +421,8 @@ def _check_version(tables: Tables, request: Body) -> None:
     """Raise Problem for a setting that an older voter would ignore when it leads."""
     for name, setting in SETTINGS.items():
         if name in request and tables.version < setting.since:
-            raise _needs_upgrade(tables, name, setting.since)
-
-
-def _needs_upgrade(tables: Tables, what: str, version: int) -> Problem:
-    needs = f"{what} needs command version {version}, but some voters have only {tables.version}"
-    return Problem("upgrading", f"{needs}: upgrade them first")
+            needs = f"{name} needs command version {setting.since}, but some voters have only {tables.version}"
+            raise Problem("upgrading", f"{needs}: upgrade them first")
 
 
 def _with_league(tables: Tables, board_type: str, key: str, settings: Body, request: Body) -> Body:

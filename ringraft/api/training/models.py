@@ -21,7 +21,6 @@ from ringraft.state.times import known_time
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import default_size, games_of, newest_files
 from ringraft.state.view import rfc3339
-from ringraft.training.controller.inputs import why_no_windows
 from ringraft.training.history.generations import branches_view
 from ringraft.training.requests import game_catalog, lineage_warnings, model_names, variants
 
@@ -94,10 +93,9 @@ async def model(call: Call) -> Models:
     games = games_of(tables, name)
     files = newest_files(tables, games, default_size(tables)) if dataset else [file.hex() for file in found.files]
     trained = tables.lineages[name].models if name in tables.lineages else ()
-    has_dataset = dataset is not None and why_no_windows(tables) is None
     return {
         **_row(call, found, has_experiments=name in shared),
-        "has_dataset": has_dataset,
+        "has_dataset": dataset is not None,
         "files": files,
         "earlier": earlier,
         "experiments": shared.get(name, []),

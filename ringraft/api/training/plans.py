@@ -48,7 +48,6 @@ from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.games import TRAINING, with_game
-from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.training.outliers import MATCH_TYPES, set_aside
 from ringraft.training import catalog
 from ringraft.training.history.deleted import is_deleted_plan
@@ -178,7 +177,7 @@ class Plans:
         """Return what a worker must offer to run the steps of this plan, and each of its stages."""
         tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
         stages = [game.item("it", "it", work_type, {}) for work_type in self._stages(config)]
-        is_for_leader = self._kind.name in ("loop", "gauntlet") and tables.version >= CONTROLLER_SINCE
+        is_for_leader = self._kind.name in ("loop", "gauntlet")
         steps = [] if is_for_leader else [plan_item("it", "it", {})]
         items = (call.service.submission.new_item(one, call.principal, "", []) for one in (*steps, *stages))
         return [ItemSpec("it", 0, with_game(tables, new), None, 0).shape for new in items]

@@ -19,8 +19,6 @@ from ringraft.training.controller import recovery
 def recovery_of(call: Call, loop_id: str) -> tuple[RecoverLoop, list[str]]:
     """Return the command of ``loop recover``, and its warnings. Raises Problem."""
     tables = call.node.replica.machine.tables
-    if tables.version < protection.PROTECTION_SINCE:
-        raise Problem("upgrading", "loop recover needs release 0.5 on every voter: upgrade them first")
     loop = tables.loops.get(loop_id)
     if loop is None:
         raise Problem("not_found", f"there is no loop {loop_id} that can be changed")

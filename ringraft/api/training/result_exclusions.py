@@ -24,7 +24,6 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.decide.exclusion import NAME_CHARS_MAX, WHY_CHARS_MAX
 from ringraft.state.training.decide.result_exclusion import why_no_room
 from ringraft.state.training.result_exclusions import (
-    RESULT_EXCLUSIONS_SINCE,
     excluding,
     including,
     item_of_campaign,
@@ -99,8 +98,6 @@ async def _refuse_typing_error(call: Call, variant: str, selection: ResultSelect
 
 async def change(call: Call) -> shown.ResultsChanged:
     """Exclude results, or include them again."""
-    if call.node.replica.machine.tables.version < RESULT_EXCLUSIONS_SINCE:
-        raise Problem("upgrading", "results can be excluded once every voter runs release 0.6: upgrade them first")
     await at_leader(call)
     name, body, tables = call.request.path.rpartition("/")[2], call.body, call.node.replica.machine.tables
     key, is_excluding = variants.resolved(tables, body["config"], variants.Use.CHANGE), name == "exclude"

@@ -137,8 +137,6 @@ async def _places(call: Call, variant: str, excluded: set[str]) -> list[_LogPosi
 
 async def import_results(call: Call) -> ResultsImported:
     """Record the results that the cluster does not have, as one item that is COMPLETED from the start."""
-    if call.node.replica.machine.tables.version < IMPORTS_SINCE:
-        raise Problem("upgrading", "results can be imported once every voter runs release 0.6: upgrade them first")
     await at_leader(call)
     body, tables = call.body, call.node.replica.machine.tables
     variant = variants.variant_of(tables, body["config"], variants.Use.CHANGE)

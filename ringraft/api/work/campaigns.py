@@ -38,7 +38,6 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import STAGE_TYPES
-from ringraft.state.training.loops import CONTROLLER_SINCE
 from ringraft.state.training.outliers import MATCH_TYPES
 from ringraft.state.training.result_exclusions import item_of_campaign
 from ringraft.state.view import unpacked
@@ -177,7 +176,7 @@ class Campaigns:
         config, key = game_catalog.with_players(tables, config)
         needs = packed_requirements(find("requirements") or {})
         if work_type == RUN_TYPE:
-            needs = run_items.admit(config, None, needs, principal, self._submission.approved_dir, tables, "")
+            needs = run_items.admit(config, None, needs, principal, self._submission.approved_dir, "")
         stop = find("stop") or {}
         faults: list[Fault] = []
         if tables is not None and work_type in STAGES:
@@ -291,10 +290,9 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
         fix = 'to promote every model that can play, use judge={"gate": false}'
         found.append(f"with judge=null no trained model becomes the best, so self-play gets none; {fix}")
     elif order.is_training and found[0] is None:
-        for work_type in ("evaluation",) if tables.version >= CONTROLLER_SINCE else ("plan", "evaluation"):
-            evaluation_order = replace(order, work_type=work_type, requirements=b"")
-            why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))
-            found.append(why and f"the trained models get no gate, because {work_type} items cannot run: {why}")
+        evaluation_order = replace(order, work_type="evaluation", requirements=b"")
+        why = unsatisfiable_because(tables, shape_of(tables, evaluation_order))
+        found.append(why and f"the trained models get no gate, because evaluation items cannot run: {why}")
         game = game_catalog.find(tables, str(config.get("board_type")), ("evaluation",))
         if game is not None and "match" not in game.stages:
             found.append(f"the trained models get no gate: game {game.name} has no match stage")

@@ -183,7 +183,7 @@ async def log(call: Call) -> Reply | web.StreamResponse:
         raise Problem("not_found", f"{item['work_id']} has not been tried yet, so it has no output")
     has_uploaded = any(one.streams for one in found if one.node_id == attempt.node_id)
     if not has_uploaded and attempt is found[-1] and not call.query.get("rank"):
-        # The attempt has only just started, or its worker runs an earlier release that uploads no output.
+        # The attempt has only just started.
         try:
             return await worker_log(call, attempt.node_id)
         except Problem as problem:

@@ -13,7 +13,7 @@ from ringraft.api.server.verbs import Submission, Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, NAME, Checker, Choice, Fault, Field, Nullable, Number, Object, String
-from ringraft.duties.cron import InvalidSchedule, check, in_fields, next_after
+from ringraft.duties.cron import InvalidSchedule, check, next_after
 from ringraft.responses.parts import Page
 from ringraft.responses.scheduling import Overlap, Schedule, ScheduleChanged, ScheduleCreated
 from ringraft.state.commands import (
@@ -34,8 +34,6 @@ from ringraft.state.view import rfc3339, seconds, unpacked
 from ringraft.training.requests import match_conditions, model_names
 
 CRON_CHARS_MAX = 200
-NICKNAMES_SINCE = 7
-"""A leader before this command version cannot evaluate ``@daily``, so the five fields are stored instead."""
 NAMED = {"id": Field(ID, "The schedule's id.")}
 CONTROL_OPS: dict[str, type[PauseSchedule | RunSchedule | DeleteSchedule]] = {
     "pause": PauseSchedule,
@@ -101,8 +99,6 @@ class Schedules:
         if faults:
             raise problem_from_faults(faults)
         every_s, cron = body.get("every_s"), body.get("cron", "")
-        if call.node.replica.machine.tables.version < NICKNAMES_SINCE:
-            cron = in_fields(cron)
         order = ScheduleOrder(
             item,
             cron,

@@ -11,7 +11,6 @@ from ringraft.auth.problems import Problem
 from ringraft.run_key import RunKey
 from ringraft.state.commands import ExcludeMatch
 from ringraft.state.model import Command
-from ringraft.state.training.result_exclusions import RESULT_EXCLUSIONS_SINCE
 from ringraft.training.requests import match_conditions
 
 
@@ -24,7 +23,7 @@ async def exclude_if_unequal(call: Call, key: str, config: Mapping[str, Any], it
     variant, found = RunKey.of(key).variant, match_conditions.departure(tables, key, config)
     if found is None:
         return []
-    if found.is_certain and tables.version >= RESULT_EXCLUSIONS_SINCE:
+    if found.is_certain:
         try:
             await commit(call, Command(ExcludeMatch(variant, item, call.principal.name, found.text)))
         except Problem as problem:

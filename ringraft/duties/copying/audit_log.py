@@ -17,7 +17,7 @@ from ringraft.archive.store import ArchiveBusy
 from ringraft.base.schema import INTEGER_MAX
 from ringraft.duties.copying.peers import Ask, PeerError
 from ringraft.duties.voter_node import VoterNode
-from ringraft.state.cluster.decide.audit import SHARES_SINCE, role_of
+from ringraft.state.cluster.decide.audit import role_of
 from ringraft.state.model import Applied
 from ringraft.state.records import AuditRecord
 
@@ -87,8 +87,6 @@ class AuditLog:
     async def copy_from(self, node_id: str) -> None:
         """Copy another voter's entries, after a snapshot has skipped some. Raises what ``Ask`` and writes do."""
         node = self._node
-        if node.replica.machine.tables.version < SHARES_SINCE:
-            return  # The other voter may lack the route.
         before = INTEGER_MAX
         while True:
             answer = await self._ask(node_id, PEER_PATH, {"before": before}, bytes_max=PAGE_BYTES_MAX)

@@ -11,7 +11,6 @@ from ringraft.state.model import LOOP_PREFIX, NewItem, Origin, Purpose
 if TYPE_CHECKING:
     from ringraft.state.queue.commands import Complete
 
-MILESTONE_PURPOSES_SINCE = 12
 OLDER_PURPOSES = {Purpose.MILESTONE: Purpose.RATING, Purpose.FINAL: Purpose.TEST}
 _STEP = re.compile(r"[^.]+(\.\d+)?\Z")
 _GENERATION = re.compile(r"loop-[^.]+\.g(\d{1,9})\.")
@@ -66,13 +65,8 @@ def is_of_milestone(work_id: str) -> bool:
     return ".milestone.rating." in name or (name.startswith("loop") and ".final." in name)
 
 
-def stored_purpose(purpose: Purpose, version: int) -> Purpose:
-    """Return the purpose that the log of this command version has for an item."""
-    return purpose if version >= MILESTONE_PURPOSES_SINCE else OLDER_PURPOSES.get(purpose, purpose)
-
-
 def present_purpose(purpose: Purpose, work_id: str) -> Purpose:
-    """Undo ``stored_purpose``."""
+    """Return what an item is for, also if it was stored before version 12."""
     newer = (new for new, old in OLDER_PURPOSES.items() if old is purpose and is_of_milestone(work_id))
     return next(newer, purpose)
 

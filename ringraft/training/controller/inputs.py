@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from bisect import bisect, bisect_left
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any
 
 from ringraft.base.endings import ArgumentError
 from ringraft.state import view
 from ringraft.state.payloads import sha256_of, unpacked_map
-from ringraft.state.queue.scheduling.offers import UNNAMED_GAMES_RELEASES
 from ringraft.state.records import ConfigRecord, Item, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations, lag, loops, milestones, protection
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, source_of, span_of, window_of
+from ringraft.state.training.datasets import games_of, key_of, source_of, span_of, window_of
 from ringraft.state.training.decide.dataset import DATASETS_MAX
 from ringraft.state.training.declaration import as_played
 from ringraft.state.training.outliers import set_aside
@@ -23,13 +22,10 @@ from ringraft.training.catalog import GAME_REMOVED
 from ringraft.training.controller import league
 from ringraft.training.history.leaderboard import workers_view
 from ringraft.training.history.loops import best_of, first_generation_of, settings_of
-from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.loop_progress import Progress
 from ringraft.training.planners.milestones import Schedule
 from ringraft.training.planners.standing import RunGames, Standing
 from ringraft.training.planners.steps import FinishedItem
-
-WORKERS_SHOWN: Final = 8
 
 
 def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standing:
@@ -38,7 +34,7 @@ def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standin
     workers = workers_view(tables, variant)
     standing = replace(
         _with_game(read_models(tables, key), tables, config, variant),
-        has_dataset=key in tables.datasets and why_no_windows(tables) is None,
+        has_dataset=key in tables.datasets,
         set_aside=set_aside(tables),
         workers=1 if workers["has_slow_second"] else workers["available"],
     )
@@ -57,15 +53,6 @@ def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standin
 def read_results(tables: Tables, step: Item) -> dict[str, FinishedItem]:
     """Return the outcomes of the items that a step has waited for, by their ids."""
     return {item.spec.work_id: FinishedItem.of(view.item(item)) for item in loops.awaited_by(tables, step)}
-
-
-def why_no_windows(tables: Tables) -> str | None:
-    """Return the reason why loops cannot train on windows of datasets yet, or None."""
-    if tables.version < DATASETS_SINCE:
-        return "upgrade all voters first"
-    workers = (node for node in tables.nodes.values() if node.is_up and WORK_TYPE in (node.work_types or ()))
-    older = sorted(node.node_id for node in workers if node.version.startswith(UNNAMED_GAMES_RELEASES))
-    return f"upgrade the workers {', '.join(older[:WORKERS_SHOWN])} first" if older else None
 
 
 def read_models(tables: Tables, key: str) -> Standing:
@@ -88,7 +75,7 @@ def read_models(tables: Tables, key: str) -> Standing:
 
 def _read_schedule(tables: Tables, best: ConfigRecord) -> Schedule | None:
     key = best.class_key
-    if tables.version < milestones.MILESTONES_SINCE or not best.model:
+    if not best.model:
         return None
     abandoned = generations.ancestry_of(tables, key).abandoned
     numbers: dict[str, int] = {}

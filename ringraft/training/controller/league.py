@@ -33,7 +33,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations, loops
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.deletions import kept_for_leagues
-from ringraft.state.training.league import LEAGUES_SINCE, spread, with_opponent
+from ringraft.state.training.league import spread, with_opponent
 from ringraft.training import catalog
 from ringraft.training.history.league import PROOFS_MIN, faults_of, recent_scores, score_among, sum_scores
 from ringraft.training.history.loops import best_of, config_of, settings_of
@@ -163,8 +163,6 @@ def _can_play(tables: Tables, loop: LoopRecord, member: LeagueMember) -> bool:
 
 def _work_types(tables: Tables, loop: LoopRecord) -> tuple[str, ...]:
     """Those of a registered game's stages that ask for an opponent. Only the settings can tell that of an executor."""
-    if tables.version < LEAGUES_SINCE:
-        return ()
     settings = settings_of(loop)
     work_types: Sequence[str] = ()
     if (game := game_of_variant(tables, loop.class_key)) is not None:

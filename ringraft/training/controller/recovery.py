@@ -82,8 +82,6 @@ def refusal(tables: Tables, command: RecoverLoop) -> Rejected | None:
 
 
 def is_possible(tables: Tables, loop: LoopRecord, number: int) -> bool:
-    if tables.version < protection.PROTECTION_SINCE:
-        return False
     command = plan(tables, loop, number, "")
     return not isinstance(command, Rejected) and refusal(tables, command) is None
 

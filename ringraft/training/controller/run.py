@@ -25,8 +25,6 @@ from ringraft.training.controller import (
 
 def decide(tables: Tables, key: str, now_wall_ms: int) -> list[Op]:
     """Return the commands that the run needs now. Each may be lost, late or repeated."""
-    if tables.version < loops.CONTROLLER_SINCE:
-        return []
     commands: list[Op] = [*short_windows.cancel_trainings(tables, key)]
     if (check := checks.advance(tables, key)) is not None:
         commands.append(check)

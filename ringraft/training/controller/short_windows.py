@@ -14,14 +14,12 @@ from ringraft.state.model import PENDING
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
-from ringraft.state.training.datasets import USABLE_SINCE, fixed_window, key_of, with_current_window
+from ringraft.state.training.datasets import fixed_window, key_of, with_current_window
 from ringraft.training.history.loops import settings_of
 
 
 def cancel_trainings(tables: Tables, key: str) -> list[Cancel]:
     """Return the commands that cancel the run's waiting trainings which would now get too few games."""
-    if tables.version < USABLE_SINCE:
-        return []
     return [
         Cancel(training.spec.work_id)
         for training, wanted_games in _unfinished_items(tables, key)

@@ -14,7 +14,6 @@ from ringraft.base.schema import ID, Checker
 from ringraft.games.loop_settings import changed
 from ringraft.state.commands import TakeStep
 from ringraft.state.fields import codec_for
-from ringraft.state.legacy import ids
 from ringraft.state.model import ATTEMPTS_DEFAULT, OPTIONAL_MATCHES, NewItem, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.scheduling.policy import able_workers
@@ -111,7 +110,6 @@ def _follow_up(tables: Tables, loop: LoopRecord | None, parent: Item, step: Step
     elif ORIGIN_FIELD in fields:
         planned_generation, purpose = fields[ORIGIN_FIELD]
         generation = generation if planned_generation is None else planned_generation
-        purpose = ids.stored_purpose(purpose, tables.version)
     else:
         purpose = purpose_in_gauntlet(parent.spec.new, is_awaited=step.then is not None)
     new = replace(_new_item(parent, fields), origin=Origin(loops.loop_id_of(tables, parent), generation, purpose))

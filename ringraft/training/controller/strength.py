@@ -33,8 +33,7 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
         return None
     elos = {one.number: line.rated[one.model.hex()].elo for one in rated}
     agents = [line.rated[generation.model.hex()].model for generation in rated]
-    is_current = tables.version >= protection.TREND_MATCHES_SINCE
-    scale = decline.draw_scale(_games_against_peak(line, agents)) if is_current else 1.0
+    scale = decline.draw_scale(_games_against_peak(line, agents))
     found = decline.assess(list(elos.values()), scale)
     bests = _bests(tables, key, line, rated[-1].number)
     # A gate may reject every model for a long time after an accepted fall.
@@ -48,27 +47,21 @@ def strength_in(tables: Tables, key: str, line: Line) -> Strength | None:
         found.is_level,
         tuple(sorted(opponents[agent] for agent in distant)),
         _plateau_since(tables, key, line.findings.trend),
+        accepted=start,
     )
-    if tables.version < protection.LASTING_SINCE:
-        return strength
-    strength = replace(strength, accepted=start)
-    if tables.version >= protection.TRENDS_SINCE:
-        strength = _with_trends(strength, found, line)
-    if tables.version >= protection.OUTCLASSED_SINCE:
-        strength = replace(strength, is_first_outclassed=line.findings.baseline is not None)
-        lead = round(1_000_000 * points.largest_lead(line.ratings, agents))
-        strength = replace(strength, lead_millionths=min(lead, LEAD_MILLIONTHS_MAX))
-        if found.is_suspect and _has_lost_few_points(line, agents, found.peak_elo, strength.lead_points):
-            strength = replace(strength, is_suspect=False)
-    if is_current:
-        check_elo = round(scale * decline.FALL_ELO) if strength.is_suspect else 0
-        baseline = bests.get(line.findings.baseline or "")
-        strength = replace(
-            strength,
-            opponents_from=_opponents_from(tables, key, line),
-            check_elo=check_elo,
-            baseline=0 if baseline is None else baseline.number,
-        )
+    strength = _with_trends(strength, found, line)
+    lead = round(1_000_000 * points.largest_lead(line.ratings, agents))
+    strength = replace(strength, lead_millionths=min(lead, LEAD_MILLIONTHS_MAX))
+    if found.is_suspect and _has_lost_few_points(line, agents, found.peak_elo, strength.lead_points):
+        strength = replace(strength, is_suspect=False)
+    baseline = bests.get(line.findings.baseline or "")
+    strength = replace(
+        strength,
+        is_first_outclassed=line.findings.baseline is not None,
+        opponents_from=_opponents_from(tables, key, line),
+        check_elo=round(scale * decline.FALL_ELO) if strength.is_suspect else 0,
+        baseline=0 if baseline is None else baseline.number,
+    )
     if not strength.is_suspect:
         return strength
     suspects = [one.number for one in reversed(rated[-decline.LASTING :])]

@@ -25,7 +25,6 @@ from ringraft.training.controller.waiting_items import own_requirements
 from ringraft.training.planners.steps import STEPS_MAX
 from ringraft.training.seeds import derived_seed
 
-EXTENDS_SINCE: Final = 13
 PARTS_MAX: Final = 16
 """The most items that one command adds."""
 AWAITED_MAX: Final = 2 * STEPS_MAX
@@ -60,7 +59,7 @@ def _expected_games(tables: Tables, item: Item, games_if_running: int) -> int:
 def add_missing_games(tables: Tables, loop: LoopRecord) -> ExtendRound | None:
     """Return the command that adds items for the games of a round's stopped engines; None if it lacks none."""
     step = tables.items.get(loop.step)
-    if step is None or step.state is not WorkState.BLOCKED or tables.version < EXTENDS_SINCE:
+    if step is None or step.state is not WorkState.BLOCKED:
         return None
     if not plays_continuously(tables, SELFPLAY, loop.class_key) or len(step.spec.dependencies) >= AWAITED_MAX:
         return None

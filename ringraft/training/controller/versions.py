@@ -29,7 +29,6 @@ from ringraft.state.training.boards import board_of, game_of_variant, registered
 from ringraft.state.training.decide.loop import STAGES
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import STAGE_TYPES, TRAINING
-from ringraft.state.training.loops import TRAINER_PLAYS_SINCE
 from ringraft.training import catalog
 from ringraft.training.catalog import faults_of, registered
 from ringraft.training.controller.orders import order_of
@@ -141,8 +140,6 @@ def obstacle_of(tables: Tables, loop: LoopRecord, version: GameRecord) -> str | 
         way_out = "change game.yaml, or start another loop"
     if fixed := _fixed_params(tables, version, loop.class_key, config):
         way_out = f"run {_set_line(loop, 'remove_params', fixed)}"
-    elif fault is None and game.trainer_plays and tables.version < TRAINER_PLAYS_SINCE:
-        fault, way_out = "its trainer plays its own games", "upgrade all voters first"
     elif fault is None and game.trainer_plays and settings.games_from:
         fault, way_out = "its trainer plays its own games", f"run {_set_line(loop, 'games_from', None)}"
     elif fault is None:

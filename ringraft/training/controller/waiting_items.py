@@ -21,14 +21,14 @@ from ringraft.state.training import loops
 from ringraft.state.training.games import rebound, versions_of
 from ringraft.training.history.loops import settings_of
 
-REBIND_SINCE: Final = 13
 REBOUND_MAX: Final = 256
 """The items of one command. The next round takes the rest."""
 
 
 def rebind(tables: Tables, loop: LoopRecord) -> RebindItems | None:
     """Return the command that brings the loop's waiting items up to date; None if they are."""
-    if tables.version < REBIND_SINCE or not (items := tuple(islice(_outdated(tables, loop), REBOUND_MAX))):
+    items = tuple(islice(_outdated(tables, loop), REBOUND_MAX))
+    if not items:
         return None
     return RebindItems(loop.loop_id, loops.revision_of(tables, loop.key, loop), loops.game_version(tables, loop), items)
 

@@ -13,7 +13,7 @@ from ringraft.state.records import CampaignOrder
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.training.match_counts import shared_field
-from ringraft.state.training.outliers import OUTLIERS_SINCE, set_aside
+from ringraft.state.training.outliers import set_aside
 from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.state.view import rfc3339
 from ringraft.training.ratings.elo import Rating
@@ -89,8 +89,6 @@ def workers_view(tables: Tables, variant: str | None) -> ratings.MatchWorkers:
             found = tables.outliers[name]
             rows.append({"node_id": found.node_id, "reason": "outlier", "since": since, "cause": found.cause})
     shape = shape_of(tables, CampaignOrder("evaluation", b"", class_key=variant or ""))
-    if tables.version < OUTLIERS_SINCE:
-        return {"set_aside": rows, "available": None, "has_slow_second": False}
     able = list(able_workers(tables, shape))
     is_uneven = len(able) == 2 and any(is_slower(tables, variant or "", *pair) for pair in permutations(able))
     return {"set_aside": rows, "available": len(able), "has_slow_second": is_uneven}

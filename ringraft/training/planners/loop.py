@@ -22,7 +22,7 @@ from ringraft.training.seeds import derived_seed
 PLAY_ITEMS: Final = STEPS_MAX // 2
 """By default a generation has at most so many self-play items, which leaves room in its step for the rating games."""
 WINDOW_MAX: Final = file_lists.FILES_MAX
-"""The most files that a loop lists itself, as it does while nodes of release 0.2 remain."""
+"""The most files that a loop lists itself, as one that release 0.2 has begun does."""
 
 BODY: Final = Object({name: setting.field for name, setting in SETTINGS.items()} | {"board_type": BOARD})
 """The body of ``/loop/start``."""

@@ -54,7 +54,7 @@ class Standing:
     set_aside: Mapping[str, int] = field(default_factory=dict)
     """The workers whose results do not count, with the time from which."""
     workers: int | None = None
-    """How many workers can play its matches, not counting a slow second one. None while a voter is older than 0.4."""
+    """How many workers can play its matches, not counting a slow second one. None if it is not known."""
     slots: int = 0
     """The slots of those workers. Only a loop's steps are told them."""
     match_workers: Sequence[str] = ()

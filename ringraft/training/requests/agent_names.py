@@ -18,7 +18,7 @@ from ringraft.games.description import Description
 from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
-from ringraft.state.training.decide.agent_name import NAMES_SINCE, names_of
+from ringraft.state.training.decide.agent_name import names_of
 from ringraft.training.ratings.results import model_of
 from ringraft.training.requests import game_catalog, model_names
 
@@ -131,8 +131,6 @@ def _advice(tables: Tables, game: Description, variant: str, agent: str) -> str 
 
 def unnamed(tables: Tables, variant: str, agents: Iterable[str]) -> list[str]:
     """Return the models of these agents that have no name, and are no generation of one of the variant's runs."""
-    if tables.version < NAMES_SINCE:
-        return []
     names = names_of(tables, variant)
     models = dict.fromkeys(model for agent in agents if not name_of(names, agent) and (model := model_of(agent)[0]))
     trained = of_generations(tables, variant, models)

@@ -106,13 +106,3 @@ async def test_a_pool_whose_workers_would_refuse_to_start_for_lack_of_a_secret_i
         with pytest.raises(ApiError, match=r"allow_code.*set auth\.secret_file"):
             await Pools(client).add(POOL | {"worker": {"allow_code": True}})
         assert (await Pools(client).add(POOL))["status"] == "added"
-
-
-async def test_a_pool_in_kubernetes_waits_until_no_older_voter_can_lead(cluster, pools, monkeypatch):
-    for node in cluster.nodes.values():
-        if node.pools is not None:
-            monkeypatch.setattr(node.replica.machine.tables, "version", 11)
-    async with ApiClient(cluster.nodes["n1"]) as api:
-        problem = (await api.post("/pools", POOL | {"provider": "kubernetes"}))[1]
-    assert (problem["code"], problem["detail"]) == ("upgrading", Naming("kubernetes", "upgraded"))
-    assert not await pools.all()

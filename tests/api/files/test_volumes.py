@@ -124,19 +124,15 @@ async def test_a_volume_is_followed_until_its_games_are_gone_and_keeps_their_ori
     assert not cluster.tables.volumes
 
 
-@pytest.mark.parametrize("reason", ["older voters", "too many open volumes"])
-async def test_sealing_stops_at_a_window_that_cannot_stay_open(start, tmp_path, monkeypatch, reason):
-    if reason == "older voters":
-        monkeypatch.setattr("tests.api.fake_node.COMMAND_VERSION", volumes.STAYS_OPEN_SINCE - 1)
-    else:
-        monkeypatch.setattr("ringraft.duties.sealer.STAYING_OPEN_MAX", 0)
+async def test_sealing_stops_at_a_window_that_cannot_stay_open(start, tmp_path, monkeypatch):
+    monkeypatch.setattr("ringraft.duties.sealer.STAYING_OPEN_MAX", 0)
     cluster = await start()
     play(cluster, range(10))
     work_id = cluster.do(ops.Add(NewItem("training", b"\x80", class_key=HEX, window=(0, 2, 0)))).value["work_id"]
     play(cluster, range(10, COUNT))
     await sealer(cluster, tmp_path).run()
     assert datasets.unlisted(cluster.tables, cluster.tables.datasets[HEX]).items == 8
-    assert cluster.files.volume_fault is None if reason == "older voters" else work_id in cluster.files.volume_fault
+    assert work_id in cluster.files.volume_fault
     cluster.do(ops.Cancel(work_id))
     await cluster.retire()
     cluster.do(ops.ExcludeGames(HEX, Selection(generations=(3, 9))))

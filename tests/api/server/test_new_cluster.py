@@ -8,8 +8,9 @@ import pytest
 
 from ringraft.api.work.offline import OFFLINE_ADDS
 from ringraft.replica.offline_adds import LocalAdds
-from ringraft.state.commands import Configure, NodeStatus
-from ringraft.state.model import Command
+from ringraft.state.commands import Configure, FormVoters, NodeStatus
+from ringraft.state.model import COMMAND_VERSION, Command
+from ringraft.state.records import VoterRecord
 from tests.api.fake_node import ApiClient, FakeCluster
 from tests.api.finishing import ok
 from tests.waiting import until
@@ -72,6 +73,18 @@ async def test_until_then_the_node_is_starting_and_asks_for_no_upgrade(api):
     await ok(api.get("/datasets/hex5_2p?consistency=stale"))
     api.node.cluster.form()
     assert (await api.get("/readyz"))[0] == 200
+
+
+async def test_on_older_data_a_write_names_the_voter_that_it_waits_for_and_that_voter_can_be_removed(api):
+    versions = {"n1": COMMAND_VERSION, "n2": COMMAND_VERSION, "n3": 12}
+    voters = tuple(VoterRecord(name, f"{name}:1", f"d-{name}", 1, True, versions[name]) for name in versions)
+    api.node.cluster.append(Command(FormVoters("f", voters)))
+    status, problem, _ = await api.post("/work/add?timeout_s=0.05", RUN)
+    assert (status, problem["code"], problem["outcome"]) == (503, "upgrading", "not_applied")
+    assert problem["detail"].endswith("ringraft node members remove n3")
+    assert problem["detail"] in (await api.get("/readyz"))[1]
+    await ok(api.request("DELETE", "/raft/members/n3?force=true"))
+    await ok(api.post("/work/add", RUN))
 
 
 async def test_an_offline_add_is_stored_and_sent_once_the_cluster_is_formed(api):

@@ -12,9 +12,8 @@ from hypothesis import strategies as st
 from ringraft.api.app import SERVICE
 from ringraft.api.cluster.quotas import of_quotas
 from ringraft.api.server.review.counts import bounded
-from ringraft.state.commands import Configure, FormVoters
+from ringraft.state.commands import Configure
 from ringraft.state.model import Command
-from ringraft.state.records import VoterRecord
 from ringraft.training.planners.planning import outcome_of
 from ringraft.training.stages import resolve
 from tests.api.fake_node import ApiClient, FakeCluster
@@ -32,18 +31,14 @@ class Scene:
     def __init__(self, cluster, stack):
         self.cluster, self.stack = cluster, stack
 
-    async def start(self, version=None, **settings):
+    async def start(self, **settings):
         cluster = self.cluster
         self.stack.push_async_callback(cluster.close)
         for name in ("n1", "n2"):
             await cluster.add_node(name, **settings)
         cluster.lead("n1")
         cluster.append(Command(Configure(cluster.nodes["n1"].settings.limits())))
-        if version is None:
-            cluster.form()
-        else:
-            voters = tuple(VoterRecord(name, f"{name}:1", f"d-{name}", 1, True, version) for name in cluster.nodes)
-            cluster.append(Command(FormVoters("f", voters)))
+        cluster.form()
         self.admin = await self.stack.enter_async_context(ApiClient(cluster.nodes["n2"]))
         self.stranger = await self.worker("w1")
         return self
@@ -178,28 +173,6 @@ async def test_an_own_planner_promotes_only_on_a_worker_that_the_user_chose(scen
     home = await scene.worker("home", trusted=True)
     result = {"promote": {"model": GOOD, "over": EVIL}}
     await ok(scene.complete(await scene.given("plan", config, home), home, result=result, spawn=GAME_ITEMS[4:6]))
-    assert await scene.best() == GOOD
-
-
-@pytest.mark.parametrize("version", [7, 8])
-async def test_during_an_upgrade_the_leader_computes_each_step_whatever_the_worker_reports(empty, version):
-    scene = await empty.start(version)
-    await ok(scene.admin.post("/models", {"config": "hex5_2p", "model": GOOD}))
-    body = {**HEX, "candidate": EVIL, "opponents": [GOOD], "promote": True, "rating_share": 0}
-    name = (await ok(scene.admin.post("/gauntlet/start", body)))["id"]
-    forged = {"result": {"state": "done", "promote": {"model": EVIL, "over": GOOD}}, "spawn": GAME_ITEMS[4:5]}
-    step = await scene.claim("plan")
-    answer = await ok(scene.complete(step, **forged))
-    assert answer == await ok(scene.complete(step, **forged))
-    assert answer["spawned"] == [f"{name}.o0.0", f"{name}.o0.20"]
-    while (match := await scene.claim("evaluation")) is not None:
-        assert "added_by" not in match
-        await ok(scene.complete(match, result={"wins": 0, "draws": 0, "losses": 100_001}))
-    scene.cluster.lead("n2")
-    failure = {**lease(await scene.claim("plan")), "error": "no", "retryable": False}
-    assert (await refused(scene.stranger.post("/work/fail", failure), 409))["state"] == "COMPLETED"
-    report = await ok(scene.admin.get(f"/gauntlet/status?id={name}"))
-    assert (report["state"], report["decision"], report["games"]) == ("done", "not_better", 40)
     assert await scene.best() == GOOD
 
 

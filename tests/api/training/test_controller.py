@@ -9,10 +9,10 @@ from ringraft.problems.work import stuck_loops
 from ringraft.state import invariants
 from ringraft.state.commands import Configure
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import COMMAND_VERSION, Command, Done
+from ringraft.state.model import Command, Done
 from ringraft.training.controller import failures, kept_states
 from ringraft.training.controller.run import decide
-from tests.api.finishing import control, purpose_of
+from tests.api.finishing import as_release_4, control, purpose_of
 from tests.api.training import test_rollback
 from tests.api.training.test_rollback import KEY, SIZES, TOY
 from tests.wording import Naming
@@ -265,11 +265,11 @@ async def test_changing_a_threshold_changes_no_digest(run, kind, monkeypatch):
 
 @pytest.mark.parametrize("in_flight", ["selfplay", "training", "evaluation", "plan"])
 async def test_a_loop_goes_on_whatever_is_in_flight_at_the_upgrade(run, kind, in_flight):
-    run.tables.version = 8
-    await start(run, kind)
-    item = await run.until_after(2, in_flight)
+    with as_release_4(run.tables):
+        await start(run, kind)
+        item = await run.until_after(2, in_flight)
     assert "origin" not in item
-    run.tables.version, run.seen = COMMAND_VERSION, []
+    run.seen = []
     await run.post("/work/complete", **await run.report(item))
     await work(run, lambda: promotions(run) == 5)
     history = (await run.get(f"/loop/status?id={run.loop}"))["history"]

@@ -11,9 +11,8 @@ from ringraft.duties.duty import DutyContext
 from ringraft.run_key import RunKey
 from ringraft.state import commands as ops
 from ringraft.state.model import Command, Done, Limits, NewItem
-from ringraft.state.records import VoterRecord
 from ringraft.state.training import pages, volumes
-from tests.api.fake_node import ApiClient, FakeCluster, one_node
+from tests.api.fake_node import ApiClient, one_node
 from tests.api.files.keeping import HEX as HEX8
 from tests.api.files.keeping import Cluster, name_of
 from tests.api.files.test_volumes import sealer
@@ -188,17 +187,6 @@ async def test_only_an_admin_deletes_and_what_a_run_has_cost_stays_counted(api):
     [spent] = await listed(api, "/training/runs", "dollars")
     await delete(api, "hex5:a")
     assert (await ok(api.get("/data/usage")))["deleted"]["dollars"] == spent > 0
-
-
-async def test_voters_of_the_last_release_must_be_upgraded_first():
-    cluster = FakeCluster()
-    node = await cluster.add_node("n1")
-    cluster.lead("n1")
-    cluster.append(Command(ops.FormVoters("f", (VoterRecord("n1", "n1:1", "d-n1", 1, True, 10),))))
-    async with ApiClient(node) as api:
-        refusal = (await api.post(PATH, {"runs": ["hex5"], "dry_run": True}))[1]
-    await cluster.close()
-    assert refusal["code"] == "upgrading"
 
 
 # -- files -------------------------------------------------------------------------------------------------------

@@ -4,10 +4,7 @@ import pytest
 
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.base.bundle import pack
-from ringraft.state.commands import FormVoters
-from ringraft.state.model import Command
-from ringraft.state.records import VoterRecord
-from tests.api.fake_node import SECRET, ApiClient, FakeCluster, one_node
+from tests.api.fake_node import SECRET, ApiClient, one_node
 from tests.api.finishing import control
 
 GAME = """
@@ -67,22 +64,6 @@ async def test_a_wrong_game_is_refused(cluster, api, tmp_path, text, expected):
     status, problem, _ = await api.post("/games", await upload(cluster.nodes["n1"], tmp_path, text=text))
     assert status == 422 and expected in problem["detail"]
     assert (await api.post("/games", {"bundle": "ab" * 32}))[0] == 404
-
-
-async def test_older_voters_are_named_even_if_copying_the_bundle_would_take_long(tmp_path, monkeypatch):
-    async def never_done(sha256):
-        raise TimeoutError
-
-    cluster = FakeCluster()
-    leader = await cluster.add_node("n1")
-    cluster.lead("n1")
-    cluster.append(Command(FormVoters("f", (VoterRecord("n1", "n1:1", "d-n1", 1, True, 9),))))
-    monkeypatch.setattr(leader.transfers, "deliver", never_done)
-    text = "name: mine\nboards: {small: {}}\nmatch: {command: [m, '{candidate}', '{opponent}']}"
-    async with ApiClient(leader) as api:
-        status, problem, _ = await api.post("/games", await upload(leader, tmp_path, text=text))
-    await cluster.close()
-    assert (status, problem["code"]) == (503, "upgrading") and "upgrade n1" in problem["detail"]
 
 
 async def test_only_a_developer_ships_code_and_a_submitter_cannot_name_a_bundle(tmp_path):

@@ -162,16 +162,6 @@ async def test_an_id_that_a_user_chose_makes_no_milestone(run):
     assert before and (await progress(run))["milestones"] == before
 
 
-@pytest.mark.parametrize("kind", ["endless", "with an end"])
-async def test_beside_a_voter_of_release_7_a_milestone_has_its_older_purpose_and_counts(run, kind):
-    run.tables.version = 11
-    await run.start(kind, generations=7)
-    await run.until_after(7, "evaluation")
-    assert {purpose_of(item) for item in run.seen if MILESTONE_PART in item["work_id"]} == {"rating"}
-    assert run.tables.ancestries[KEY].milestone.generation == 6
-    assert {row["generation"] for row in (await progress(run))["milestones"]} == {6}
-
-
 def test_every_fixed_agent_plays_and_a_model_is_measured_once():
     models = [f"g{number}" for number in range(1, 301)]
     schedule = Schedule.of(models, set(models[:290]), "g1", (200, "g200"))

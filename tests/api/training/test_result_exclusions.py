@@ -3,10 +3,10 @@
 import pytest
 
 from ringraft.auth.principals import Credentials, Principal, Role
-from ringraft.state.commands import Configure, FormVoters
+from ringraft.state.commands import Configure
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
-from ringraft.state.records import ResultSelection, VoterRecord
+from ringraft.state.records import ResultSelection
 from ringraft.state.training.result_exclusions import ResultFilter, excluded_results
 from tests.api.fake_node import SECRET, ApiClient, FakeCluster
 from tests.api.training.test_games import upload
@@ -23,18 +23,14 @@ WARM = GAME.replace("""[match, "{candidate}", "{opponent}", "{num_games}", "{par
 
 
 @pytest.fixture
-async def cluster(request):
+async def cluster():
     found = FakeCluster()
     credentials = Credentials(SECRET, {"submitter": Principal("sam", Role.SUBMITTER)})
     for name in ("n1", "n2"):
         await found.add_node(name, credentials=credentials)
     found.lead("n1")
     found.append(Command(Configure(found.nodes["n1"].settings.limits())))
-    if version := getattr(request, "param", None):
-        voters = tuple(VoterRecord(name, f"{name}:1", f"d-{name}", 1, True, version) for name in found.nodes)
-        found.append(Command(FormVoters("f", voters)))
-    else:
-        found.form()
+    found.form()
     yield found
     await found.close()
 
@@ -212,11 +208,3 @@ async def test_a_warm_match_is_excluded_only_for_parameters_that_were_given_to_i
     config, is_excluded, [warning] = await discs.plan("tournament", agents=[HEX, SQUARE])
     assert (config["params"], is_excluded) == ({"size": 7}, False) and "if the match uses that" in warning
     assert (await discs.plan("tournament", agents=[HEX, SQUARE], params={"size": 9}))[1]
-
-
-@pytest.mark.parametrize("cluster", [9], indirect=True)
-async def test_during_an_upgrade_a_match_under_other_conditions_starts_with_a_warning(cluster, api, tmp_path):
-    discs = await Discs(cluster, api).start(tmp_path)
-    _, is_excluded, [warning] = await discs.plan("gauntlet", candidate=HEX, params={"size": 9})
-    assert not is_excluded and "its results count in the ratings" in warning
-    assert (await api.post("/elo/exclude", {"config": "discs", "item": discs.answer["id"]}))[1]["code"] == "upgrading"

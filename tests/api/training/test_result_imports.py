@@ -78,16 +78,6 @@ async def test_a_name_that_the_result_log_would_drop_is_refused(api):
         assert (await api.post("/elo/import", BATCH | {"results": [RESULTS[0] | {"candidate": name}]}))[0] == 422
 
 
-@pytest.mark.parametrize("cluster", [9], indirect=True)
-async def test_what_older_voters_cannot_read_waits_for_their_upgrade(api):
-    result = {"board_type": "hex5", "candidate": "Stockfish 9", "opponent": "random", "wins": 1}
-    requests = {"import": BATCH, "result": result, "name": {"config": "hex5", "agent": A, "name": "a"}}
-    for route, body in requests.items():
-        assert (await api.post(f"/elo/{route}", body))[1]["code"] == "upgrading", route
-    assert (await api.post("/elo/result", result | {"candidate": "stockfish-9"}))[0] == 200
-    assert (await api.post("/tournament/start", {"board_type": "hex5", "agents": [A, B]}))[0] == 200
-
-
 async def test_a_name_stands_for_its_model_and_the_names_have_a_limit(api, monkeypatch):
     monkeypatch.setattr(agent_name, "NAMES_MAX", 1)
     assert (await api.post("/elo/name", {"config": "hex5", "agent": A, "name": "wide"}))[0] == 200

@@ -2,7 +2,6 @@
 
 import hashlib
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
@@ -12,7 +11,6 @@ from ringraft.archive.backlog import Backlog
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.cli.training.generations import rollback_lines
 from ringraft.client import ApiError
-from ringraft.client.work import Work
 from ringraft.duties import generations as recalling
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.missing_files import Missing
@@ -25,10 +23,8 @@ from ringraft.state.records import AncestryRecord
 from ringraft.training.controller.run import decide
 from ringraft.training.planners.planning import outcome_of
 from ringraft.training.stages import resolve
-from ringraft.worker.reporting.reports import Reports
-from ringraft.worker.reporting.spool import Spool
 from tests.api.fake_node import SECRET, ApiClient, one_node
-from tests.api.finishing import archive, control, ok
+from tests.api.finishing import archive, as_release_4, control, ok
 from tests.api.training.test_games import upload
 from tests.breadth import sampled
 from tests.waiting import HANG_S
@@ -224,10 +220,10 @@ async def test_a_stopped_loop_goes_on_from_the_generation_when_it_is_resumed(run
 
 
 async def test_the_leader_takes_over_a_campaign_s_gate_at_the_upgrade(run):
-    newest, run.tables.version = run.tables.version, 8
-    await run.start("campaign")
-    step = await run.until_after(1, "plan")
-    run.tables.version, run.seen = newest, []
+    with as_release_4(run.tables):
+        await run.start("campaign")
+        step = await run.until_after(1, "plan")
+    run.seen = []
     await run.post("/work/complete", **await run.report(step))
     await run.until_after(3, "training")
     assert (await run.get("/models/toy"))["generation"] == 3
@@ -490,30 +486,6 @@ class Link:
         status, answer, _ = await self.api.post(path, body)
         if status != 200:
             raise ApiError(status, answer)
-
-
-@pytest.mark.parametrize("sender", ["worker", "client"])
-async def test_a_gate_that_the_next_one_overtakes_says_so_and_goes_on_at_once(run, sender, tmp_path):
-    run.tables.version = 8  # Until then, workers compute a loop's steps.
-    loop = (await run.start("endless"))["id"]
-    slow = await run.until(lambda item: item["work_id"].endswith(".g2.gate.1"))
-    late = await run.report(slow)
-    await run.until(lambda _: run.tables.configs[KEY].promotions == 2)
-    if sender == "worker":
-        with ThreadPoolExecutor(1) as disk:
-            reports = Reports(Spool(tmp_path / "spool"), Link(run.api), run.api.node.clock, disk)
-            await reports.put("complete", late.pop("work_id"), late.pop("token"), late)
-            await reports.deliver()
-    else:
-        with pytest.raises(ApiError, match="conflict"):
-            async with Work(Link(run.api), slow, "w1", 30) as work:
-                work.result = late["result"]
-    item = await run.get(f"/work/item/{slow['work_id']}")
-    assert (item["state"], item["error"]) == ("PENDING", Naming("promoted meanwhile"))
-    run.api.node.clock.advance_ms(15_000)
-    await run.until(lambda _: run.tables.configs[KEY].model.hex() == run.model(2))
-    history = (await run.get(f"/loop/status?id={loop}"))["history"]
-    assert [one["against"] for one in history if one["number"] == 2] == [run.model(3)]
 
 
 async def test_a_model_whose_gate_the_next_one_overtakes_plays_that_one(run):
