@@ -260,7 +260,7 @@ def _from_defaults(given: Sequence[_Given]) -> Iterator[_Given]:
         yield _Given(key, raw, "default", DEFAULT_RANK)
     stated = [g for g in sorted(given, key=lambda g: g.rank) if g.key == "membership.profile"]
     profile = str(stated[-1].raw).strip().lower() if stated else "lan"
-    for key, raw in settings_document(profiles.get("legacy" if profile == "seed" else profile)).values.items():
+    for key, raw in settings_document(profiles.get(profile)).values.items():
         yield _Given(key, raw, f"profile {profile}", PROFILE_RANK)
 
 

@@ -108,8 +108,8 @@ def points_text(points: float, sign: str = "-") -> str:
 
 
 def gain_text(verdict: Mapping[str, Any]) -> str | None:
-    """The figure beside a verdict's answer. A voter of release 0.7 sends no ``lead``."""
-    if not verdict["gain"] or (verdict.get("fall") and "stronger" not in verdict):
+    """The figure beside a verdict's answer."""
+    if not verdict["gain"]:
         return None
     if (lead := verdict.get("lead")) is None:
         return f"{elo_text(verdict['gain'])} at generation {verdict['generation']}"
@@ -124,15 +124,9 @@ def score_text(score: Mapping[str, Any]) -> str:
     return f"{mean_text(score['points'])} at generation {score['generation']}"
 
 
-def first_answer(verdict: Mapping[str, Any]) -> Mapping[str, str]:
-    """Return ``answer`` and ``detail`` on whether the best model is stronger. A voter of release 0.8 has only one."""
-    words: Mapping[str, str] = verdict.get("stronger", verdict)
-    return words
-
-
 def answer_text(verdict: Mapping[str, Any]) -> str:
     """Whether the best model is stronger than the first, with the gain and the generation that has it."""
-    parts = [first_answer(verdict)["answer"], gain_text(verdict)]
+    parts = [verdict["stronger"]["answer"], gain_text(verdict)]
     if score := verdict.get("mean_score"):
         is_named = parts[-1] and score["generation"] == (verdict.get("lead") or verdict)["generation"]
         parts.append(f"a mean score of {mean_text(score['points']) if is_named else score_text(score)}")
@@ -141,7 +135,7 @@ def answer_text(verdict: Mapping[str, Any]) -> str:
 
 def verdict_text(verdict: Mapping[str, Any]) -> str:
     """That answer, and its reason."""
-    return f"{answer_text(verdict)}. {first_answer(verdict)['detail']}"
+    return f"{answer_text(verdict)}. {verdict['stronger']['detail']}"
 
 
 def trend_text(verdict: Mapping[str, Any]) -> str | None:

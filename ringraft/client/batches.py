@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from ringraft.client.artifacts import group_items
 from ringraft.client.cluster import Client
-from ringraft.client.errors import ApiError
 from ringraft.client.items import Items
 from ringraft.client.records import FINAL
 
@@ -67,12 +66,7 @@ async def wait_all(
     waiting = deque(work_ids)
     now_s, live_before = asyncio.get_running_loop().time, math.inf
     while waiting:
-        try:
-            live = sum(count for state, count in (await group_counts(client, group)).items() if state not in FINAL)
-        except ApiError as error:
-            if error.code != "not_found":
-                raise
-            live = len(waiting)  # A cluster of the previous release does not count groups.
+        live = sum(count for state, count in (await group_counts(client, group)).items() if state not in FINAL)
         if progress is not None:
             progress(len(work_ids) - min(live, len(waiting)), len(work_ids))
         # While items finish quickly, a request for each would slow the cluster down. The last one tells when to read.

@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.client.cluster import Client
-from ringraft.client.errors import ApiError
 from ringraft.client.items import Items
 from ringraft.client.transfer import Progress
 
@@ -35,19 +34,13 @@ async def read_table(client: Client, query: Mapping[str, str | None], limit: int
     """The answer of ``GET /work/compare`` with the first ``limit`` rows, or all. None in ``query`` is left out."""
     params = {name: value for name, value in query.items() if value is not None}
     params["limit"] = str(ROWS_MAX if limit is None else min(limit, ROWS_MAX))
-    try:
-        table: dict[str, Any] = await client.get("/work/compare", params=params, wait_s=BUILD_S)
-    except ApiError as error:
-        if error.code == "not_found" and error.detail.startswith("unknown path"):
-            detail = "this node runs an earlier release, which cannot compare items; upgrade it, or ask another voter"
-            raise ApiError(409, {"code": "upgrading", "detail": detail, "outcome": "not_applied"}) from None
-        raise
+    table: dict[str, Any] = await client.get("/work/compare", params=params, wait_s=BUILD_S)
     rows = {row["work_id"]: row for row in table["items"]}
     while (cursor := table.pop("next_cursor")) is not None and (limit is None or len(rows) < limit):
         page = await client.get("/work/compare", params=params | {"cursor": cursor}, wait_s=BUILD_S)
         # Rows of a running sweep may move between two pages.
         rows |= {row["work_id"]: row for row in page["items"]}
-        table["reruns"] = table.get("reruns", {}) | page.get("reruns", {})
+        table["reruns"] |= page["reruns"]
         table["next_cursor"] = page["next_cursor"]
     return table | {"items": list(rows.values())[:limit]}
 

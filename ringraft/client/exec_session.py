@@ -14,7 +14,7 @@ from ringraft.base import approval
 from ringraft.base.exec_session import ABANDONED_S, POLL_S, approval_digest
 from ringraft.client.cluster import Client
 from ringraft.client.dev_cluster import approval_directory
-from ringraft.client.errors import ApiError, ClientError
+from ringraft.client.errors import ClientError
 from ringraft.client.subject import given
 from ringraft.responses.work import ExecOutput
 
@@ -36,13 +36,7 @@ class RemoteCommand:
                 digest = approval_digest(work_id, self._session, command)
                 approval.approve(directory, digest)
                 approved.callback((directory / digest).unlink)
-            try:
-                await self._post(f"item/{work_id}/exec", given(command=list(command), terminal=terminal))
-            except ApiError as error:
-                if not error.detail.startswith("unknown path"):
-                    raise
-                detail = f"work exec needs release 0.9 on the voters and on {self._node_id}; upgrade them"
-                raise ApiError(error.status, error.problem | {"code": "upgrading", "detail": detail}) from None
+            await self._post(f"item/{work_id}/exec", given(command=list(command), terminal=terminal))
 
     async def write(self, data: bytes, *, is_last: bool = False, terminal: Mapping[str, Any] | None = None) -> None:
         """Send input, or the terminal's new size. Waits while the command reads none."""

@@ -1,7 +1,7 @@
 """Refuses an upload that exceeds ``data.file_bytes_max``, before any of it is read.
 
 Each node has its own setting. With an object store the leader's counts. Without one, an upload tries each of the
-client's addresses. Voters of release 0.8 and earlier do not tell their limit, and are left to refuse a file themselves.
+client's addresses.
 """
 
 from __future__ import annotations
@@ -54,9 +54,6 @@ async def _limit_of_leader(client: Client) -> int | None:
 
 
 async def _highest_limit(client: Client) -> int | None:
-    """Return the highest limit at the addresses that answer, or None unless each of those tells its own."""
+    """Return the highest limit at the addresses that answer, or None if none does."""
     statuses = await asyncio.gather(*(presigned.store_status(client, address) for address in client.addresses))
-    answers = [status for status in statuses if status]
-    if any("file_bytes_max" not in answer for answer in answers):
-        return None
-    return max((answer["file_bytes_max"] for answer in answers), default=None)
+    return max((status["file_bytes_max"] for status in statuses if status), default=None)

@@ -133,11 +133,8 @@ class Raft(Subject):
         reached: set[tuple[str, float]] = set()
         while True:
             try:
-                return await self._send(path, method="DELETE", params=query, wait_s=query.get("wait_s", 0.0))
+                return await self._send(path, method="DELETE", params=query, wait_s=query["wait_s"])
             except ApiError as error:
-                if "wait_s" in query and error.status in (400, 422):
-                    del query["wait_s"]  # Earlier releases do not know it.
-                    continue
                 copying = error.problem.get("copying")
                 if copying is None:
                     raise

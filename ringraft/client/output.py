@@ -9,7 +9,6 @@ from typing import Any, Final
 from ringraft.base.invocation import Invocation, parse
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError
-from ringraft.client.items import Items
 from ringraft.client.records import FINAL
 
 LONG_POLL_S: Final = 10.0
@@ -19,10 +18,7 @@ ATTEMPTS_READ_MAX: Final = 5
 
 
 def selection(attempt: int | None, rank: int) -> dict[str, int]:
-    """Return the query parameters that select an attempt and a gang member.
-
-    Default values are left out, because clusters of the previous release do not know these parameters.
-    """
+    """Return the query parameters that select an attempt and a gang member, without the defaults."""
     return ({} if attempt is None else {"attempt": attempt}) | ({"rank": rank} if rank else {})
 
 
@@ -75,16 +71,12 @@ async def follow_log(
         try:
             page = await client.get(f"/work/item/{work_id}/output", params=query, wait_s=LONG_POLL_S)
         except ApiError as error:
-            if error.code != "not_found" or selection(number, rank):
+            if error.code != "not_found" or selection(number, rank) or not may_lag:
                 raise
-            if may_lag:  # The node may not have applied the item's addition yet.
-                may_lag = False
-                await client.get(f"/work/item/{work_id}")
-                await asyncio.sleep(POLL_S)
-                continue
-            await Items(client).wait(work_id)  # A cluster of the previous release does not have this route.
-            yield await read_log(client, work_id)
-            return
+            may_lag = False  # The node may not have applied the item's addition yet.
+            await client.get(f"/work/item/{work_id}")
+            await asyncio.sleep(POLL_S)
+            continue
         number, offset = page["attempt"] or None, page["next_offset"]
         if number is not None and number != announced:
             on_attempt(announced := number, page["node_id"])
@@ -95,7 +87,7 @@ async def follow_log(
         if number is None:
             return
         if offset == 0 and (text := await read_log(client, work_id, number, rank)):
-            yield text  # A worker of the previous release does not send its output to the voters.
+            yield text  # The worker has it, and has not sent it to the voters.
             offset = len(text.encode())
         while attempt is None and page["attempts"] == number and page["state"] not in FINAL:
             await asyncio.sleep(POLL_S)

@@ -138,7 +138,7 @@ class Sending:
         return cls(whole.hexdigest(), size, md5s, sender)
 
     def body(self) -> dict[str, Any]:
-        # is_checkpoint and age_s together imply sends_md5, a field that voters of release 0.4 refuse.
+        # is_checkpoint and age_s together imply sends_md5.
         names = ("sha256", "size_bytes", "md5s", "sender", "is_checkpoint", "age_s", "upload", "sent", "fault")
         body = {name: getattr(self, name) for name in names if getattr(self, name) is not None}
         return body | ({"new_name": self.name.text} if self.name and self.name.renames else {})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ringraft.client.subject import Subject, since_release
+from ringraft.client.subject import Subject
 
 if TYPE_CHECKING:
     from ringraft.responses import secrets
@@ -15,12 +15,12 @@ class Secrets(Subject):
 
     async def set(self, name: str, value: str, *, key: str | None = None) -> secrets.SecretChanged:
         """Store a secret, or replace its value."""
-        return await since_release("0.9", self._write("/secrets/set", {"name": name, "secret": value}, key))
+        return await self._write("/secrets/set", {"name": name, "secret": value}, key)
 
     async def all(self) -> list[secrets.Secret]:
         """The secrets' names, and the pools and workers that may get each."""
-        return await since_release("0.9", self._items("/secrets"))
+        return await self._items("/secrets")
 
     async def remove(self, name: str, *, key: str | None = None) -> secrets.SecretChanged:
         """Remove a secret. Running programs keep it."""
-        return await since_release("0.9", self._write("/secrets/remove", {"name": name}, key))
+        return await self._write("/secrets/remove", {"name": name}, key)

@@ -35,7 +35,7 @@ class Subject:
         self._options: Json = given(address=address, deadline_s=deadline_s)
 
     async def _get(self, path: str, /, **query: Any) -> T:
-        """None in ``query`` is left out, so that an earlier release sees no parameter that it does not know."""
+        """None in ``query`` is left out."""
         params = {name: str(value).lower() if type(value) is bool else value for name, value in given(**query).items()}
         found: T = await self.client.get(path, params=params, wait_s=params.get("wait_s", 0.0), **self._options)
         return found

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from ringraft.client.subject import Json, Subject, given, part, since_release
+from ringraft.client.subject import Json, Subject, given, part
 
 if TYPE_CHECKING:
     from ringraft.responses import play, training
@@ -20,7 +20,7 @@ class _Deleting(Subject):
     async def _delete(self, body: dict[str, Any], key: str | None) -> RunsDeleted:
         key = key or self.client.new_key()
         while True:
-            answer: RunsDeleted = await since_release("0.7", self._write("/training/delete", body, key))
+            answer: RunsDeleted = await self._write("/training/delete", body, key)
             if answer["status"] != "counting":
                 return answer
 

@@ -413,8 +413,9 @@ async def _download(
     # arrives only in a response.
     file.truncate(offset)
     while True:
+        headers = {"Range": f"bytes={offset}-{offset + transfer.pace.piece_bytes - 1}"}
         try:
-            answer = await _get_piece(transfer, f"/data/file/{sha256}", query, offset)
+            answer = await transfer.send("GET", f"/data/file/{sha256}{query}", None, headers)
         except ClientError as error:
             if isinstance(error, ApiError) and error.status == 416:
                 return name or FileName.parse(error.headers.get(HEADER))
@@ -434,16 +435,6 @@ async def _download(
         progress(offset, int(size))
         if offset >= int(size):
             return name
-
-
-async def _get_piece(transfer: _Transfer, path: str, query: str, offset: int) -> Answer:
-    headers = {"Range": f"bytes={offset}-{offset + transfer.pace.piece_bytes - 1}"}
-    try:
-        return await transfer.send("GET", path + query, None, headers)
-    except ApiError as error:
-        if error.status != 422:
-            raise
-    return await transfer.send("GET", path, None, headers)  # A node of the previous release serves only its own files.
 
 
 def _append(file: BinaryIO, data: bytes) -> None:

@@ -23,7 +23,7 @@ SERIES_MAX: Final = 32
 Points with the same field names form a series. Any further ones share the last series.
 """
 STORED_SERIES_MAX: Final = SERIES_MAX + 1
-"""With the samples of resources. Voters before release 0.9 accept only ``SERIES_MAX``."""
+"""With the samples of resources."""
 SERIES_POINTS_MAX: Final = 2000
 """A series of one attempt is downsampled by half when it has more points than this. No plot is wider."""
 METRICS_BYTES_MAX: Final = 1 << 20

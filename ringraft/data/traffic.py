@@ -22,7 +22,7 @@ CAUSE: ContextVar[str] = ContextVar("cause", default="")
 
 
 def loop_id_of(item: Mapping[str, Any]) -> str:
-    """Return the loop of an item in the API's format, or an empty string. Older voters give no origins."""
+    """Return the loop of an item in the API's format, or an empty string. Those of release 0.4 have no origin."""
     if "origin" in item:
         return item["origin"]["loop"] or ""
     is_made_by_cluster = (item.get("parent") or "campaign" in item) and "added_by" not in item
@@ -46,7 +46,7 @@ class Traffic:
         counts[1] += out_bytes
 
     async def report(self, cluster: Client, node_id: str, incarnation: int, deadline_s: float | None = None) -> None:
-        """Send what is new, if anything. Voters of release 0.3 refuse it, so it waits for their upgrade."""
+        """Send what is new, if anything."""
         if self._report is None and self._counts:
             counts, self._counts, self._number = self._counts, {}, self._number + 1
             self._report = {

@@ -58,7 +58,7 @@ SMALL_BYTES_MAX: Final = 64 << 10
 Any other upload begins with one byte, so that a peer that refuses the file or has it costs no bandwidth.
 """
 REPLICATE_HEADER: Final = "X-Ringraft-Replicate"
-"""Asks the voter that gets a small file to copy it to the others before it answers. Older voters ignore it."""
+"""Asks the voter that gets a small file to copy it to the others before it answers."""
 REPLICATE_TIMEOUT_S: Final = 60.0
 """The timeout of one request that asks a voter to copy a file to the others. The voter answers sooner."""
 REPLICATED_BYTES_PER_REQUEST: Final = 16 << 20
@@ -214,7 +214,7 @@ class Transfers:
             left.clear()
 
     async def _read_batch(self, peer: Peer, names: Sequence[str]) -> list[SmallFile]:
-        """Return those of the files that a peer has. Raises one of ``FAULTS``, as for a voter before release 0.9."""
+        """Return those of the files that a peer has. Raises one of ``FAULTS``."""
         path, body = "/data/batch", json.dumps({"files": names}).encode()
         headers = {**self._credential(peer, "POST", path, body), "Content-Type": "application/json"}
         async with (

@@ -226,7 +226,7 @@ def differences(
     voters = {host.name for host in hosts if host.is_voter}
     leaders = {status["leader_id"] for status in reported.values() if status.get("leader_id")}
     clusters = {status["cluster_id"] for status in reported.values() if status.get("cluster_id")}
-    # A worker of an earlier release shows only the first part of a cluster's id.
+    # A node that has not learnt the founding id shows only the first part of a cluster's id.
     clusters -= {name.rpartition("-")[0] for name in clusters}
     if not leaders:
         found.append("there is no leader" if reported else "no node answers")

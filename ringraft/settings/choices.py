@@ -57,8 +57,6 @@ class Profile(StrEnum):
     LAN = "lan"
     WAN = "wan"
     LEGACY = "legacy"
-    SEED = "seed"
-    """An alias of ``legacy``."""
 
 
 class LogLevel(StrEnum):

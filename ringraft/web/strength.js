@@ -34,14 +34,12 @@ export function ancestry(model, models) {
  * @returns {{ color: string, answer: string, headline: string, detail: string, range?: string, trend?: any }}
  */
 export function strengthVerdict(progress) {
-  const { models, games } = progress;
-  // A node that forwards the request to a voter of an earlier release gets no verdict.
-  const verdict = progress.verdict ?? { answer: "Unknown", detail: "Upgrade the voters." };
+  const { models, games, verdict } = progress;
   const { state, gain, fall } = verdict;
   const { answer, detail } = (fall ? verdict.trend : verdict.stronger) ?? verdict;
   const shown = { color: ANSWER_COLORS[answer] ?? "gray", answer, detail, trend: !fall && trendLine(verdict.trend) };
   const best = bestModel(progress);
-  if (progress.verdict?.uneven_score !== undefined) return { ...shown, color: "red", headline: UNEVEN };
+  if (verdict.uneven_score !== undefined) return { ...shown, color: "red", headline: UNEVEN };
   if (fall) return { ...shown, headline: FALLS[fall][0] };
   const { lead = gain && { ...gain, generation: progress.verdict.generation }, mean_score: score } = progress.verdict ?? {};
   if (gain) {

@@ -72,20 +72,6 @@ def test_everyday_commands_come_first():
     assert all(f"\n  {name} " in f"\n{listed}" for name in COMMANDS)
 
 
-@pytest.mark.parametrize(
-    ("group", "old", "new"),
-    [
-        ("work", "lift", "unquarantine"),
-        ("fleet", "cover", "repair"),
-        ("node", "distrust", "ban"),
-        ("node", "trust", "unban"),
-    ],
-)
-def test_a_former_name_works_and_is_not_listed(group, old, new):
-    assert EVERY[f"ringraft {group} {old}"].callback is EVERY[f"ringraft {group} {new}"].callback
-    assert f"  {old} " not in help_of(f"ringraft {group}")
-
-
 SHOW_HELP = """
 import json, sys
 from ringraft.cli.main import _run, ringraft

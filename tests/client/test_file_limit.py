@@ -20,7 +20,7 @@ class Read(Exception):
 
 
 def voter(limit_gib, leader_limit_gib, has_store):
-    """A limit of None stands for release 0.8.0, which tells none."""
+    """A limit of None is not told."""
 
     async def answer(request):
         gib = {"/data/store": limit_gib, "/sync/status": leader_limit_gib}[request.path]
@@ -60,9 +60,6 @@ async def test_the_refusal_has_the_code_of_the_voters_and_a_limit_that_suffices(
 @pytest.mark.parametrize(
     ("limits", "leader", "has_store"),
     [
-        ([None], None, False),
-        ([None], None, True),
-        ([16, None], 16, False),
         ([16, 200], 16, False),
         ([16], None, True),
         ([16], 200, True),

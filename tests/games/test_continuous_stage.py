@@ -20,9 +20,9 @@ def game(**selfplay):
     return manifest.parse(json.dumps({"name": "go", "selfplay": {"command": ["play"], **selfplay}}).encode())
 
 
-def test_a_continuous_game_needs_workers_of_release_8_and_has_small_items():
+def test_a_continuous_game_has_small_items():
     continuous = game(command=["play", "{models_dir}"], continuous=True, parallel_games=256)
-    assert (continuous.oldest_release, continuous.stages["selfplay"].report_s) == (8, 60)
+    assert continuous.stages["selfplay"].report_s == 60
     assert manifest.declaration_of(continuous).item_games == {"selfplay": 256}
 
 

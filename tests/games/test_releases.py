@@ -14,22 +14,26 @@ from ringraft.state.training.games import release_needed
 from ringraft.state.training.releases import release_of, release_of_command_version
 from tests.state.support import Queue
 
-OF_RELEASE_2 = {
-    "": "name players setup env params agents selfplay train match tune",
-    "every stage": "command env requirements timeout_s grace_s max_attempts warm {num_players} {seed} {out} {metrics}",
-    "selfplay": "{model} {num_games}",
-    "train": "{model} {files} {files_dir}",
-    "match": "{candidate} {opponent} {agents} {num_games}",
+OF_RELEASE_9 = {
+    "": "name players setup env params agents selfplay train match tune gate setup_files setup_secrets loop boards "
+    "points",
+    "every stage": "command env requirements timeout_s grace_s max_attempts warm secrets files "
+    "{num_players} {seed} {out} {metrics}",
+    "selfplay": "data opponent parallel_games continuous report_s {model} {num_games} {opponent} {models_dir}",
+    "train": "opponent stable_names {model} {files} {files_dir} {state} {files_list} {total_games} {total_rows} "
+    "{opponent}",
+    "match": "simulations parallel_games deals_per_round {candidate} {opponent} {agents} {num_games} {first_game} "
+    "{candidate_simulations} {opponent_simulations} {agents_simulations}",
     "tune": "weights {weights} {num_games}",
 }
-"""What the first release with games could read. This must not grow."""
+"""What the oldest supported release can read. This must not grow."""
 
 
 def test_every_later_field_and_placeholder_names_its_release():
-    features = set(manifest.GAME.fields) - set(OF_RELEASE_2[""].split())
+    features = set(manifest.GAME.fields) - set(OF_RELEASE_9[""].split())
     for stage, placeholders in manifest.PLACEHOLDERS.items():
         names = {*manifest.STAGE_FIELDS, *manifest.OWN_FIELDS.get(stage, {}), *(f"{{{name}}}" for name in placeholders)}
-        first = f"{OF_RELEASE_2['every stage']} {OF_RELEASE_2[stage]}".split()
+        first = f"{OF_RELEASE_9['every stage']} {OF_RELEASE_9[stage]}".split()
         features |= {f"{stage}.{name}" for name in names.difference(first)}
     assert features <= {feature for added in ADDED_IN.values() for feature in added}
 
@@ -38,21 +42,9 @@ def test_the_command_version_gives_this_release():
     assert release_of_command_version(COMMAND_VERSION) == release_of(__version__)
 
 
-@pytest.mark.parametrize(
-    ("fields", "release"),
-    [
-        ({}, 2),
-        ({"gate": True}, 3),
-        ({"train": {"command": ["x", "--state={state}"]}}, 3),
-        ({"loop": None}, 5),
-        ({"loop": {"budget": 5}, "gate": False}, 5),
-        ({"loop": {"max_lag": 1}}, 6),
-        ({"match": {"command": ["x", "{first_game}"]}}, 6),
-        ({"players": 1}, 7),
-        ({"players": 4, "points": True}, 7),
-    ],
-)
-def test_the_newest_feature_decides(fields, release):
+@pytest.mark.parametrize(("fields", "release"), [({}, 9), ({"gate": True}, 10), ({"gate": True, "loop": None}, 11)])
+def test_the_newest_feature_decides(fields, release, monkeypatch):
+    monkeypatch.setattr("ringraft.games.releases._RELEASE_OF", {"gate": 10, "loop": 11})
     text = json.dumps({"name": "toy", "selfplay": {"command": ["x"]}} | fields)
     assert manifest.parse(text.encode()).oldest_release == release
 

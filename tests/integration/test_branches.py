@@ -57,7 +57,7 @@ def test_a_fork_and_a_larger_network_go_on_from_another_run(toy, tmp_path):
 
     assert toy.until(big, lambda status: status["generation"] == 1)["games"] == 0
     toy.cli("loop", "set", "big", "games_from=null")
-    toy.cli("dataset", "delete", "toy", "--name", "a", "--yes")
+    toy.cli("dataset", "delete", "toy:a", "--yes")
     toy.until(big, lambda status: status["generation"] >= 2)
     toy.cli("loop", "cancel", big[5:11])
     assert trainings_of("big@2") == ["large 20", "large 30"]

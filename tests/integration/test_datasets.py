@@ -119,17 +119,17 @@ def test_an_import_adds_its_games_once_and_its_export_gives_the_same_dataset(toy
         "--state",
         tmp_path / "state",
     )
-    assert [answer(toy, "dataset", "import", "toy", *given, "--name", "a")["games"] for _ in range(2)] == [10, 0]
+    assert [answer(toy, "dataset", "import", "toy:a", *given)["games"] for _ in range(2)] == [10, 0]
 
-    answer(toy, "dataset", "export", "toy", "--name", "a", "--to", tmp_path / "a")
+    answer(toy, "dataset", "export", "toy:a", "--to", tmp_path / "a")
     exported = tree(tmp_path / "a")
     assert [exported[name] for name in sorted(exported) if "games/" in name] == [b"imported %d" % n for n in range(3)]
     assert tree(tmp_path / "a" / "state") == tree(tmp_path / "state")
-    assert "already has the games" in cli(toy, "dataset", "import", "toy", tmp_path / "a", "--name", "a").stderr
-    answer(toy, "dataset", "import", "toy_2p", tmp_path / "a", "--name", "b")
-    answer(toy, "dataset", "export", "toy", "--name", "b", "--to", tmp_path / "b")
+    assert "already has the games" in cli(toy, "dataset", "import", "toy:a", tmp_path / "a").stderr
+    answer(toy, "dataset", "import", "toy_2p:b", tmp_path / "a")
+    answer(toy, "dataset", "export", "toy:b", "--to", tmp_path / "b")
     assert tree(tmp_path / "b") == exported
-    shown = [answer(toy, "dataset", "show", "toy", "--name", name) for name in "ab"]
+    shown = [answer(toy, "dataset", "show", f"toy:{name}") for name in "ab"]
     assert [[one[key] for key in (*SUMS, "model")] for one in shown] == [[10, 99, 3, 30, shown[0]["model"]]] * 2
     assert shown[0]["model"] and shown[0]["state"]["bytes"] == 200_001
 
@@ -184,20 +184,20 @@ def test_a_loop_that_fails_on_a_damaged_file_trains_once_that_is_excluded_by_its
 
     exported = answer(toy, "dataset", "export", "packed", "--to", tmp_path / "export")
     assert (exported["games"], exported["files"], exported["excluded"]) == (6, 3, 1)
-    answer(toy, "dataset", "import", "packed", tmp_path / "export", "--name", "copy")
-    copy, (*_, last) = answer(toy, "dataset", "show", "packed", "--name", "copy"), items_of(toy, "packed:copy")
+    answer(toy, "dataset", "import", "packed:copy", tmp_path / "export")
+    copy, (*_, last) = answer(toy, "dataset", "show", "packed:copy"), items_of(toy, "packed:copy")
     assert (copy["games"], copy["rows"], copy["files"]) == (6, 30, 3)
     assert (last["node"], last["generation"], last["version"]) == ("w1", 0, 1) and last["work_id"].startswith(name)
     assert "included 2 games" in cli(toy, "dataset", "include", "packed", "--file", damaged).stderr
-    said = cli(toy, "node", "distrust", "w1", "--since", "1h", "--dry-run").stderr
+    said = cli(toy, "node", "ban", "w1", "--since", "1h", "--dry-run").stderr
     assert "packed_2p: would exclude 2 games" in said and "generation 1 " in said
     try:
-        answer(toy, "node", "distrust", "w1", "--why", "garbage")
+        answer(toy, "node", "ban", "w1", "--why", "garbage")
         toy.catch_up()
         assert "banned: garbage" in cli(toy, "node", "list").stdout
         eventually(lambda: "w1 is banned" in cli(toy, "status").stdout)
     finally:
-        assert "packed_2p: included 2 games" in cli(toy, "node", "trust", "w1").stderr
+        assert "packed_2p: included 2 games" in cli(toy, "node", "unban", "w1").stderr
 
 
 def items_of(cluster, key):

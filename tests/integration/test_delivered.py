@@ -5,8 +5,6 @@ import json
 import pytest
 import yaml
 
-from chaos.live.builds import NO_HISTORY, has_history, release_code
-from tests.compat.releases import RELEASES
 from tests.integration.loops import MATCH, SECRET, SECURED, Loops
 from tests.waiting import eventually
 
@@ -123,25 +121,3 @@ def test_matches_play_with_their_runs_parameters_and_others_stay_out_of_the_rati
     assert rating() == (wins + 4, losses + 2)
     cluster.cli("elo", "exclude", "toy", "--agent", "toy:seven@1", "--node", "w1", "--since", "1h", "--dry-run")
     assert rating() == (wins + 4, losses + 2)
-
-
-@pytest.mark.long
-@pytest.mark.skipif(not has_history(), reason=NO_HISTORY)
-def test_the_games_of_a_worker_of_release_0_4_count_as_delivered(cluster):
-    def ended(work_type, node, **config):
-        item = {"work_type": work_type, "config": {"board_type": "toy", **config}, "target_node": node}
-        item |= {"max_attempts": 2} | ({"game_dataset": {"window": 1000}} if work_type == "training" else {})
-        path = f"/work/item/{cluster.post('n1', '/work/add', item).ok()['work_id']}"
-        return eventually(lambda: (found := cluster.get("n1", path).ok())["state"] in ("COMPLETED", "FAILED") and found)
-
-    code = release_code(RELEASES["0.4.0"].commit, cluster.directory / "release")
-    cluster.worker("old", "--set", "worker.allow_code=true", environment=SECURED | {"PYTHONPATH": str(code)})
-    add_game(
-        cluster,
-        '[ "$1" = 1 ] && exec touch "$3/games"; echo "game for the viewer $2" >"$3/games.viewer.jsonl"\n'
-        'pad=$(printf %0230d 0); for n in $(seq $1); do echo "game $2 $n $pad" >"$3/$n-$pad"; done',
-    )
-    empty = ended("selfplay", "old", num_games=1)
-    assert "self-play on old left only files of 0 bytes" in empty["error"] and len(empty["history"]) == 2
-    assert [ended("selfplay", "old", num_games=games)["state"] for games in (2, 230)] == ["COMPLETED"] * 2
-    assert ended("training", "w1")["result"]["got"] == 232

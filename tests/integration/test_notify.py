@@ -215,7 +215,7 @@ def test_a_finished_loop_tells_its_verdict_and_cost_and_a_match_its_score(starte
     for name, generations in (("a", 1), ("b", 2)):
         loop = cluster.start_loop("ever", f"name={name}", f"generations={generations}")
         assert "\nIt cost $" in told(hook, loop, "\nStronger than the first model? ")["message"]
-    cluster.cli("elo", "match", "ever", "a", "b", "--games", "4")
+    cluster.cli("elo", "match", "ever:a", "ever:b", "--games", "4")
     assert "Match of a (generation 1) against b" in told(hook, "): won ")["message"]
 
 

@@ -43,9 +43,9 @@ def test_a_faulty_worker_is_set_aside_and_listed_and_every_voter_follows_its_dis
         assert "results differ" in cluster.cli("elo", "workers").stdout and rated_games() == {480}
         rows = cluster.get("n2", "/elo/history").ok()["items"]
         assert {(row["node"], row["is_set_aside"]) for row in rows} == {("w1", False), ("w2", False), ("w3", True)}
-        assert f"ratings: included {lost} games" in cluster.cli("node", "trust", "w3").stderr
+        assert f"ratings: included {lost} games" in cluster.cli("node", "unban", "w3").stderr
         assert rated_games() == {480 + lost}
-        assert f"ratings: excluded {lost} games" in cluster.cli("node", "distrust", "w3").stderr
+        assert f"ratings: excluded {lost} games" in cluster.cli("node", "ban", "w3").stderr
         assert rated_games() == {480}
     finally:
         cluster.close()

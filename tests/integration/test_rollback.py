@@ -73,7 +73,7 @@ def test_a_loop_goes_on_from_the_good_generation_through_a_killed_leader_and_a_r
     good = first_bad - 1
     answer(toy, "game", "restore", "toy", 1)
 
-    going_back = ("model", "rollback", "toy", "--name", "a", "--to", good)
+    going_back = ("model", "rollback", f"toy:a@{good}")
     assert f"would go back to generation {good}" in cli(toy, *going_back, "--dry-run").stdout
     leader, audited = toy.nodes[toy.leader()], lambda: toy.get("n1", "/admin/audit").body.get("items", [])
     before = len(audited())
@@ -86,7 +86,7 @@ def test_a_loop_goes_on_from_the_good_generation_through_a_killed_leader_and_a_r
     assert (done["status"], done["abandoned"][0]["first"]) == ("rolled_back", first_bad)
     resumed = done["next_generation"]
     assert words_of(resumed) == ["good"] * (good + 1), "the good state, and no game of a bad model"
-    listed = answer(toy, "model", "list", "toy", "--name", "a", "--first", 1)["items"]
+    listed = answer(toy, "model", "list", "toy:a", "--first", 1)["items"]
     assert [one["generation"] for one in listed if one["is_abandoned"]] == list(range(first_bad, resumed))
     assert (listed[resumed - 1]["parent_generation"], listed[resumed - 1]["node"]) == (good, "w1")
     assert (
@@ -101,7 +101,7 @@ def test_a_loop_goes_on_from_the_good_generation_through_a_killed_leader_and_a_r
     start_worker(toy)
     # Both ends of a rollback keep their states, however many generations the loop has trained since.
     left = resumed - 1
-    undone = answer(toy, "model", "rollback", "toy:a", "--to", left)
+    undone = answer(toy, "model", "rollback", f"toy:a@{left}")
     answer(toy, "loop", "resume", loop)
     history = ["bad" if one["version"] == 2 else "good" for one in listed[:left]]
     assert words_of(undone["next_generation"])[: left + 1] == [*history, "good"], json.dumps(undone)
@@ -124,7 +124,7 @@ def test_a_training_does_not_wait_for_the_expired_games_that_a_rollback_reaches(
         eventually(lambda: newest() >= 2)
         answer(toy, "loop", "pause", loop)
         answer(toy, "loop", "set", loop, "window=1000")
-        done = answer(toy, "model", "rollback", "toy", "--to", 1)
+        done = answer(toy, "model", "rollback", "toy@1")
         answer(toy, "loop", "resume", loop)
         eventually(lambda: newest() >= done["next_generation"])
         assert toy.get("n1", "/models/toy/generations").ok()["items"][-1]["window"]["first"] == 0

@@ -99,7 +99,7 @@ def test_the_state_continues_past_a_full_window_through_a_killed_leader_and_a_ki
     assert (tmp_path / "got" / "net" / "samples").read_text() == f"{samples[1]}\n"
     answer(toy, "model", "promote", "toy_2p", tmp_path / "got" / "net")
     assert answer(toy, "model", "download", "toy", "--to", tmp_path / "best")["model"] == first
-    assert answer(toy, "dataset", "import", "toy", "--name", "b", "--model", tmp_path / "got" / "net")["model"] == first
+    assert answer(toy, "dataset", "import", "toy:b", "--model", tmp_path / "got" / "net")["model"] == first
 
 
 CARELESS = """

@@ -98,5 +98,5 @@ def test_a_loop_undoes_a_typing_error_by_itself_and_says_so_once(cluster):
         assert (report["state"], report["params"]) == ("running", {})
         assert len(hook.about("went back")) == 1 and not hook.about("collapsed")
         assert "went back to generation" in cluster.cli("status").stdout
-        recovered = cluster.cli("loop", "recover", loop, "--to", str(abandoned["first"] - 1), "--json")
+        recovered = cluster.cli("loop", "recover", f"{loop}@{abandoned['first'] - 1}", "--json")
         assert json.loads(recovered.stdout)["generation"] == abandoned["first"] - 1

@@ -7,13 +7,11 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from chaos.live.builds import NO_HISTORY, has_history, release_code
 from ringraft.api.server.trust import permitted_secrets
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.pools import document
 from ringraft.state.queue.scheduling.run_items import why_no_secret
-from tests.compat.releases import RELEASES
 from tests.integration.backup_kit import ringraft
 from tests.integration.cluster import Cluster, files_containing, fresh
 from tests.run.secured import SECRET, SecuredCluster, private
@@ -156,24 +154,6 @@ def test_a_name_that_controls_programs_is_refused_before_the_value_is_read(clust
 
 def test_a_value_on_the_command_line_is_refused_and_not_repeated(cluster):
     assert KEY not in cluster.cli("secret", "set", "API_KEY", KEY, code=2).stderr
-
-
-@pytest.mark.long
-@pytest.mark.skipif(not has_history(), reason=NO_HISTORY)
-@pytest.mark.parametrize("release", ["0.3.0", "0.8.0"])
-def test_a_worker_of_an_older_release_gives_a_games_setup_its_file(cluster, tmp_path, release):
-    name, code = f"old{release[2]}", release_code(RELEASES[release].commit, tmp_path / "release")
-    token = private(tmp_path / "token", cluster.token("worker", node_id=name))
-    flags = ("--set", "worker.allow_code=true", "--set", f"worker.secrets=OWN={private(tmp_path / 'key', 'own-key')}")
-    cluster.worker(name, "--token-file", str(token), *flags, environment={"PYTHONPATH": str(code)})
-    game = {"name": name, "setup": ["sh", "-c", 'test "$OWN" = own-key'], "setup_secrets": ["OWN"]}
-    game["match"] = {"command": ["echo", '{{"wins": 2, "draws": 0, "losses": 0}}']}
-    (tmp_path / "game").mkdir()
-    (tmp_path / "game" / "game.yaml").write_text(yaml.safe_dump(game))
-    cluster.cli("game", "add", tmp_path / "game")
-    config = {"board_type": name, "candidate": "random", "opponent": "random", "num_games": 2}
-    assert cluster.final(cluster.add(work_type="evaluation", config=config, target_node=name))["state"] == "COMPLETED"
-    assert cluster.get(name, "/status").ok()["version"].startswith(release)
 
 
 def value_from(cluster, node):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -257,8 +256,7 @@ def test_swim_switch() -> None:
 def test_membership_timeouts_scale_with_the_heartbeat() -> None:
     member = load({"membership.heartbeat_s": "3"}).membership
     assert (member.peer_timeout_s, member.startup_grace_s) == (15, 30)
-    member = load({"membership.profile": "seed"}).membership
-    assert replace(load({"membership.profile": "legacy"}).membership, profile=member.profile) == member
+    member = load({"membership.profile": "legacy"}).membership
     assert (member.heartbeat_s, member.peer_timeout_s, member.startup_grace_s) == (15, 60, 120)
     member = load({"membership.profile": "wan", "membership.heartbeat_s": "2"}).membership
     assert (member.peer_timeout_s, member.startup_grace_s) == (10, 20)

@@ -125,7 +125,7 @@ class FakeCluster:
                 self._held(body)["state"] = "RUNNING"
                 return {"status": "running"}
             case "/work/reclaim":
-                raise refusal(404, "not_found")  # Like a voter of release 0.4.0.
+                raise refusal(404, "not_found")
             case "/work/output":
                 return {"items": [update["end"] for update in body["updates"]]}
             case "/work/checkpoint":

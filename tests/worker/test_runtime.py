@@ -602,22 +602,3 @@ async def test_a_worker_without_the_extra_says_what_to_install(
     assert body["games"] == {}, "without this field, voters treat the worker as release 0.1"
     assert "ringraft[selfplay]" in caplog.text and "open-spiel" in caplog.text
     assert "ringraft[selfplay]" in worker.status()["missing"]["selfplay"]
-
-
-async def test_voters_of_an_older_release_still_grant_work_and_end_an_expired_attempt(
-    make: Start, cluster: FakeCluster, tmp_path: Path
-) -> None:
-    await make(Config(WORKLOADS, slots=2)).start()
-    cluster.add("a", "wait", {"until": str(tmp_path / "never")})
-    await until(lambda: cluster.progress)
-    pid = cluster.progress["a"]["pid"]
-    cluster.faults["/work/claim"] = [refusal(422, "unknown_field")]
-    await until(lambda: not cluster.faults["/work/claim"])
-    cluster.calls.clear()
-    cluster.add("b", "wait", {"until": str(tmp_path / "never")})
-    await until(lambda: cluster.state("b") == "RUNNING")
-    assert not any("held" in body for path, body in cluster.calls if path == "/work/claim")
-    cluster.faults["/work/reclaim"] = [refusal(503, code, retryable=True) for code in ("no_leader", "upgrading")]
-    cluster.expire("a")
-    await until(lambda: not alive(pid))
-    assert cluster.paths().count("/work/reclaim") == 2

@@ -69,9 +69,7 @@ def _ranges(numbers: list[int]) -> str:
 
 
 def _rollback(models: Answer) -> str:
-    """The answer has the command in its older form, which the programs of every release can run."""
-    generation = models["rollback"].rpartition(" ")[2]
-    return f"ringraft model rollback {models['dataset']}@{generation}"
+    return f"ringraft model rollback {models['dataset']}@{models['rollback_to']}"
 
 
 def _distrusted(done: Answer) -> list[str]:
@@ -89,7 +87,7 @@ def _distrusted(done: Answer) -> list[str]:
         what = "were trained on its games or on it, or descend from such a model"
         found.append(f"{one['dataset']}: the models of generation {_ranges(one['generations'])} {what}{own}")
         anew = "no earlier generation can be gone back to; to be rid of them, start a loop under a new name"
-        found.append(f"  to remove them: {_rollback(one)}" if one["rollback"] else f"  {anew}")
+        found.append(f"  to remove them: {_rollback(one)}" if one["rollback_to"] else f"  {anew}")
     if machine := done["machine"]:
         host = f", and its host {machine['host']} avoided" if machine["host"] else ""
         found.append(f"its machine {be} given back by pool {machine['pool']}{host}")

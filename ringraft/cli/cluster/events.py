@@ -142,7 +142,7 @@ async def post(target: Target, url: str, secret_file: Path, position: Path | Non
 
 
 async def _dashboard_url(client: Client) -> str:
-    """The start of links: the cluster's own, or else the first address, because release 0.2 has none."""
+    """The start of links: the cluster's own, or the first address if the cluster does not answer."""
     with suppress(ApiError, Unreachable):
         return str((await Notifications(client).status())["dashboard_url"])
     return client.addresses[0]

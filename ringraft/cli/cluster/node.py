@@ -16,7 +16,6 @@ from ringraft.cli.cluster.distrust import ban, unban
 from ringraft.cli.cluster.members import members
 from ringraft.cli.cluster.nodes import drain, list_nodes, loglevel, mode, node_config, reset_node, shutdown, undrain
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
-from ringraft.cli.support.help import add_alias
 from ringraft.cli.support.output import echo_err, options
 from ringraft.cli.support.process_list import hide_from_process_list
 from ringraft.cli.support.settings import overrides
@@ -125,8 +124,6 @@ node.add_command(members)
 node.add_command(mode)
 node.add_command(ban)
 node.add_command(unban)
-add_alias(node, ban, "distrust")
-add_alias(node, unban, "trust")
 node.add_command(drain)
 node.add_command(reset_node)
 node.add_command(empty_log_command)

@@ -36,13 +36,13 @@ async def problems_of(client: Client, cluster: Mapping[str, Any]) -> Mapping[str
                 "items": [_row(Kind.OVERLOADED.value, "", "error", error.detail, "other problems are unknown")],
                 "total": 1,
             }
-        # Release 0.3 has no such list. The voters' rows and the problems of files and pools stand in for it.
+        # The voters' rows and the problems of files stand in for the list.
         down = [one["node_id"] for one in cluster["voters"] if not one.get("alive", True)]
         items = [_row(Kind.VOTER_DOWN.value, name, "error", f"no answer from {name}", f"start {name}") for name in down]
         for one in await file_problems(client, cluster):
             items.append(_row(one["code"], "", "error" if one["is_urgent"] else "warning", one["detail"], one["fix"]))
-        fix = "finish the upgrade of the voters" if getattr(error, "status", None) == 404 else "try again"
-        items.append(_row("list_incomplete", "", "warning", f"the leader has not listed all problems: {error}", fix))
+        cause = f"the leader has not listed all problems: {error}"
+        items.append(_row("list_incomplete", "", "warning", cause, "try again"))
         return {"items": sorted(items, key=lambda one: one["severity"] != "error"), "total": len(items)}
     return {"items": [one | {"cause": readable(one["cause"])} for one in found["items"]], "total": found["total"]}
 

@@ -13,7 +13,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import render, stdout_console, wants_document
 from ringraft.cli.support.request import Method
 from ringraft.cli.support.watch import watchable
-from ringraft.client import ApiError, ClientError
+from ringraft.client import ClientError
 from ringraft.client.items import Items
 from ringraft.client.nodes import Nodes, Raft
 from ringraft.client.notifications import Notifications
@@ -65,11 +65,7 @@ async def collect(client: Client) -> dict[str, Any]:
     cluster, work = await asyncio.gather(cluster_status(client), Items(client).status(consistency="stale"))
     # Ask the node that gave the status. A node that has just started does not know every worker yet.
     listed = await _ask(client, cluster.get("url"), Nodes, Nodes.all) or await Nodes(client).all()
-    try:
-        events = await Nodes(client).events(newest=True)
-    except ApiError:
-        # Release 0.1 refuses the parameter.
-        events = await Nodes(client).events()
+    events = await Nodes(client).events(newest=True)
     rows = cluster["voters"]
     leader_url = cluster.get("url") if cluster["leader_id"] and cluster["has_quorum"] else None
     answers, healths, pools = await asyncio.gather(

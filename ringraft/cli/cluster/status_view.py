@@ -116,8 +116,8 @@ def view(seen: Answer) -> RenderableType:
 
 
 def election_timeout(seen: Answer) -> Iterator[Text]:
-    """One line with the longest election timeout among the voters, and its reason. Older releases report none."""
-    timeouts = {name: own["election_timeout"] for name, own in seen["voters"].items() if "election_timeout" in own}
+    """One line with the longest election timeout among the voters, and its reason."""
+    timeouts = {name: own["election_timeout"] for name, own in seen["voters"].items()}
     if not timeouts:
         return
     name = max(timeouts, key=lambda name: timeouts[name]["max_ms"])

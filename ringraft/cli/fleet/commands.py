@@ -14,7 +14,6 @@ from ringraft.cli.fleet.report import print_survey
 from ringraft.cli.fleet.shared import PREFIX, FleetOptions, exposure_warnings, fleet_command
 from ringraft.cli.fleet.update import rollback, rotate_secret, update
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.help import add_alias
 
 if TYPE_CHECKING:
     from ringraft.fleet.fanout import Result
@@ -50,7 +49,6 @@ def fleet() -> None:
 
 for command in (local, key, build, deploy_command, repair, start, update, rollback, rotate_secret):
     fleet.add_command(command)
-add_alias(fleet, repair, "cover")
 
 
 @fleet.command()

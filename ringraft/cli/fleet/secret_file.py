@@ -32,10 +32,7 @@ class ClusterSecret:
 
 
 def read_secret(path: Path | None) -> str | None:
-    """Read the cluster secret that is sent to the machines.
-
-    Comment lines are dropped, because an older release would read them as secrets.
-    """
+    """Read the cluster secret that is sent to the machines, without its comment lines."""
     from ringraft.base.credentials import CredentialError
     from ringraft.settings.secret import cluster_secret
 

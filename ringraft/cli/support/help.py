@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -34,10 +33,3 @@ class SectionedGroup(click.Group):
 def with_examples(text: str, *examples: str) -> str:
     """Build a help text for a command that has no docstring. ``examples`` are command lines without ``ringraft``."""
     return f"{text}\n\n\b\nExamples:\n" + "\n".join(f"  ringraft {example}" for example in examples)
-
-
-def add_alias(group: click.Group, command: click.Command, name: str) -> None:
-    """Keep the former ``name`` of a command working, without listing it in the help."""
-    alias = copy.copy(command)
-    alias.name, alias.hidden = name, True
-    group.add_command(alias)

@@ -50,7 +50,7 @@ async def export_to(client: Client, name: str, to: Path, progress: Callable[[int
         )
     manifest = {FORMAT_KEY: FORMAT, "dataset": found["dataset"], "born": found["window"]["born"]}
     await asyncio.to_thread(_begin, to, manifest)
-    export = _Export(client, to, lambda done: progress(done, found["files"] - _gone(found)["files"]))
+    export = _Export(client, to, lambda done: progress(done, found["files"] - found["expired"]["files"]))
     # Models and the state come first, because the next training may replace them.
     hashes = dict.fromkeys(filter(None, (*found["trained"], found["model"])))
     models = {sha256: path for sha256 in hashes if (path := await export.file(sha256, f"models/{sha256}"))}
@@ -70,11 +70,6 @@ async def export_to(client: Client, name: str, to: Path, progress: Callable[[int
     totals: dict[str, Any] = {name: found[name] for name in ("dataset", "games", "rows")}
     totals["games"] -= found["excluded"]["games"] if counts["excluded"] else 0
     return totals | counts | {"models": len(models), "state": has_state, "directory": str(to)}
-
-
-def _gone(dataset: Mapping[str, Any]) -> Any:
-    """The sums over the oldest items, which have no files to export. Earlier releases know only the unlisted ones."""
-    return dataset.get("expired", dataset["unlisted"])
 
 
 def _begin(to: Path, manifest: Mapping[str, Any]) -> None:
@@ -132,12 +127,7 @@ class _Export:
 
     async def records(self, key: str) -> None:
         """Download the game records that are kept. No run needs them, so a lost one is only a warning."""
-        try:
-            sampled = await Models(self._client).records(key)
-        except ApiError as error:
-            if error.status != 404:  # Earlier releases keep none.
-                raise
-            return
+        sampled = await Models(self._client).records(key)
         wanted = artifacts.plan_records(sampled, self._to / "records")
         try:
             await artifacts.download(self._client, wanted, self._to, None)
@@ -150,8 +140,7 @@ class _Export:
 
         So does an excluded item, without any file, because its rows count in ``{total_rows}``.
         """
-        window, unlisted = dataset["window"], _gone(dataset)
-        has_exclusions = "exclusions" in dataset  # A voter of release 0.3 has none, and refuses the option.
+        window, unlisted = dataset["window"], dataset["expired"]
         first, number = unlisted["items"], unlisted["files"]
         with await asyncio.to_thread((self._to / ITEMS).open, "w", encoding="ascii") as lines:
             if first:
@@ -159,7 +148,7 @@ class _Export:
                       file=lines)  # fmt: skip
             while first is not None:
                 bounds = {"first": first, "end": window["end"], "born": window["born"]}
-                page = await Datasets(self._client).items(dataset["dataset"], **bounds, excluded=has_exclusions)
+                page = await Datasets(self._client).items(dataset["dataset"], **bounds, excluded=True)
                 saving = []
                 for position, item in enumerate(page["items"], first):
                     saving.append(self._item(item, number, "missing" if position >= window["first"] else "expired"))

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from ringraft.base.outcomes import even_text, first_answer, gain_text, points_text, score_text, trend_text
+from ringraft.base.outcomes import even_text, gain_text, points_text, score_text, trend_text
 from ringraft.base.run_name import group_hint, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -44,7 +44,7 @@ LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
 )
 REASONS = {"distrusted": "banned", "outlier": "results differ"}
-RUN = run_argument(required=False, older=["config"])
+RUN = run_argument(required=False)
 VARIANTS_SHOWN = 8
 COUNTS_FORM = "for one agent against another in all other seats, give these two with --wins, --draws and --losses"
 
@@ -185,7 +185,7 @@ async def progress(target: Target, run: RunKey | None) -> None:
     found, known = await _progress_of(target, run)
     if (verdict := found.get("verdict")) is None:
         raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
-    stronger = first_answer(verdict)
+    stronger = verdict["stronger"]
     fields = [
         ("run", found["config"]),
         ("stronger", stronger["answer"]),

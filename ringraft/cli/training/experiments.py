@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.outcomes import elo_text, format_dollars, match_lines, mean_text
-from ringraft.base.run_name import RUNS_COMPARED_MAX, seed_number
+from ringraft.base.run_name import RUNS_COMPARED_MAX
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -88,13 +88,6 @@ async def _variants_of(client: Client, games: list[str], words: tuple[str, ...])
     return variants
 
 
-def _are_runs(first: str, others: tuple[str, ...]) -> bool:
-    """Whether each word is a run. In the older form, a game is followed by bare names."""
-    game = parse_run(first).without_players
-    repeats_game = RunKey.has_name(first) and any(RunKey(word).without_players == game for word in others)
-    return repeats_game or any(map(RunKey.has_name, others))
-
-
 @click.command()
 @click.argument("game", required=False, metavar=f"[{FORM}]", shell_complete=completion.configs)
 @click.argument("others", nargs=-1, metavar="…", shell_complete=completion.configs)
@@ -134,14 +127,14 @@ async def compare(
             raise click.UsageError(f"{option} is for whole runs; write them without @N, or leave it out")
         await _compare_generations(target.client, [parse_run(word) for word in (game, *others)])
         return
-    names = list(others)
+    names: list[str] = []
     if game is None:
         known = await trained_configs(target.client)
         game = next((key for key in known if RunKey.has_name(key)), known[0])
-    elif _are_runs(game, others):
+    elif others:
         game, names = await _names_of(target.client, (game, *others))
     comparison = await Ratings(target.client).compare(game, names, generation=generation)
-    if curves and not names and comparison["others"] and "groups" in comparison:
+    if curves and not names and comparison["others"]:
         names = [*(row["name"] for row in comparison["experiments"]), *comparison["others"]]
         comparison = await Ratings(target.client).compare(game, names[:RUNS_COMPARED_MAX], generation=generation)
     render(comparison, _print_curves if curves else _print_comparison)
@@ -173,7 +166,7 @@ def _print_difference(found: Body) -> None:
 
 
 def _print_curves(comparison: Body) -> None:
-    """Print a row for each point of each run's curve. A voter of release 0.6 sends no groups, seeds or scores."""
+    """Print a row for each point of each run's curve."""
     differs_by_run = {run["name"]: _differing_values(run, comparison) for run in comparison["experiments"]}
     rows = [
         {"config": run["config"], "group": run.get("group"), "seed": run.get("seed"), "mean_score": None, **point}
@@ -282,8 +275,7 @@ def _differing_values(run: Body, comparison: Body) -> dict[str, Any]:
 
 
 def _code_of(run: Body) -> str:
-    """A voter of release 0.7 has only the versions, of which several may have the same code."""
-    return ",".join(map(str, run.get("code") or run.get("versions") or ()))
+    return ",".join(map(str, run["code"]))
 
 
 def _differs(run: Body, comparison: Body) -> str | None:
@@ -317,9 +309,7 @@ def _notes(found: Body) -> list[str]:
     lines = _verdict_lines(on_groups) if on_groups else []
     if is_on_models:
         lines += _verdict_lines(verdict)
-    if "groups" not in found and any(seed_number(row["name"]) for row in rows):
-        lines.append("This compares single runs. Groups of seeds need release 0.7 on the voters.")
-    elif on_groups is None and verdict["state"] == "clear":
+    if on_groups is None and verdict["state"] == "clear":
         lines.append("One run each cannot tell a better setting from a lucky seed; loop start --seeds 3 starts more.")
     for played in found["matches"]:
         if set(played["names"]) <= {row["name"] for row in rows}:
@@ -369,15 +359,12 @@ async def match(target: Target, game: str, others: tuple[str, ...], games: int |
         name, _, value = setting.partition("=")
         option = f"--games {value}" if name in ("games", "num_games") else "--games N for the number of games"
         raise click.UsageError(f"{setting} is no run, and elo match takes no settings; give {option}")
-    generations = None
-    if len(others) == 1:
-        if "@" in game + others[0]:
-            generations = [parse_run(word).generation or 0 for word in (game, *others)]
-        game, names = await _names_of(target.client, (game, *others))
-    elif len(others) == 2 and not _are_runs(game, others):
-        names = list(others)
-    else:
+    if len(others) > 1:
         raise click.UsageError("give exactly two runs, as in: ringraft elo match hex8:baseline hex8:wide")
+    generations = None
+    if "@" in game + others[0]:
+        generations = [parse_run(word).generation or 0 for word in (game, *others)]
+    game, names = await _names_of(target.client, (game, *others))
     started = await Ratings(target.client).match(game, names, generations=generations, num_games=games)
     warn(started["warnings"])
     size, played = started.get("num_games"), started.get("played_games")

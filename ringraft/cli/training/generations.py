@@ -105,7 +105,7 @@ def print_generations_csv(rows: Iterable[Mapping[str, Any]]) -> None:
 
 
 @click.command()
-@run_argument(takes_generation=True, older=["name", "to"], metavar="GAME[:NAME]@N")
+@run_argument(takes_generation=True, metavar="GAME[:NAME]@N")
 @click.option(
     "--best", type=click.IntRange(1, 1 << 40), metavar="M", help="Make this generation the best model. Default: N."
 )

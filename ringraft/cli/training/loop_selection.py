@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.run_name import SEEDS_MAX, seed_number, with_seed, without_seed
-from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import options
 from ringraft.client.training import Datasets, Games
 from ringraft.run_key import UNNAMED, RunKey
@@ -154,8 +153,6 @@ def argument_of(body: Mapping[str, Any]) -> RunKey:
 async def _requests_by_variant(client: Client, body: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     given = str(body["board_type"])
     game = await Games(client).get(given)
-    if "variants" not in game:
-        raise CommandFailed(ExitCode.ERROR, "--all-variants needs release 0.6 on the voters; upgrade them")
     requests = {}
     for variant in game["variants"]:
         run = RunKey(variant)

@@ -18,7 +18,6 @@ from ringraft.base.outcomes import (
     even_note,
     failures_text,
     lead_text,
-    outcome_of,
     record_text,
     trend_text,
     use_text,
@@ -98,7 +97,7 @@ def _run_of(report: Report) -> str | None:
 
 
 def _title(answer: Report) -> str:
-    """A loop's id and its run. A voter of release 0.4 confirms a change without the run."""
+    """A loop's id and its run."""
     run = _run_of(answer)
     return f"{answer['id']} ({run})" if run else str(answer["id"])
 
@@ -118,7 +117,7 @@ def _generations(report: Report, between: str = "/") -> str:
 
 
 def _advance(report: Report) -> tuple[int, int | None, str]:
-    """Return the generations that are finished and planned, and the activity. A voter of release 0.6 sends none."""
+    """Return the generations that are finished and planned, and the activity."""
     finished, activity = _finished(report), report.get("activity") or activity_of(report)
     if activity == "final match":  # That step also waits for rating games, and may have nothing else.
         return finished, report.get("generations"), "last matches"
@@ -148,7 +147,7 @@ def _concerns(change: Report, report: Report) -> bool:
 
 
 async def _problems(client: Client, report: Report) -> list[Report]:
-    """The leader's problems with the loop's variant or experiment. A leader of release 0.3 lists none."""
+    """The leader's problems with the loop's variant or experiment."""
     if report.get("config") and report["state"] != "cancelled":
         with suppress(ClientError):
             return list((await client.problems(report["config"]))["items"])
@@ -156,7 +155,7 @@ async def _problems(client: Client, report: Report) -> list[Report]:
 
 
 def _shown(report: Report) -> Report:
-    """Return a status as people read it, with the verdict first. A voter of release 0.6 sends no outcomes."""
+    """Return a status as people read it, with the verdict first."""
     rated = report.get("rated_models", {})
     final = report.get("final")
     first = report.get("first_generation", 1)
@@ -199,10 +198,7 @@ def _shown(report: Report) -> Report:
         "params": pairs_text(report.get("params") or {}),
         "changed": "\n".join(f"for generation {change['generation']}: {change['text']}" for change in changes),
         "league": None if wants_csv() else report.get("league"),
-        "history": [
-            entry | {"outcome": entry.get("outcome") or outcome_of(entry), "rating": rated.get(entry["model"])}
-            for entry in report.get("history", ())
-        ],
+        "history": [entry | {"rating": rated.get(entry["model"])} for entry in report.get("history", ())],
     }
 
 
@@ -298,7 +294,7 @@ def _run_time_text(report: Report) -> str:
 
 
 def _gate_score(entry: Report) -> str | None:
-    """An older voter has only the points per game."""
+    """A gate that an earlier release has played has only the points per game."""
     score = entry.get("scaled_score", entry["score"])
     return None if score is None else f"{score:g}"
 
@@ -588,7 +584,7 @@ async def change(target: Target, plan_id: str, config: tuple[str, ...], selectio
         f"loop recover {EXAMPLE_RUN}@40",
     ),
 )
-@run_argument(takes_generation=True, older=["to"])
+@run_argument(takes_generation=True)
 @cluster_command
 async def recover(target: Target, run: RunKey) -> None:
     await announce(lambda: losses.of_rollback(target.client, run.run))

@@ -75,7 +75,7 @@ BEST = Rows(
 
 
 @model.command("list")
-@run_argument(takes_generation=True, required=False, older=["name"])
+@run_argument(takes_generation=True, required=False)
 @click.option("--first", type=click.IntRange(1, 1 << 40), metavar="N", help="Begin with this generation.")
 @cluster_command
 @watchable

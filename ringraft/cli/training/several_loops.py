@@ -41,7 +41,6 @@ PAUSE_PER_LOOP_S = 0.1
 NOTE_DEADLINE_S = 3.0
 SEED_EXISTS = "each existed already, and keeps its settings and its length; --all-seeds continues ended runs"
 SEED_UNFINISHED = "each has an unfinished loop, which goes on as it is; continue it once that has ended"
-ADDING_NEEDS_UPGRADE = "adding seeds to a group needs release 0.7 on the voters; upgrade them"
 
 Row = dict[str, Any]
 
@@ -324,10 +323,7 @@ def _run_of(loop: Report) -> RunKey:
 def _failure(error: ClientError) -> Row:
     """Return the fields of a row whose request has failed."""
     state = "unknown" if error.outcome == "unknown" else "refused"
-    if not isinstance(error, ApiError):
-        return {"state": state, "error": str(error)}
-    is_field_unknown = error.status == 422 and "same_as" in error.detail
-    return {"state": state, "error": ADDING_NEEDS_UPGRADE if is_field_unknown else error.detail}
+    return {"state": state, "error": error.detail if isinstance(error, ApiError) else str(error)}
 
 
 def _exit_code(errors: Sequence[ClientError], loops_asked: int) -> ExitCode:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringraft.cli.support.output import age
 from ringraft.cli.support.tables import print_table
-from ringraft.client import ApiError, TransferError
+from ringraft.client import TransferError
 from ringraft.client.items import Items
 
 if TYPE_CHECKING:
@@ -23,16 +23,8 @@ RECOUNTED_MAX = 10_000
 
 
 async def newest(client: Client, limit: int) -> Sequence[Mapping[str, Any]]:
-    """Return the newest job arrays, oldest first.
-
-    Returns an empty list for a cluster of the previous release, which cannot list arrays.
-    """
-    try:
-        groups = await Items(client).groups(limit, arrays=True)
-    except ApiError as error:
-        if error.code != "not_found":
-            raise
-        return []
+    """Return the newest job arrays, oldest first."""
+    groups = await Items(client).groups(limit, arrays=True)
     return [await _without_replaced(client, group) for group in reversed(groups)]
 
 

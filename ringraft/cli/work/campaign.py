@@ -13,7 +13,7 @@ from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import age, echo_err, printed, render
 from ringraft.cli.support.reasons import readable, warn
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
-from ringraft.cli.support.run_argument import add_field, given_twice, parse_run, split_run
+from ringraft.cli.support.run_argument import add_field, parse_run, split_run
 from ringraft.cli.work.requirements import with_requirements
 from ringraft.client.automation import Campaigns
 from ringraft.run_key import RUN_FORM, RunKey
@@ -61,7 +61,6 @@ def campaign() -> None:
 @click.option(
     "--window-games", type=click.IntRange(1), help="Train on the newest self-play items that hold this many games."
 )
-@click.option("--experiment", hidden=True)
 @cluster_command
 async def create(target_: Target, **given: Any) -> None:
     """Create a campaign and print its id.
@@ -84,7 +83,7 @@ def _body(given: dict[str, Any]) -> dict[str, Any]:
     plain = ("campaign_id", "target", "unit", "item_units", "priority", "share", "max_attempts", "timeout_s")
     text, pairs = split_run(given["words"])
     body: dict[str, Any] = {"work_type": given["work_type"], "config": dict(parse_pairs(pairs))}
-    body |= {name: given[name] for name in (*plain, "experiment") if given[name] is not None}
+    body |= {name: given[name] for name in plain if given[name] is not None}
     if text is not None:
         _add_run(body, text)
     if given["requirements"]:
@@ -101,11 +100,8 @@ def _body(given: dict[str, Any]) -> dict[str, Any]:
 def _add_run(body: dict[str, Any], text: str) -> None:
     run = parse_run(text, takes_generation=False, hint=f"give model={text} to play with that one")
     add_field(body["config"], "board_type", run.variant, run, "game")
-    if not run.name:
-        return
-    if "experiment" in body:
-        raise given_twice("run", run, f"--experiment {body['experiment']}")
-    body["experiment"] = run.name
+    if run.name:
+        body["experiment"] = run.name
 
 
 def _run_of(campaign: Answer) -> str | None:

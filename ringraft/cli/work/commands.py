@@ -19,7 +19,7 @@ from ringraft.cli.support import completion, items, losses
 from ringraft.cli.support.confirmation import announce, confirm
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.help import SectionedGroup, add_alias
+from ringraft.cli.support.help import SectionedGroup
 from ringraft.cli.support.output import (
     OutputFormat,
     ago,
@@ -99,7 +99,6 @@ work.add_command(policy.limits)
 work.add_command(policy.shares)
 work.add_command(policy.quarantine)
 work.add_command(policy.unquarantine)
-add_alias(work, policy.unquarantine, "lift")
 
 
 Commands(Items, work).read(

@@ -37,9 +37,8 @@ resume = commands.write("resume", Policy.resume, "Resume a paused work type.", "
     metavar="VARIANT=WEIGHT",
     help="Set the relative share of the workers for a game variant, such as hex8_2p. Repeatable.",
 )
-@click.option("--config", "configs", multiple=True, hidden=True)
 @cluster_command
-async def weights(target: Target, types: tuple[str, ...], variants: tuple[str, ...], configs: tuple[str, ...]) -> None:
+async def weights(target: Target, types: tuple[str, ...], variants: tuple[str, ...]) -> None:
     """Show or set the weights of work types and variants.
 
     Workers are shared between work types and variants in proportion to their weights. A WEIGHT is 1 to 100, and the
@@ -49,7 +48,7 @@ async def weights(target: Target, types: tuple[str, ...], variants: tuple[str, .
     Examples:
       ringraft work weights --type training=30 --variant hex8_2p=20
     """
-    found = await Policy(target.client).weights(dict(map(_weight, types)), dict(map(_weight, configs + variants)))
+    found = await Policy(target.client).weights(dict(map(_weight, types)), dict(map(_weight, variants)))
     warn(found.get("warnings", ()))
     render(found, _print_weights, f"the default weight is {found['default']}")
 

@@ -150,8 +150,7 @@ class Releases:
 
     def _build(self, offer: ReleaseOffer, directory: Path) -> None:
         say(f"installing {offer.release} from {offer.address} into {directory}")
-        # A voter of release 0.3 serves the dependencies only whole.
-        part, platform = "start" if "start" in offer.manifest else "dependencies", offer.manifest["platform"]
+        part, platform = "start", offer.manifest["platform"]
         needs = {"needs": offer.manifest[part], "deferred": offer.manifest.get("deferred")}
         try:
             if platform != PLATFORM:
@@ -215,7 +214,7 @@ def download(request: Callable[[int], http.client.HTTPResponse], file: IO[bytes]
             with request(offset) as answer:
                 return _append(answer, file, part)
         except Refused as refusal:
-            if offset:  # A voter of release 0.3 takes no offset.
+            if offset:
                 raise Unavailable(f"the download broke off, and cannot be resumed: {refusal}") from None
             raise
         except Unavailable:

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 
 from ringraft.base.timeslice import yield_to_others
 from ringraft.responses.admin import ModelsOfNode
-from ringraft.run_key import RunKey
 from ringraft.state.model import Rejected
 from ringraft.state.records import DatasetRecord, GenerationRecord, Selection
 from ringraft.state.tables import Tables
@@ -101,13 +100,13 @@ def _row(tables: Tables, key: str, ban: Selection, affected: Mapping[int, Genera
     if not numbers:
         return None
     target = _rollback_target(tables, key, before=numbers[0])
-    run = " --name ".join(filter(None, RunKey.split(key)))  # Released commands read the last word as the generation.
     return {
         "dataset": key,
         "generations": numbers,
         "trained_on_it": [number for number in numbers if _was_trained_by(ban, affected[number])],
         "rollback_to": target,
-        "rollback": None if target is None else f"ringraft model rollback {run} --to {target}",
+        # `node ban` of release 0.9 takes the last word as the generation.
+        "rollback": None if target is None else f"ringraft model rollback {key}@{target} # generation {target}",
     }
 
 

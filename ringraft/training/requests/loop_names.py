@@ -30,9 +30,8 @@ def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
 
     Any other unknown word is returned, because the archive may know it as an id.
 
-    Programs rely on older forms. A game may be in any case, and stands for any of its variants. A run's name stands for
-    it without the game. And a bare game stands for the only current loop of all its runs, unless ``is_exact``. The last
-    two do not hold for a game that has a run without a name.
+    A game may be in any case, and stands for any of its variants. Unless ``is_exact``, a game that has no run without a
+    name stands for the only current loop of its other runs.
     """
     word = given.lower()
     if word in tables.loops:
@@ -47,8 +46,6 @@ def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:
         loops = _current([loop for loop in of_game if loop.experiment == run.name])
     # A run's games and models outlast the record of its loop.
     has_own_run = loops or RunKey.has_name(given) or variants.is_used(tables, key)
-    if not has_own_run:
-        loops = _current([loop for loop in records if loop.experiment.lower() == word])
     digits = word.removeprefix(LOOP_PREFIX)
     if not loops and len(digits) >= PREFIX_DIGITS_MIN:
         loops = [loop for loop in records if loop.loop_id.startswith(LOOP_PREFIX + digits)]

@@ -17,13 +17,13 @@ RETRY_S: Final = 1.0
 
 
 async def reclaim(cluster: Cluster, work_id: str, token: int, *, has_exited: bool) -> bool:
-    """Whether the attempt has a lease again. Asks until the cluster answers. Older voters refuse."""
+    """Whether the attempt has a lease again. Asks until the cluster answers."""
     body = {"work_id": work_id, "token": token, "has_exited": has_exited}
     while True:
         try:
             await cluster.post("/work/reclaim", body, deadline_s=REQUEST_S)
         except ClientError as error:
-            if isinstance(error, ApiError) and (not error.retryable or error.code == "upgrading"):
+            if isinstance(error, ApiError) and not error.retryable:
                 logger.warning("an item cannot go on action=reclaim_refused work_id=%s error=%s", work_id, error)
                 return False
         else:

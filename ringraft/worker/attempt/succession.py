@@ -40,8 +40,6 @@ class Succession:
         """Return the cluster's answer. After a refusal the item goes on, because its renewals deal with its lease."""
         of_worker = {"has_room": self._slot.has_room_for_successor, "slots": self._slot.count}
         body = self._lease | question._asdict() | of_worker
-        if not question.is_early:
-            del body["is_early"]  # Voters of 0.8 refuse this field, so they stop no engine that asks early.
         key, is_unknown = secrets.token_hex(16), False
         self._asked_s = asyncio.get_running_loop().time()
         while True:

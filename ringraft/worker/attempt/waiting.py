@@ -27,7 +27,7 @@ def upload_wait(error: Exception) -> Wait:
 
 
 class LeaseField:
-    """Sends each new text with a renewal of its own, which an older voter can refuse without harm to the lease."""
+    """Sends each new text with a renewal of its own, whose failure does no harm to the lease."""
 
     def __init__(self, cluster: Cluster, item: Mapping[str, Any], name: Literal["waiting", "gpu_name"]) -> None:
         self._cluster = cluster

@@ -72,7 +72,7 @@ class Listing(NamedTuple):
 
     files: Files
     positions: Sequence[int]
-    """The positions of its items in the dataset. Voters of release 0.3 give none."""
+    """The positions of its items in the dataset."""
     small: Mapping[str, int] = {}
     """The sizes of the files that can be fetched many at once."""
 
@@ -217,8 +217,8 @@ class Windows:
             page, until_s = {"items": [], "next": None}, 0.0
         await self._staging.try_fetch([file["sha256"] for item in page["items"] for file in item["files"]])
         if self._followed[key] is known:
-            # Excluded items are not listed. A voter of release 0.3 has none, and gives no positions.
-            last = page["items"][-1].get("position", first + len(page["items"]) - 1) if page["items"] else first - 1
+            # Excluded items are not listed.
+            last = page["items"][-1]["position"] if page["items"] else first - 1
             self._followed[key] = page["next"] or last + 1, born, until_s, loop_id
             if time.monotonic() > until_s:
                 del self._followed[key]
@@ -263,7 +263,7 @@ class Windows:
         """The window's files that no wait brings back. A rollback or an exclusion can reach games that have expired."""
         try:
             return [sha256 async for page in self._pages(dataset, gone="true") for sha256 in page.get("gone", ())]
-        except ClientError:  # Voters before release 0.5 refuse the question.
+        except ClientError:
             return []
 
     async def _pages(self, dataset: Mapping[str, Any], **options: str) -> AsyncIterator[Mapping[str, Any]]:
@@ -434,7 +434,7 @@ def unpack_overflow(archive: Path, directory: Path, time_ms: int) -> list[Path]:
                         f"{member.name!r} in the artifact archive is not a regular file with a valid name"
                     )
                 if name.text == VIEWER_FILE:
-                    continue  # A worker of release 0.4 packs it with the games.
+                    continue  # Archives that release 0.4 has stored hold it among the games.
                 paths.append(directory / str(len(paths)) / name.text)
                 paths[-1].parent.mkdir()
                 with paths[-1].open("xb") as file:

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
-from ringraft.client import ApiError, ClientError
+from ringraft.client import ClientError
 from ringraft.membership.pace import Advice
 from ringraft.reach.backoff import jittered_s
 from ringraft.state.model import HELD_ITEMS_MAX
@@ -24,8 +24,6 @@ CLAIM_WAIT_S: Final = 20.0
 LENT_CLAIM_WAIT_S: Final = 2.0
 """The long-poll time while a GPU is lent, because only the next claim can offer that GPU again."""
 CLAIM_ITEMS_MAX: Final = 100
-OLD_VOTERS_S: Final = 600.0
-"""After an older voter has refused the field ``held``, claims leave it out for this long."""
 
 
 class Claims:
@@ -42,7 +40,6 @@ class Claims:
         self._services = services
         self._lease_s = lease_s
         self._advice = advice
-        self._names_held_from_s = node.clock.monotonic_s()
 
     async def run(self) -> None:
         """Claim until cancelled."""
@@ -102,9 +99,6 @@ class Claims:
             try:
                 answer = await node.cluster.post("/work/claim", body, key=key, wait_s=wait_s)
             except ClientError as error:
-                if held and isinstance(error, ApiError) and error.code == "unknown_field":
-                    self._names_held_from_s = node.clock.monotonic_s() + OLD_VOTERS_S
-                    return
                 logger.warning("cannot claim work; retrying action=claim_failed error=%s", error)
                 await asyncio.sleep(jittered_s(node.poll_s))
                 if error.outcome == "unknown":
@@ -121,8 +115,6 @@ class Claims:
 
     def _held(self) -> list[str]:
         """The items that a claim must not replace, should it arrive after their leases have expired."""
-        if self._node.clock.monotonic_s() < self._names_held_from_s:
-            return []
         running = [attempt.work_id for attempt in self._slots.attempts.values() if attempt.wants_lease]
         return [*running, *self._services.reports.due_results()][:HELD_ITEMS_MAX]
 

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
-from ringraft.client import ApiError, ClientError
+from ringraft.client import ClientError
 from ringraft.data.output import HEAD_BYTES, TAIL_BYTES, Position, Update, kept_ranges
 from ringraft.worker.reporting.logs import ItemLog
 from ringraft.worker.reporting.metrics import MetricsReader, Sample
@@ -35,8 +35,6 @@ BATCH_UPDATES_MAX: Final = 256
 REQUEST_S: Final = 30.0
 CLOSE_S: Final = 3.0
 """Maximum time that an attempt's report waits for the end of its output to be stored."""
-UNSUPPORTED_S: Final = 30.0
-"""The pause after a voter of an earlier release has refused an upload."""
 WAITING_BYTES_MAX: Final = 64 << 20
 WAITING_MAX: Final = 10_000
 """Limits on the ended attempts that wait for upload, in bytes and in number. Beyond them the oldest are dropped."""
@@ -243,8 +241,7 @@ class Uploader:
                 for _, done in self._flushes.values():
                     done.set()
                 self._drop_oldest()
-                is_unsupported = isinstance(error, ApiError) and error.status in (404, 405)
-                await asyncio.sleep(UNSUPPORTED_S if is_unsupported else UPLOAD_S)
+                await asyncio.sleep(UPLOAD_S)
                 pause_s = 0.0
             if not self._waiting:
                 self._has_new_data.clear()

@@ -278,11 +278,6 @@ class Reports:
             body = {"error": f"the cluster refused the result: {error}"[:2000], "retryable": may_retry}
             self._replace(spooled, replace(report, verb="fail", body=body))
             return True
-        if error.status in UNFIT and "cause" in report.body:
-            # Voters up to release 0.4 do not know the field.
-            body = {name: value for name, value in report.body.items() if name != "cause"}
-            self._replace(spooled, replace(report, body=body))
-            return True
         if error.status in UNFIT and len(report.body.get("error", "")) > ERROR_CHARS_SURE:
             body = {**report.body, "error": report.body["error"][:ERROR_CHARS_SURE]}
             self._replace(spooled, replace(report, body=body))

@@ -169,21 +169,18 @@ async def test_a_fork_keeps_the_settings_of_the_generation_that_it_goes_on_from(
         assert not [one for one in fork["warnings"] if "defaults" in one]
 
 
-@pytest.mark.parametrize(("version", "gets_it"), [("0.4.0", False), ("0.5.0", False), ("0.6.0", True)])
-async def test_a_worker_that_cannot_read_boards_gets_no_item_of_the_game(api, add, version, gets_it):
-    await add(BOTH)
-    worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": ["selfplay"], "version": version}
-    await ok(api.post("/nodes/register", worker | {"games": {"selfplay": ["hex8"]}, "allow_code": True}))
-    added = await ok(api.post("/work/add", {"work_type": "selfplay", "board_type": "discs.hex7"}))
-    claimed = await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["selfplay"]}))
-    assert (claimed.get("work") is not None) == gets_it
-    if not gets_it:
-        assert "needs release 0.6" in str(await ok(api.get(f"/work/why/{added['work_id']}")))
+@pytest.mark.parametrize(("own", "count"), [({"allow_code": False}, 0), ({}, 1)])
+async def test_ringrafts_worker_before_release_9_gets_no_item_but_another_programs_does(api, own, count):
+    worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": ["render"], "version": "0.8.0"}
+    await ok(api.post("/nodes/register", worker | own))
+    await ok(api.post("/work/add", {"work_type": "render"}))
+    claim = {"node_id": "w1", "work_types": ["render"], "max_items": 1}
+    assert len((await ok(api.post("/work/claim", claim)))["items"]) == count
 
 
-@pytest.mark.parametrize(("version", "gets_it"), [("0.6.0", False), ("0.7.0.dev0", True), ("0.10.1", True)])
+@pytest.mark.parametrize(("version", "gets_it"), [("0.9.0", False), ("0.10.0.dev0", True), ("0.11.1", True)])
 async def test_a_worker_gets_no_item_of_a_game_that_needs_a_later_release(api, add, monkeypatch, version, gets_it):
-    monkeypatch.setattr("ringraft.games.releases.oldest_release", lambda features: 7)
+    monkeypatch.setattr("ringraft.games.releases.oldest_release", lambda features: 10)
     await add(BOTH)
     worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": ["selfplay"], "version": version}
     await ok(api.post("/nodes/register", worker | {"games": {"selfplay": ["hex8"]}, "allow_code": True}))
@@ -191,4 +188,4 @@ async def test_a_worker_gets_no_item_of_a_game_that_needs_a_later_release(api, a
     claimed = await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["selfplay"]}))
     assert (claimed.get("work") is not None) == gets_it
     if not gets_it:
-        assert "needs release 0.7" in str(await ok(api.get(f"/work/why/{added['work_id']}")))
+        assert "needs release 0.10" in str(await ok(api.get(f"/work/why/{added['work_id']}")))

@@ -336,16 +336,6 @@ async def test_a_game_without_an_opponent_refuses_the_settings(run, game, word):
     assert status == 422 and json.dumps(problem) == Naming("league_share", word)
 
 
-@pytest.mark.parametrize(("text", "count"), [(GAME, 0), (PLAIN, 1)])
-async def test_a_worker_of_release_5_gets_no_item_of_a_game_with_a_league(run, text, count):
-    await run.add(text)
-
-    fields = {"incarnation": 1, "roles": ["worker"], "allow_code": True, "version": "0.5.0", "games": {"selfplay": []}}
-    await run.post("/nodes/register", node_id="old", **fields)
-    await run.begin("endless")
-    assert len((await run.post("/work/claim", node_id="old", max_items=1))["items"]) == count
-
-
 async def test_an_import_keeps_the_opponents(run):
     files = [{"sha256": "a" * 64, "bytes": 1}]
     items = [{"games": 1, "files": files, "opponent": opponent} for opponent in ("greedy", None, "b" * 64)]

@@ -101,7 +101,6 @@ async def test_a_registered_game_takes_a_search_budget_once_it_says_how(cluster,
         "/games", await upload(cluster.nodes["n1"], tmp_path, text=game([], warm=True, simulations="visits"))
     )
     assert (await api.post("/tournament/start", plan))[0] == 200
-    assert cluster.nodes["n1"].replica.machine.tables.games["mine"].oldest_release == 6
 
 
 @pytest.mark.parametrize(

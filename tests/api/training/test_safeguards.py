@@ -494,9 +494,6 @@ async def test_a_games_defaults_fill_a_request_and_give_way_to_it(run, tmp_path_
     assert await started() == (True, {"window_games": 1000, "lead_games": 800, "on_collapse": "rollback"})
     own = {"generations": 2, "window": 5, "num_games": 900, "on_collapse": "warn"}
     assert await started(name="b", **own) == (False, own | {"lead_games": 900})
-    await run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], allow_code=True, version="0.4.0",
-                   games={"selfplay": []})  # fmt: skip
-    assert (await run.post("/work/claim", node_id="w1", work_types=["selfplay"]))["work"] is None
 
 
 @pytest.mark.parametrize(

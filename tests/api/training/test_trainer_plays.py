@@ -62,7 +62,7 @@ async def run(request, tmp_path):
 @both_kinds
 @pytest.mark.parametrize(("run", "gate"), [("model", True), ("model", False), ("state", True)], indirect=["run"])
 async def test_a_loop_trains_and_rates_without_selfplay_and_without_a_problem(run, kind, gate):
-    await run.register("0.6.0")
+    await run.register("0.9.0")
     started = await run.begin(kind, gate=gate)
     training = await run.until_after(3, "training")
     assert training["config"]["model"] == run.model(3) and not training.get("game_dataset", {}).get("window")
@@ -78,7 +78,7 @@ async def test_a_loop_trains_and_rates_without_selfplay_and_without_a_problem(ru
 @both_kinds
 @pytest.mark.parametrize("run", ["model", "state"], indirect=True)
 async def test_a_setup_shows_in_the_status_and_a_ready_worker_runs_the_training_meanwhile(run, kind):
-    await run.register("0.7.0")
+    await run.register("0.9.0")
     started = await run.begin(kind)
     timed = await run.until_after(1, "training")
     await run.post("/work/start", work_id=timed["work_id"], token=timed["lease"]["token"])
@@ -116,7 +116,7 @@ async def test_a_rejected_model_is_trained_again_from_the_best_and_a_rollback_an
 @both_kinds
 @pytest.mark.parametrize("run", ["model", "state"], indirect=True)
 async def test_a_recovery_takes_a_change_back_and_a_budget_pauses_the_loop(run, kind):
-    await run.register("0.6.0", cost_per_hour=3600)
+    await run.register("0.9.0", cost_per_hour=3600)
     loop = (await run.begin(kind, gate=False, budget=100))["id"]
     training = await run.until_after(1, "training")
     await run.post("/loop/set", id=loop, params={"rate": 9})
@@ -154,14 +154,6 @@ async def test_settings_about_games_are_refused_or_said_to_have_no_effect(run):
     status, refusal, _ = await run.api.post("/loop/start", TOY | {"games_from": "other", "endless": True})
     assert status == 422 and refusal["detail"] == Naming("games_from", "own games")
     assert Naming("window_games", "no effect") in (await run.begin("endless", window_games=100))["warnings"]
-
-
-async def test_an_older_worker_gets_its_matches_but_not_its_trainings(run):
-    await run.register("0.5.0")
-    await run.begin("with an end")
-    assert await run.claim() is None
-    await run.post("/work/add", work_type="evaluation", config=TOY | {"candidate": "random", "opponent": "random"})
-    assert (await run.claim())["work_type"] == "evaluation"
 
 
 async def test_the_statistics_of_each_training_are_kept_with_numbers_that_exploded(run, capsys):

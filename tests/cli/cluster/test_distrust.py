@@ -1,4 +1,4 @@
-"""What ``node distrust`` prints."""
+"""What ``node ban`` prints."""
 
 import pytest
 

@@ -75,7 +75,7 @@ WITH_A_CLUSTER = """
     work shares
     work weights
     work quarantine
-    4: work lift idle hex8_2p
+    4: work unquarantine idle hex8_2p
     4: work unquarantine idle hex8_2p
     work local --addr $WORKER
     import legacy.db
@@ -200,8 +200,8 @@ WITH_A_CLUSTER = """
     4: node members remove n9
     node ban w1
     node unban w1
-    node distrust w1
-    node trust w1
+    node ban w1
+    node unban w1
     election status
     election transfer n1
     1: election start
@@ -228,7 +228,7 @@ OVER_SSH = """
     fleet check $HOSTS
     fleet start $HOSTS
     fleet repair $HOSTS --release $RELEASE
-    fleet cover $HOSTS --release $RELEASE
+    fleet repair $HOSTS --release $RELEASE
     fleet update $HOSTS --release $RELEASE --yes
     fleet rotate-secret $HOSTS
     1: fleet rollback $HOSTS

@@ -5,20 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-import pytest
-
 from ringraft.cli.support.exits import ExitCode
-from tests.cli.fake_node import FakeNode
 from tests.cli.kit import run
-
-
-@pytest.mark.parametrize("command", ["leaderboard", "history"])
-def test_the_game_is_an_argument_or_an_option(run_at, command) -> None:
-    with FakeNode() as node:
-        for words in (["hex8"], ["--config", "hex8"]):
-            run_at(node.address, "elo", command, *words)
-        assert [query["config"] for _, _, query in node.requests] == ["hex8", "hex8"]
-        assert run_at(node.address, "elo", command, "hex8", "--config", "go")[0] == ExitCode.USAGE
 
 
 def test_games_are_entered_rated_and_listed(single_node: tuple[object, str], tmp_path: Path) -> None:
@@ -32,7 +20,7 @@ def test_games_are_entered_rated_and_listed(single_node: tuple[object, str], tmp
     seats = run(tmp_path, "elo", "result", "maedn3", "a", "b", "c", "--points", "3,2,1", *addr)
     assert seats.returncode == 0, seats.stderr
     assert run(tmp_path, "elo", "result", "maedn3", "a", "b", "c", *addr).returncode == ExitCode.USAGE
-    board = run(tmp_path, "elo", "leaderboard", "--config", "hex8_2p", *addr).stdout.splitlines()
+    board = run(tmp_path, "elo", "leaderboard", "hex8_2p", *addr).stdout.splitlines()
     assert board[1].split()[:3] == ["hex8_2p", "1", "abababababab@32"]
     assert board[2].split()[2:5] == ["random", "400", "pinned"]
     listed = json.loads(run(tmp_path, "elo", "history", "--json", *addr).stdout)["items"]
@@ -43,5 +31,5 @@ def test_games_are_entered_rated_and_listed(single_node: tuple[object, str], tmp
     run(tmp_path, "elo", "result", "hex8", "cd" * 32, model, "--wins", "38", "--losses", "2", *addr)
     lines = [line.split(None, 1) for line in run(tmp_path, "elo", "progress", *addr).stdout.splitlines()]
     assert lines[:3] == [["run", "hex8_2p"], ["stronger", "Yes"], ["gain", "+512 Elo (+282 to +741) at generation 2"]]
-    unknown = run(tmp_path, "elo", "progress", "--config", "hex9_2p", *addr)
+    unknown = run(tmp_path, "elo", "progress", "hex9_2p", *addr)
     assert (unknown.returncode, "ringraft model list" in unknown.stderr) == (ExitCode.ERROR, True)

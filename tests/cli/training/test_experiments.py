@@ -5,7 +5,6 @@ import csv
 import json
 
 from ringraft.client import plans
-from ringraft.client.ratings import Ratings
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import ok
 from tests.api.training.experiments import HEX, A, B, games, generation, lose_match, step
@@ -35,13 +34,13 @@ async def test_experiments_are_compared_and_a_match_is_followed_to_its_verdict(r
         assert "0.0006" in lines[1].split(), "the hours of a run of 2 seconds"
         assert "ringraft elo match hex5_2p:deep hex5_2p:wide" in lines[-2] and "node.cost_per_hour" in lines[-1]
 
-        waiting = run("match", "hex5", "deep", "wide", "--games", "40", "--wait", "--json")
+        waiting = run("match", "hex5:deep", "hex5:wide", "--games", "40", "--wait", "--json")
         await until(lambda: waiting.done() or node.replica.machine.tables.indexes.pending.get("plan"))
         await step(api)
         await lose_match(api, 2)
         code, stdout, _ = await waiting
         assert (code, json.loads(stdout)["verdict"]["answer"]) == (0, "wide is stronger")
-        code, _, stderr = await run("compare", "hex5", "wdie")
+        code, _, stderr = await run("compare", "hex5:deep", "hex5:wdie")
         assert code != 0 and "has no run" in stderr and "wide" in stderr
 
 
@@ -113,7 +112,7 @@ async def test_runs_of_two_versions_with_the_same_code_do_not_differ(run_at, tmp
         assert "DIFFERS" in stdout and "version=" not in stdout
 
 
-async def test_the_unnamed_run_has_a_readable_group_and_voters_of_release_0_6_send_none(run_at, tmp_path, monkeypatch):
+async def test_the_unnamed_run_has_a_readable_group(run_at, tmp_path):
     async with open_lab(tmp_path) as lab:
 
         def run(*words):
@@ -126,19 +125,3 @@ async def test_the_unnamed_run_has_a_readable_group_and_voters_of_release_0_6_se
         await lab.post("/loop/start", board_type="toy", **SMALL)
         await lab.train_seeds("fast", (730, 706), params={"rate": 9})
         assert await groups_of_curves() == [("(no name)", "1"), ("fast", "9"), ("fast", "9")]
-
-        compare = Ratings.compare
-
-        async def compare_without_groups(*arguments, **options):
-            comparison = await compare(*arguments, **options)
-            del comparison["groups"], comparison["group_verdict"]
-            for row in comparison["experiments"]:
-                del row["group"], row["seed"], row["versions"], row["code"]
-                for point in row["curve"]:
-                    del point["mean_score"]
-            return comparison
-
-        monkeypatch.setattr(Ratings, "compare", compare_without_groups)
-        assert await groups_of_curves() == [("", "1"), ("", "9"), ("", "9")]
-        code, stdout, stderr = await run()
-        assert code == 0 and "fast-seed2" in stdout and "Groups of seeds need release 0.7" in stdout, stderr

@@ -80,20 +80,20 @@ def test_an_export_replaces_nothing_and_enters_no_other_game_unasked(live, ok, t
     assert "replace the trainer's state of" in refusal("--any-game", "--model", tmp_path / "a/net")
     assert "replace the best model of" in refusal("--any-game", "--state", tmp_path / "a/state")
     assert json.loads(ok("dataset", "import", "hex8", export, "--any-game", "--replace", "--json"))["model"] == theirs
-    again = [json.loads(ok("dataset", "import", "hex11", export, "--name", "copy", "--json")) for _ in range(2)]
+    again = [json.loads(ok("dataset", "import", "hex11:copy", export, "--json")) for _ in range(2)]
     assert [one["games"] for one in again] == [2, 0]
 
 
 def test_a_game_stands_for_its_variant_and_a_short_hash_for_its_model(live, ok, tmp_path):
-    first, second = (imported(ok, tmp_path / name, "hex5", "--name", name) for name in "cd")
+    first, second = (imported(ok, tmp_path / name, f"hex5:{name}") for name in "cd")
     assert "one of hex5_2p:c, hex5_2p:d" in live("dataset", "show", "hex5")[2]
     assert "hex5_2p:c" in live("model", "download", "hex5")[2]
     ok("elo", "result", "hex5", first[:12], f"{second[:12]}@32", "--wins", 3)
     ok("elo", "result", "hex5", first, "random", "--wins", 3)
-    board = json.loads(ok("elo", "leaderboard", "--config", "hex5:d", "--json"))["items"]
+    board = json.loads(ok("elo", "leaderboard", "hex5:d", "--json"))["items"]
     assert {row["model"]: row["experiment"] for row in board} == {second: "d", None: None}
-    assert second[:12] in ok("elo", "history", "--config", "hex5")
-    assert json.loads(ok("elo", "progress", "--config", "hex5:c", "--json"))["best"] == first
+    assert second[:12] in ok("elo", "history", "hex5")
+    assert json.loads(ok("elo", "progress", "hex5:c", "--json"))["best"] == first
 
     code, _, err = live("model", "promote", "hexx5", first)
     assert (code, "did you mean 'hex5'" in err) == (ExitCode.NOT_FOUND, True)

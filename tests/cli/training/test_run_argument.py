@@ -1,4 +1,4 @@
-"""``GAME[:NAME][@N]`` as the first argument of the training commands, and the older forms that it replaces."""
+"""``GAME[:NAME][@N]`` as the first argument of the training commands."""
 
 import asyncio
 import csv
@@ -18,27 +18,9 @@ SAME = {
     "loop start nim:big generations=3": "loop start board_type=nim name=big generations=3",
     "loop start nim:big": "loop start nim name=big",
     "loop start nim:7": 'loop start board_type=nim name="7"',
-    "loop recover nim@4": "loop recover nim --to 4",
-    "model list nim:big": "model list nim --name big",
-    "model rollback nim:big@4": "model rollback nim --name big --to 4",
-    "model rollback nim@4": "model rollback nim --name - --to 4",
-    "dataset show nim:big": "dataset show nim --name big",
-    "dataset exclude nim:big --node w7": "dataset exclude nim --name big --node w7",
-    "dataset include nim:big --node w7": "dataset include nim --name big --node w7",
-    "dataset export nim:big --to out": "dataset export nim --to out --name big",
-    "dataset delete nim:big --yes": "dataset delete nim --name big --yes",
-    "elo leaderboard nim:big": "elo leaderboard --config nim:big",
-    "elo history nim:big": "elo history --config nim:big",
-    "elo compare nim:a nim:b": "elo compare nim a b",
-    "elo compare nim:a nim": "elo compare nim a -",
-    "elo match nim nim:b": "elo match nim - b",
     "gauntlet start nim candidate=greedy": "gauntlet start board_type=nim candidate=greedy",
     "tournament start nim format=swiss": "tournament start board_type=nim format=swiss",
     "cmaes start nim": "cmaes start board_type=nim",
-    "campaign create selfplay nim:big": "campaign create selfplay board_type=nim --experiment big",
-    "work weights --variant nim=5": "work weights --config nim=5",
-    "node ban w7": "node distrust w7",
-    "node unban w7": "node trust w7",
 }
 REFUSED = {
     "loop start generations=3": "GAME[:NAME] is missing",
@@ -47,34 +29,29 @@ REFUSED = {
     "loop start nim:a name=b": "nim:a and name=b both name the run",
     "loop start nim:a@4": "from=nim:a@4",
     "loop cancel nim:a@4": "write nim:a",
-    "loop recover nim@4 --to 5": "nim@4 and --to 5",
-    "model list nim:a --name b": "nim:a and --name b",
     "model list nim@4 --first 2": "nim@4 and --first 2",
-    "model list --name b": "GAME:b",
     "model rollback nim": "write nim@N",
     "model rollback nim@0": "write nim@N",
     "model promote nim": "write nim@N",
     "model promote nim@4 none": "both name the model",
     "dataset delete nim@4 --yes": "takes a whole run",
-    "elo progress nim --config go": "nim and --config go",
     "elo match nim:a nim:a": "one run twice",
     "elo match nim:a nim:b num_games=600": "give --games 600",
     "elo match nim:a nim:b nim:c": "exactly two runs",
     "gauntlet start nim:a promote=true": "not of nim:a",
     "tournament start nim:a": "write nim",
-    "campaign create selfplay nim:a --experiment b": "nim:a and --experiment b",
     "campaign create selfplay nim@4": "model=nim@4",
 }
 
 
 @pytest.mark.parametrize("line", SAME)
-def test_an_older_form_sends_the_same_request(run_at, line):
+def test_the_argument_stands_for_its_fields(run_at, line):
     with FakeNode() as node:
         run_at(node.address, *line.split())
         run_at(node.address, *SAME[line].split())
     half = len(node.requests) // 2
-    today, older = node.requests[:half], node.requests[half:]
-    assert half and today == older
+    short, long = node.requests[:half], node.requests[half:]
+    assert half and short == long
 
 
 @pytest.mark.parametrize("line", REFUSED)
@@ -121,7 +98,7 @@ async def test_a_run_stands_for_its_loop(run_at):
         assert "no loop of the run hex8" in await shell.error("loop recover hex8@1")
 
         assert await shell.id("loop cancel hex5") == loops["hex5"]
-        assert await shell.id("loop status hex8") == loops["hex8:Big"], "as in release 0.4"
+        assert await shell.id("loop status hex8") == loops["hex8:Big"]
         assert await shell.id("loop status hex5") == loops["hex5"]
         assert await shell.id("loop cancel hex5") == loops["hex5"]
         for line in ("pause hex5", "resume hex5", "set hex5 epochs=3"):
@@ -166,8 +143,7 @@ async def test_a_run_names_its_models_and_their_results(run_at, monkeypatch):
 
 
 def test_a_ban_advises_its_rollback_in_todays_form(run_at):
-    command = "ringraft model rollback nim_2p --name a --to 12"
-    models = {"dataset": "nim_2p:a", "generations": [13], "trained_on_it": [], "rollback": command}
+    models = {"dataset": "nim_2p:a", "generations": [13], "trained_on_it": [], "rollback_to": 12}
     answer = dict.fromkeys(("dry_run", "since", "released", "cancelled", "machine", "join_token"))
     answer |= {"node_id": "w7", "datasets": [], "rated": {"results": 0, "games": 0}, "models": [models]}
     with FakeNode() as node:

@@ -170,18 +170,6 @@ async def test_a_command_that_gets_a_group_names_its_runs_and_delete_takes_them_
     assert await group_runs(lab) == {"ab-seed1": 1}
 
 
-async def test_voters_of_release_0_6_start_seeds_but_cannot_add_any(lab, monkeypatch):
-    start = plans.Loops.start
-
-    def start_with_unknown_field(loops, request):
-        return start(loops, {name.replace("same_as", "same_as_"): value for name, value in request.items()})
-
-    monkeypatch.setattr(plans.Loops, "start", start_with_unknown_field)
-    await states(lab, "start", "toy:a", "--seeds", "2", *SMALL)
-    code, stdout, _ = await lab.loop("start", "toy:a", "--seeds", "3")
-    assert code != 0 and "needs release 0.7" in stdout
-
-
 def unfinished(lab):
     return sorted(loop.key for loop in lab.tables.loops.values() if not loop.has_ended)
 

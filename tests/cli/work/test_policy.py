@@ -57,7 +57,7 @@ def test_weights_are_shown_and_changed(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/work/weights"] = (200, {"status": "set", "count": 1})
     code, out, _ = run("weights")
     assert (code, out.splitlines()[1].split()) == (0, ["types", "training", "40"])
-    assert run("weights", "--type", "training=40", "--config", "hex8_2p=5")[0] == 0
+    assert run("weights", "--type", "training=40", "--variant", "hex8_2p=5")[0] == 0
     assert ("POST", "/work/weights", {"types": {"training": 40}, "configs": {"hex8_2p": 5}}) in node.requests
     assert run("weights", "--type", "training")[0] == 2
 
@@ -111,6 +111,5 @@ def test_a_quarantine_is_listed_and_lifted(node: FakeNode, run: Any) -> None:
     assert out.splitlines()[1].split()[:3] == ["selfplay", "hex8_2p", "held"]
     body = {"work_type": "selfplay", "config": "hex8_2p"}
     node.answers["POST", "/work/quarantine/lift"] = (200, {"status": "lifted", **body})
-    for name in ("unquarantine", "lift"):
-        assert run(name, "selfplay", "hex8_2p") == (0, "", "selfplay/hex8_2p is no longer in quarantine\n")
+    assert run("unquarantine", "selfplay", "hex8_2p") == (0, "", "selfplay/hex8_2p is no longer in quarantine\n")
     assert ("POST", "/work/quarantine/lift", body) in node.requests

@@ -353,7 +353,6 @@ def test_the_setup_gets_its_secrets_and_its_files_must_be_in_the_bundle(cli, tmp
     (tmp_path / "game.yaml").write_text(game)
     assert "setup_files: has no effect without a setup" in "".join(cli("check", tmp_path)[1:])
     (tmp_path / "game.yaml").write_text(game + "setup: [sh, -c, 'echo got $KEY; exit 1']")
-    assert manifest.load(tmp_path).oldest_release == 3
     assert "the setup file lock is not in the bundle" in cli("check", tmp_path, "--json")[1]
     (tmp_path / "lock").touch()
     monkeypatch.setenv("KEY", "5e1f0c9b77d2")

@@ -20,16 +20,15 @@ def parse(**fields):
 
 
 @pytest.mark.parametrize(
-    ("fields", "stages", "is_new"),
+    ("fields", "stages"),
     [
-        ({"selfplay": PLAY}, ("selfplay",), True),
-        ({"selfplay": WARM | {"opponent": False}, "train": WARM | {"opponent": True}}, ("train",), True),
-        ({"selfplay": WARM, "train": WARM, "match": PLAY, "loop": {"budget": 5}}, (), False),
+        ({"selfplay": PLAY}, ("selfplay",)),
+        ({"selfplay": WARM | {"opponent": False}, "train": WARM | {"opponent": True}}, ("train",)),
+        ({"selfplay": WARM, "train": WARM, "match": PLAY, "loop": {"budget": 5}}, ()),
     ],
 )
-def test_only_a_stage_that_asks_for_it_has_an_opponent(fields, stages, is_new):
-    game = parse(**fields)
-    assert (game.opponent_stages, game.oldest_release == 6) == (stages, is_new)
+def test_only_a_stage_that_asks_for_it_has_an_opponent(fields, stages):
+    assert parse(**fields).opponent_stages == stages
 
 
 @pytest.mark.parametrize(
