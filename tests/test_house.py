@@ -5,11 +5,13 @@ from __future__ import annotations
 import ast
 import functools
 import gc
+import graphlib
 import re
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any
 
+import grimp
 import pytest
 
 from tests.waiting import HANG_S
@@ -82,6 +84,13 @@ def dotted(node: ast.expr) -> str:
 
 def calls(tree: ast.AST) -> Iterator[ast.Call]:
     return (node for node in nodes_of(tree) if isinstance(node, ast.Call))
+
+
+def test_no_module_imports_itself_through_others() -> None:
+    """import-linter compares folders, where a rule and its old form in ``state/legacy`` must call each other."""
+    graph = grimp.build_graph("ringraft", cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    assert set(graphlib.TopologicalSorter(imports).static_order()) == graph.modules
 
 
 def test_state_is_pure() -> None:

@@ -7,7 +7,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 from ringraft.state.cluster.decide import audit, enrolment
 from ringraft.state.encoding.versions import KINDS
-from ringraft.state.legacy.answers import AnswersOfVersion8
+from ringraft.state.legacy import kept, takeover
 from ringraft.state.notices import decide as notice
 from ringraft.state.notices.records import NoticeTables
 from ringraft.state.pools import decide as pool
@@ -17,11 +17,12 @@ from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import DistrustRecord
 from ringraft.state.queue.storage.indexes import Indexes
 from ringraft.state.training import outliers
+from ringraft.state.training.answers import Answers
 from ringraft.state.training.campaigns import index_campaign
 from ringraft.state.training.generations import index_generation
 
 
-class Tables(NoticeTables, AnswersOfVersion8, PoolTables):
+class Tables(NoticeTables, Answers, PoolTables):
     """The records and their indexes. Only ``machine`` and ``snapshot`` change them.
 
     A subject declares a table by its annotation, such as ``pools: dict[str, PoolRecord]``.
@@ -29,6 +30,10 @@ class Tables(NoticeTables, AnswersOfVersion8, PoolTables):
 
     # Only for speed: a slot is read faster than an entry of the instance's dictionary.
     __slots__ = tuple(get_type_hints(NoticeTables) | get_type_hints(PoolTables))
+
+    # Only logs of version 8 ask these.
+    take_over = takeover.take_over
+    check_kept = kept.checked
 
     def __init__(self, version: int) -> None:
         super().__init__(version)

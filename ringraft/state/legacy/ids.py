@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from ringraft.state.model import LOOP_PREFIX, NewItem, Origin, Purpose
-
-if TYPE_CHECKING:
-    from ringraft.state.queue.commands import Complete
 
 OLDER_PURPOSES = {Purpose.MILESTONE: Purpose.RATING, Purpose.FINAL: Purpose.TEST}
 _STEP = re.compile(r"[^.]+(\.\d+)?\Z")
@@ -90,10 +86,6 @@ def origin_in(work_id: str, work_type: str) -> Origin | None:
     return Origin(loop_id_in(work_id), generation_in(work_id), purpose)
 
 
-def with_origins(op: Complete) -> Complete:
-    """Give origins to the follow-ups of a loop's step that a worker has computed."""
-
-    def with_origin(new: NewItem) -> NewItem:
-        return replace(new, origin=origin_in((new.work_id or "").lower(), new.work_type))
-
-    return replace(op, spawn=tuple(map(with_origin, op.spawn)), then=op.then and with_origin(op.then))
+def with_origin(new: NewItem) -> NewItem:
+    """Give its origin to a follow-up of a loop's step that a worker has computed."""
+    return replace(new, origin=origin_in((new.work_id or "").lower(), new.work_type))

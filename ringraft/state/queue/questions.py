@@ -165,7 +165,7 @@ class Questions(ABC):
     def is_rented(self, node_id: str) -> bool:
         """Whether a node (lower-case id) is a pool's machine."""
 
-    # -- only in version 8 (``legacy.answers``) ----------------------------------------------------------------
+    # -- only in version 8 (``legacy``) ------------------------------------------------------------------------
 
     @abstractmethod
     def take_over(self, op: ops.Claim, spare: Any, count: int, lease_ms: int, at: EntryContext) -> Decision | None:

@@ -100,7 +100,7 @@ class Completion:
         """Give origins to the items that a worker's step of a loop or a gauntlet adds. Workers cannot set them."""
         step = self._item.spec.new
         if loops.loop_id_of(self._tables, self._item):
-            return ids.with_origins(op)
+            return replace(op, spawn=tuple(map(ids.with_origin, op.spawn)), then=op.then and ids.with_origin(op.then))
         if unpacked_map(step.config).get("planner") != "gauntlet":
             return op
         purpose = purpose_in_gauntlet(step, is_awaited=op.then is not None)
