@@ -9,7 +9,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from ringraft.games.loop_settings import SETTINGS
-from ringraft.state.training.releases import release_of_command_version
+from ringraft.state.records import NodeRecord
+from ringraft.state.training.releases import release_of, release_of_command_version
 
 OLDEST_SUPPORTED: Final = 9
 """Earlier workers get no items."""
@@ -22,6 +23,22 @@ _RELEASE_OF: Final = {
     **{feature: release for release, features in ADDED_IN.items() for feature in features},
     **{f"loop.{name}": release_of_command_version(setting.since) for name, setting in SETTINGS.items()},
 }
+
+
+def is_unsupported(version: str) -> bool:
+    """Whether ringraft of this version is too old to get items."""
+    release = release_of(version)
+    return release is not None and release < OLDEST_SUPPORTED
+
+
+def is_unsupported_worker(node: NodeRecord) -> bool:
+    """Whether this is a ringraft worker that is too old to get items. Other programs have versions of their own.
+
+    It is registered without work types. If older voters registered it, it has ``plan``, as only ringraft's workers do.
+    """
+    work_types = node.work_types
+    is_ringraft = node.is_worker and work_types is not None and (not work_types or "plan" in work_types)
+    return is_ringraft and is_unsupported(node.version)
 
 
 def oldest_release(features: Iterable[str]) -> int:

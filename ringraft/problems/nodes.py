@@ -9,6 +9,7 @@ from typing import Final
 from ringraft.base.clock import STEP_LASTS_S
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
+from ringraft.games.releases import OLDEST_SUPPORTED, is_unsupported_worker
 from ringraft.membership.base import (
     GPU_FAULT_KEY,
     HEALTH_FAULT_KEY,
@@ -155,6 +156,13 @@ def workers_out_of_service(tables: Tables, machines: Sequence[Machine]) -> Itera
         notice = Notice("out_of_service", f"Worker {node_id} is out of service", (f"out_of_service:{name}",))
         page, since_ms = page_of("machines", node=node_id), min(one.since_wall_ms for one in records)
         yield Problem(Kind.WORKER_OUT_OF_SERVICE, node_id, severity, cause, fix, page, since_ms, notice)
+
+
+def unsupported_workers(tables: Tables) -> Iterator[Problem]:
+    if names := sorted(node.node_id for node in tables.nodes.values() if node.is_up and is_unsupported_worker(node)):
+        cause = f"workers from before release 0.{OLDEST_SUPPORTED} get no items: {listed(names)}"
+        fix = "upgrade them; those that were installed from a voter upgrade themselves"
+        yield Problem(Kind.WORKER_OUT_OF_SERVICE, "", WARNING, cause, fix, page_of("machines", node=names[0]))
 
 
 def late_workers(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:

@@ -1,4 +1,4 @@
-"""Data that a release stored still opens, and its public names still exist.
+"""Data that any release stored still opens, and the last release's public names still exist.
 
 ``record_release.py`` recorded the files.
 """
@@ -23,7 +23,7 @@ from ringraft.state.machine import StateMachine
 from tests import forking
 from tests.compat import receiver
 from tests.compat.public_names import REQUIRED, metric_names, public_names
-from tests.compat.releases import RELEASES, sampled_since
+from tests.compat.releases import LAST, RELEASES, sampled_since
 from tests.integration.backup_kit import ringraft
 from tests.integration.cluster import Cluster, Process
 from tests.waiting import eventually
@@ -58,8 +58,8 @@ def expected(release):
 
 
 @pytest.fixture
-def names(release):
-    return json.loads((release / "names.json").read_text())
+def names():
+    return json.loads((RELEASES[LAST].directory / "names.json").read_text())
 
 
 def unpacked(release, directory):
@@ -137,7 +137,7 @@ def cluster(release, tmp_path):
 
 
 @pytest.mark.parametrize("release", sampled_since("0.1.0"), indirect=True)
-def test_a_voter_and_a_worker_resume_from_their_data_directories(cluster, expected, names):
+def test_a_voter_and_a_worker_resume_from_their_data_directories(cluster, release, expected, names):
     assert_answers_as_recorded(cluster.start(), expected)
     assert cluster.item("after-the-snapshot")["state"] == "PENDING"
     model = expected["/work/item/trained"]["result"]["model"]
@@ -164,7 +164,7 @@ def test_a_voter_and_a_worker_resume_from_their_data_directories(cluster, expect
     live = {f"metrics of {name}": metric_names(cluster.get(name, "/metrics").raw.decode()) for name in cluster.nodes}
     live |= {"executor variables": seen["variables"], "executor item file": seen["item"]}
     recorded = {subject: facts for subject, facts in names.items() if subject.startswith(LIVE)}
-    assert list(breaking_changes(recorded, live)) == []
+    assert release != RELEASES[LAST].directory or list(breaking_changes(recorded, live)) == []
 
 
 @pytest.mark.parametrize("release", sampled_since("0.2.0"), indirect=True)

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-import logging
-from collections.abc import Mapping
-from typing import Any, cast
+from typing import cast
 
 from ringraft.api.server.bodies import REGISTRATION
 from ringraft.api.server.context import founding_id_of
@@ -32,7 +30,7 @@ from ringraft.base.schema import (
     Object,
     String,
 )
-from ringraft.games.releases import OLDEST_SUPPORTED
+from ringraft.games.releases import is_unsupported
 from ringraft.membership.pace import LEASE_PACES
 from ringraft.membership.table import MEMBERS_MAX
 from ringraft.membership.wire import (
@@ -50,10 +48,7 @@ from ringraft.state.commands import DrainNode, NoteTraffic, Op, RegisterNode, Un
 from ringraft.state.model import Command
 from ringraft.state.tables import Tables
 from ringraft.state.traffic import LOOPS_MAX
-from ringraft.state.training.releases import release_of
 from ringraft.tls.trust import authorities_of
-
-log = logging.getLogger(__name__)
 
 _REPORT = {
     "node_id": Field(NODE_ID, required=True),
@@ -109,22 +104,14 @@ REPORT_EXAMPLE = {
 }
 
 
-def _is_unsupported_worker(body: Mapping[str, Any]) -> bool:
-    """ringraft's own workers always send ``allow_code``. The version of any other is not one of ringraft's."""
-    release = release_of(body.get("version") or "")
-    return "allow_code" in body and release is not None and release < OLDEST_SUPPORTED
-
-
 async def register(call: Call) -> Registered:
     """Register a node, or a new incarnation of one, in the log."""
     body = call.body
     call.principal.check_node(body["node_id"])
     _check_roles(call)
     types = body.get("work_types")
-    if _is_unsupported_worker(body):
-        # It stays a member and is idle, so one that was installed from a voter upgrades itself.
-        message = "a worker from before release 0.9 gets no items; upgrade it action=worker_too_old node=%s version=%s"
-        log.warning(message, body["node_id"], body["version"])
+    # Only ringraft's own workers send allow_code. One that is idle and was installed from a voter upgrades itself.
+    if "allow_code" in body and is_unsupported(body.get("version") or ""):
         types = []
     asked, allowed = body.get("allow_secrets") or [], []
     if asked:

@@ -80,6 +80,7 @@ def of_nodes(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from nodes.once_per_pool(tables, faults, service.node.settings.notify)
     yield from nodes.workers_down(tables, found)
     yield from nodes.unenforced_limits(found)
+    yield from nodes.unsupported_workers(tables)
     yield from nodes.late_workers(tables, found)
     yield from nodes.drained_nodes(tables, found)
     yield from nodes.distrusted_nodes(tables, found)

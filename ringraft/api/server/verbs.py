@@ -22,6 +22,7 @@ from ringraft.base.git_commit import stored_commit
 from ringraft.base.item_fields import WORK_TYPE_ALIASES, canonical_amount, packed_requirements
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import Checker, Fault, nearest
+from ringraft.games.releases import is_unsupported_worker
 from ringraft.gpu_models import with_memory
 from ringraft.responses.parts import Items
 from ringraft.responses.work import Added, Claimed, Failed, Renewal, Renewed, WorkItem
@@ -165,11 +166,15 @@ class Submission:
         find = body.get
         principal.check_node(body["node_id"])
         types = find("work_types")
+        tables = self.tables()
+        node = None if tables is None else tables.nodes.get(body["node_id"].lower())
+        if node is not None and is_unsupported_worker(node):
+            types = []
         lease_s = find("lease_s")
         offered, games = find("capabilities"), find("games")
         if principal.role is Role.WORKER:
-            offered = registered_with_trust(self.tables(), body["node_id"]) if offered is None else offered
-            offered = None if offered is None else vouched(self.tables(), principal, offered)
+            offered = registered_with_trust(tables, body["node_id"]) if offered is None else offered
+            offered = None if offered is None else vouched(tables, principal, offered)
         return Claim(
             node_id=body["node_id"],
             work_types=None if types is None else tuple(dict.fromkeys(WORK_TYPE_ALIASES.get(t, t) for t in types)),

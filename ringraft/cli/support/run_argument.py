@@ -1,9 +1,8 @@
-"""The argument ``GAME[:NAME][@N]`` of the training commands, and the older forms that stand for its parts."""
+"""The argument ``GAME[:NAME][@N]`` of the training commands."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +12,7 @@ from ringraft.cli.support import completion
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.request import Option
 from ringraft.client.training import Models
-from ringraft.run_key import FORM, RUN_FORM, UNNAMED, RunKey
+from ringraft.run_key import FORM, RUN_FORM, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -23,12 +22,6 @@ ABOUT_RUNS = (
     "of that game, and @N after it is its generation N. GAME may be a variant: a game with a number of players, such "
     "as hex8_2p. It may name a board, as in discs.hex7 or discs.hex7_3p."
 )
-OLDER_OPTIONS = {
-    "config": click.option("--config", hidden=True),
-    "name": click.option("--name", hidden=True),
-    "to": click.option("--to", type=click.IntRange(1, 1 << 40), hidden=True),
-}
-"""They give the whole run, its name and its generation."""
 
 
 def parse_run(text: str, *, takes_generation: bool = True, hint: str = "") -> RunKey:
@@ -43,10 +36,8 @@ def parse_run(text: str, *, takes_generation: bool = True, hint: str = "") -> Ru
     return run
 
 
-def run_argument(
-    *, takes_generation: bool = False, required: bool = True, older: Sequence[str] = (), metavar: str = ""
-) -> Option:
-    """Give a command its first argument, which it receives as ``run``. ``older`` are keys of ``OLDER_OPTIONS``."""
+def run_argument(*, takes_generation: bool = False, required: bool = True, metavar: str = "") -> Option:
+    """Give a command its first argument, which it receives as ``run``."""
     form = metavar or (FORM if takes_generation else RUN_FORM)
     argument = click.argument(
         "run", required=required, metavar=form if required else f"[{form}]", shell_complete=completion.configs
@@ -55,43 +46,11 @@ def run_argument(
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
         def with_run(run: str | None, **given: Any) -> Any:
-            parts = {option: given.pop(option) for option in older}
-            return function(run=_merge(run, takes_generation=takes_generation, **parts), **given)
+            return function(run=None if run is None else parse_run(run, takes_generation=takes_generation), **given)
 
-        for option in older:
-            OLDER_OPTIONS[option](with_run)
         return argument(with_run)
 
     return decorate
-
-
-def _merge(
-    text: str | None,
-    *,
-    takes_generation: bool,
-    config: str | None = None,
-    name: str | None = None,
-    to: int | None = None,
-) -> RunKey | None:
-    """Return the run that the argument and the older options name together. Raises click.UsageError."""
-    if text is None:
-        text = config
-    elif config is not None:
-        raise given_twice("run", text, f"--config {config}")
-    if text is None:
-        if name is not None:
-            raise click.UsageError(f"--name {name} lacks its game; write GAME:{name}")
-        return None
-    run = parse_run(text, takes_generation=takes_generation)
-    if name is not None and name != UNNAMED:
-        if run.name:
-            raise given_twice("run", text, f"--name {name}")
-        run = replace(run, name=name)
-    if to is not None:
-        if run.generation is not None:
-            raise given_twice("generation", text, f"--to {to}")
-        run = replace(run, generation=to)
-    return run
 
 
 def given_twice(what: str, run: object, other: str) -> click.UsageError:

@@ -36,7 +36,7 @@ from ringraft.client.training import Datasets
 from ringraft.run_key import RunKey
 
 COUNT = click.IntRange(0, 1 << 40)
-RUN = run_argument(older=["name"])
+RUN = run_argument()
 ABOUT = f"""Show, exclude, export and import training games.
 
 {ABOUT_RUNS}

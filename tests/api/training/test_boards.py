@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ringraft.base.run_name import players_of
+from ringraft.problems.nodes import unsupported_workers
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import finish, ok
 from tests.api.training.test_games import upload
@@ -169,13 +170,17 @@ async def test_a_fork_keeps_the_settings_of_the_generation_that_it_goes_on_from(
         assert not [one for one in fork["warnings"] if "defaults" in one]
 
 
-@pytest.mark.parametrize(("own", "count"), [({"allow_code": False}, 0), ({}, 1)])
+@pytest.mark.parametrize(
+    ("own", "count"), [({"allow_code": False}, 0), ({"work_types": ["render", "plan"]}, 0), ({}, 1)]
+)
 async def test_ringrafts_worker_before_release_9_gets_no_item_but_another_programs_does(api, own, count):
     worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": ["render"], "version": "0.8.0"}
     await ok(api.post("/nodes/register", worker | own))
     await ok(api.post("/work/add", {"work_type": "render"}))
     claim = {"node_id": "w1", "work_types": ["render"], "max_items": 1}
     assert len((await ok(api.post("/work/claim", claim)))["items"]) == count
+    causes = [one.cause for one in unsupported_workers(api.node.replica.machine.tables)]
+    assert causes == ([] if count else ["workers from before release 0.9 get no items: w1"])
 
 
 @pytest.mark.parametrize(("version", "gets_it"), [("0.9.0", False), ("0.10.0.dev0", True), ("0.11.1", True)])
