@@ -22,7 +22,6 @@ from ringraft.consensus.core.messages import (
     LogEnd,
     Message,
     PolicyMessage,
-    PreVote,
     ReadIndex,
 )
 from ringraft.consensus.leader_probe import LeaderProbe
@@ -122,9 +121,6 @@ class Inbox:
                 self._tail_recovery.on_request(peer_id, message)
             case LogEnd():
                 self._tail_recovery.on_response(peer_id, message)
-            case PreVote():
-                self._tail_recovery.on_pre_vote(peer_id, message)
-                self._log.receive(peer_id, message)
             case _:
                 self._log.receive(peer_id, message)
         return True

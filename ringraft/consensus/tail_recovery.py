@@ -39,9 +39,6 @@ Details of case 2
 
 The cost is availability. If a voter that may hold the only intact copy is down and case 1 does not apply, there is no
 leader unless the voters without a floor are a majority.
-
-Voters of command version 5 do not know ``AskLogEnd`` and are not asked. Their pre-vote requests give their last log
-position, which serves for case 2. Case 3 works with a leader of any version.
 """
 
 from __future__ import annotations
@@ -51,7 +48,7 @@ import math
 from collections.abc import Callable
 
 from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.core.messages import AskLogEnd, LogEnd, PreVote, encode
+from ringraft.consensus.core.messages import AskLogEnd, LogEnd, encode
 from ringraft.consensus.storage.vote_floor import Position
 from ringraft.consensus.storage.voter_status import VoterState
 from ringraft.consensus.voters import VoterSet
@@ -60,8 +57,6 @@ from ringraft.state.encoding.codec import decode_entry
 
 logger = logging.getLogger(__name__)
 
-ASK_LOG_END_VERSION = 6
-"""The first command version whose voters know ``AskLogEnd``. An unknown message would close the link."""
 WARN_EVERY_S = 10.0
 """The interval between warnings that name the voters that have not responded."""
 
@@ -98,11 +93,6 @@ class TailRecovery:
         if self._log.vote_floor() is not None:
             self._answers[peer_id] = answer
 
-    def on_pre_vote(self, peer_id: str, request: PreVote) -> None:
-        """Take the end of a peer's log from its pre-vote, if the peer's release is too old for ``AskLogEnd``."""
-        if not self._can_be_asked(peer_id):
-            self.on_response(peer_id, LogEnd(request.term - 1, request.last_index, request.last_term, 0, 0, ()))
-
     def next_deadline_s(self) -> float:
         """The time at which ``drive`` must next be called."""
         return math.inf if self._log.vote_floor() is None else self._ask_at_s
@@ -121,7 +111,7 @@ class TailRecovery:
         log.lower_vote_floor(min(bounds, default=None))
         if log.vote_floor() is not None and now_s >= self._ask_at_s:
             self._ask_at_s = now_s + self._ask_every_s
-            for peer_id in sorted(filter(self._can_be_asked, log.linked)):
+            for peer_id in sorted(log.linked):
                 self._send(peer_id, encode(AskLogEnd(log.term())))
 
     def _bound_by_all_voters(self, answers: dict[str, LogEnd], now_s: float) -> list[Position]:
@@ -151,10 +141,6 @@ class TailRecovery:
         last_term, last_index = log.last_entry()
         table_index = self._voter_set.table.changed_index
         return LogEnd(log.term(), last_index, last_term, log.led_term, table_index, tuple(sorted(voters)))
-
-    def _can_be_asked(self, peer_id: str) -> bool:
-        intro = self._voter_set.introduction_from(peer_id)
-        return intro is not None and intro.command_version >= ASK_LOG_END_VERSION
 
     def _has_no_vote(self, peer_id: str) -> bool:
         """Whether a connected peer reports that it is not a voter. A disconnected peer may have been promoted since."""

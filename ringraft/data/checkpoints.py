@@ -164,15 +164,15 @@ class CheckpointSweeper:
                     log.debug("deleted a file of a replaced state action=state_removed sha256=%s", sha256)
 
     async def _states_of(self, key: str) -> Mapping[str, Any] | None:
-        """The dataset's ``token``, and the ``files`` in use. A voter of release 0.3 keeps no earlier states."""
-        stale = {"consistency": "stale"}
+        """The dataset's ``token``, and the ``files`` in use. None if there is no such dataset."""
         try:
-            found: Mapping[str, Any] = await self._cluster.get(f"/datasets/{key}/states", params=stale)
+            found: Mapping[str, Any] = await self._cluster.get(
+                f"/datasets/{key}/states", params={"consistency": "stale"}
+            )
         except ApiError as error:
             if error.status != 404:
                 raise
-            answer = (await self._cluster.get(f"/datasets/{key}", params=stale))["state"]
-            return answer if answer and "generation" not in answer else None
+            return None
         return found
 
     def _list(self) -> dict[str, Origin]:

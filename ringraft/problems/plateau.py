@@ -15,7 +15,7 @@ from ringraft.training.ratings.trend import FLAT_ELO
 
 HOUR_MS: Final = 3_600_000
 FLAT: Final = f"the newest third of its models is less than {FLAT_ELO:.0f} Elo stronger than the third before"
-"""All that is known without the figures, as while a voter is of release 0.6."""
+"""All that is known without the figures."""
 
 
 def cause_of_loop(tables: Tables, key: str) -> str:

@@ -99,7 +99,7 @@ def _undecided_check(training: Training) -> Problem | None:
 
 
 def _lacks_check(tables: Tables, key: str) -> bool:
-    """No check can decide if a match repeats its games, or while a voter is of release 0.4."""
+    """No check can decide if a match repeats its games."""
     if key not in tables.strengths:
         return True
     check = protection.check_of(tables, key)

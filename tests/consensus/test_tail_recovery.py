@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ringraft.consensus.base import Role
-from ringraft.consensus.core.messages import Append, AskLogEnd, LogEnd, RequestVote, Vote
+from ringraft.consensus.core.messages import Append, AskLogEnd, RequestVote, Vote
 from ringraft.consensus.opening import LOG_DIRECTORY
 from ringraft.consensus.storage.hard_state import MARK_NAME
 from ringraft.consensus.storage.recovery import WalDamaged
@@ -258,26 +258,20 @@ async def test_a_leader_that_lost_its_majority_to_a_torn_tail_is_elected_again_w
         await recovers(c, "a", "b")
 
 
-@pytest.mark.parametrize("version", [5, 6])
-def test_follower_with_a_torn_tail_keeps_the_leader_and_soon_votes_again(version: int) -> None:
-    async def scenario() -> None:
-        c = Cluster(3)
-        c.versions = {"n1": version, "n2": version}
-        await c.start()
+@virtual
+async def test_follower_with_a_torn_tail_keeps_the_leader_and_soon_votes_again() -> None:
+    async with cluster(3) as c:
         await c.write("a")
         await c.converged()
         leader, before = await c.leader(), terms(c)
-        assert leader != "n3"
-        damage_wal(c, "n3", "torn")
-        await c.start("n3")
-        assert with_vote_floor(c) == {"n3"}
+        follower = next(name for name in c.names if name != leader)
+        damage_wal(c, follower, "torn")
+        await c.start(follower)
+        assert with_vote_floor(c) == {follower}
         await recovers(c, "a")
         assert terms(c) == before
         c.kill(leader)
         await recovers(c, "a", "after")
-        await c.stop()
-
-    run(scenario())
 
 
 @pytest.mark.parametrize(("voters", "mode"), [(1, None), (2, None), (3, None), (5, None), (3, "bully"), (3, "hybrid")])
@@ -320,23 +314,6 @@ async def test_answers_from_the_term_of_the_lost_entries_do_not_lower_the_floor(
         assert with_vote_floor(c) == set(c.names)
         c.network.tamper = None
         await recovers(c, "a")
-
-
-@virtual
-async def test_voters_of_version_5_are_not_asked_and_their_pre_votes_lower_the_floor() -> None:
-    c = Cluster(3)
-    c.versions = {"n1": 5, "n2": 5}
-    c.network.record_sent = True
-    await c.start()
-    await c.write("a")
-    await c.converged()
-    c.cut_power("n1", "n2")
-    damage_wal(c, "n3", "torn")
-    c.network.cut = {("n1", "n2"), ("n2", "n1")}  # No leader without the vote of n3.
-    await c.start()
-    await c.write("after")
-    assert not any(isinstance(message, AskLogEnd | LogEnd) for *_, message in c.network.sent)
-    await c.stop()
 
 
 @virtual

@@ -448,7 +448,7 @@ async def test_a_training_is_rolled_back_after_a_dry_run_and_forked(page, tmp_pa
         await page.shows("h1", "hex5: again")
         await page.click(".tabs a[href$=models]")
         await page.shows("#branches", "Forked from")
-        assert (await ok(ask.get("/loop/status?id=again")))["settings"] == {"num_games": 77}
+        assert (await ok(ask.get("/loop/status?id=hex5:again")))["settings"] == {"num_games": 77}
         assert (await ok(ask.get("/datasets/hex5:again")))["excluded"]["games"] == 10
         await page.click("#branches a")
         await page.until("location.hash === '#/run/hex5_2p'")

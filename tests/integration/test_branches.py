@@ -56,7 +56,7 @@ def test_a_fork_and_a_larger_network_go_on_from_another_run(toy, tmp_path):
     assert trainings_of("b@2") == [*trainings_of("a@1"), "other 20"] == ["small 10", "other 20"]
 
     assert toy.until(big, lambda status: status["generation"] == 1)["games"] == 0
-    toy.cli("loop", "set", "big", "games_from=null")
+    toy.cli("loop", "set", "toy:big", "games_from=null")
     toy.cli("dataset", "delete", "toy:a", "--yes")
     toy.until(big, lambda status: status["generation"] >= 2)
     toy.cli("loop", "cancel", big[5:11])

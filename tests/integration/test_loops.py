@@ -50,7 +50,7 @@ def test_a_failed_loop_is_resumed_with_the_corrected_game_and_an_experiment_is_c
     verdict = cluster.get("n1", "/training/progress?config=mend_2p:a").ok()["verdict"]
     headline = verdict_text(verdict).partition(". ")[0]
     assert f"Stronger than the first model? {headline}" in again.stderr
-    assert verdict["detail"] in cluster.cli("loop", "status", "a").stdout
+    assert verdict["detail"] in cluster.cli("loop", "status", "mend:a").stdout
     models = cluster.get("n1", "/training/progress?config=mend_2p:a").ok()["models"]
     assert [(one["generation"], one["work_id"].split(".")[1]) for one in models] == [(n, f"g{n}") for n in range(1, 6)]
     assert cluster.get("n1", "/training/progress?config=mend_2p").ok()["models"] == []

@@ -27,7 +27,6 @@ from ringraft.training.ratings import imports
 from ringraft.training.ratings.results import GAMES_MAX, KEY_CHARS_MAX, PLAYERS_MAX, RECORDED
 from ringraft.training.requests import agent_names, game_catalog, model_names, variants
 
-IMPORTS_SINCE: Final = 10
 DETAILS: Final = ("shared", "void", "distinct")
 GAME_FIELDS: Final = (*elo.PAIR, *elo.COUNTS, *elo.SEAT_FIELDS)
 RESULT: Final = Object(

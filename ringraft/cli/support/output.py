@@ -37,8 +37,6 @@ COLOUR = re.compile(r"(\x1b\[[0-9;]*m)")
 UNINDENTED_LINE = re.compile(r"\n\S")
 C1_CONTROLS = {code: f"\\u{code:04x}" for code in range(0x7F, 0xA0)}
 """DEL and the C1 control characters. JSON does not escape them, but some terminals interpret them."""
-UNKNOWN_DAY = "1970-01-01"
-"""A time on this day stands for none. Voters of release 0.6 send it for games whose time they do not know."""
 ID_FIELDS = ("work_id", "id", "campaign_id", "schedule_id", "token_id", "sha256", "dataset", "name")
 """With ``-o id``, an answer whose views print no id is represented by the first of these fields that it has."""
 
@@ -327,7 +325,7 @@ def ago(at: str | None) -> str | None:
 
 def age(at: str | None) -> str | None:
     """Format the time since an RFC 3339 time: ``12 s``. Returns None if the time is unknown."""
-    if at is None or at.startswith(UNKNOWN_DAY):
+    if at is None:
         return None
     return format_duration((datetime.now(UTC) - datetime.fromisoformat(at)).total_seconds())
 

@@ -183,8 +183,7 @@ async def progress(target: Target, run: RunKey | None) -> None:
       ringraft elo progress hex8
     """
     found, known = await _progress_of(target, run)
-    if (verdict := found.get("verdict")) is None:
-        raise CommandFailed(ExitCode.ERROR, "this voter's release has no verdict; upgrade the voters")
+    verdict = found["verdict"]
     stronger = verdict["stronger"]
     fields = [
         ("run", found["config"]),
@@ -217,8 +216,6 @@ async def milestones(target: Target, run: RunKey | None) -> None:
       ringraft elo milestones hex8 -o csv > scores.csv
     """
     found, _ = await _progress_of(target, run)
-    if "milestones" not in found:
-        raise CommandFailed(ExitCode.ERROR, "this voter's release has no milestones; upgrade the voters")
     columns: dict[str, Cell] = {
         "GENERATION#": "generation",
         "OPPONENT": lambda row: row["agent"] or f"{found['config']}@{row['opponent_generation']}",

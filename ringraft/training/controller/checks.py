@@ -69,7 +69,7 @@ def awaits_rise_match(tables: Tables, loop: LoopRecord, fall: Check) -> bool:
 
 
 def _needs_rise_match(tables: Tables, loop: LoopRecord, strength: Strength) -> bool:
-    if tables.version < protection.TRENDS_SINCE or settings_of(loop).on_collapse == "warn" or not strength.suspects:
+    if settings_of(loop).on_collapse == "warn" or not strength.suspects:
         return False
     newest, oldest = (tables.generations[loop.key, strength.suspects[place]].model for place in (0, -1))
     config = tables.configs[loop.key]
@@ -116,7 +116,7 @@ def _conclude(tables: Tables, key: str, check: Check, result: Mapping[str, Any])
         return check
     if result["decision"] == Decision.UNDECIDED:
         would_pass = all(match["llr"] >= match["bounds"][1] or not match["games"] for match in matches)
-        if not (would_pass and result["errors"]) or tables.version < protection.TREND_MATCHES_SINCE:
+        if not (would_pass and result["errors"]):
             return check
         if any(match["elo"]["low"] < 1 for match in matches):
             void_share = result["errors"] / (result["errors"] + result["games"])

@@ -148,7 +148,7 @@ class Ledger:
                 yield name
 
     def avoided(self, found: Iterable[Checked]) -> list[str]:
-        """Return the workers that should get no more of these games. With older voters, none can be avoided."""
+        """Return the workers that should get no more of these games."""
         names = sorted({name for one in found for name in one.set_aside})
         return names[:AVOIDED_NODES_MAX] if self._standing.workers is not None else []
 

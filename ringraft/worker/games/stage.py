@@ -392,7 +392,7 @@ def _provide_games(item: _Item) -> _Games:
     if "files_dir" in used:
         _link_all(files, files_dir, are_stable=item.stage.stable_names)
     if not item.stage.warm and (unknown := sorted(used.intersection(TOTALS) - item.config.keys())):
-        raise ArgumentError(f"{{{unknown[0]}}} is unknown until every voter runs release 0.3 or later; upgrade them")
+        raise ArgumentError(f"{{{unknown[0]}}} is unknown, because this training has no dataset")
     window = {"files": list(map(str, files)), "files_dir": str(files_dir), "files_list": str(files_list.absolute())}
     totals = {name: json.dumps(item.config.get(name)) for name in TOTALS}
     # Named after the newest file, because a warm command may keep the games that it has read.

@@ -18,7 +18,7 @@ from ringraft.worker.attempt.given import FILLED_FIELDS, AttemptInputs
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.window import Listing, Windows
 
-NOT_NOTED: Final = "its log has expired, or its worker is older than release 0.7"
+NOT_NOTED: Final = "its log has expired, or it ran before release 0.7"
 
 
 class Refused(Exception):

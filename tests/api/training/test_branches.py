@@ -153,9 +153,9 @@ async def test_a_loop_trains_on_other_games_until_it_takes_over(api):
     items = await ok(api.get(f"/datasets/{training['dataset']}/items?{query}"))
     assert [one["files"][0]["sha256"] for one in items["items"]] == [MODELS[None, n][::-1] for n in (1, 2)]
     assert (await api.post("/loop/start", {**HEX, "name": "big"}))[0] == 409
-    await ok(api.post("/loop/set", {"id": "big", "games_from": None}))
+    await ok(api.post("/loop/set", {"id": "hex5:big", "games_from": None}))
     assert (await claim())["work_type"] == "selfplay"
-    assert (await ok(api.get("/loop/status?id=big")))["games_from"] is None
+    assert (await ok(api.get("/loop/status?id=hex5:big")))["games_from"] is None
     assert await ok(api.get(f"/datasets/{training['dataset']}/items?{query}")) == items
 
 

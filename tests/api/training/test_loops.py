@@ -72,19 +72,17 @@ async def test_a_change_warns_only_of_its_own_fields(api):
     assert "has no effect" not in str(await api.post("/loop/set", {"id": loop, "num_games": 5}))
 
 
-async def test_a_name_stands_for_its_loop_unless_it_is_ambiguous(api):
+async def test_a_run_stands_for_its_newest_loop_and_a_bare_name_for_none(api):
     async def status():
-        return (await api.get("/loop/status?id=wide&consistency=linearizable"))[1]
+        return (await api.get("/loop/status?id=hex5:wide&consistency=linearizable"))[1]
 
     first = await start(api, **ENDLESS)
-    assert (await api.post("/loop/set", {"id": "wide", "num_games": 5}))[1]["id"] == first
-    assert (await api.post("/loop/cancel", {"id": "wide"}))[1]["id"] == first
+    assert (await api.post("/loop/set", {"id": "hex5:wide", "num_games": 5}))[1]["id"] == first
+    assert (await api.post("/loop/cancel", {"id": "hex5:wide"}))[1]["id"] == first
     assert [(await status()).get(key) for key in ("id", "config", "state")] == [first, "hex5_2p:wide", "cancelled"]
     second = await start(api, **ENDLESS)
     assert (await status())["id"] == second
-    third = await start(api, **ENDLESS | {"board_type": "hex8"})
-    for problem in (await status(), (await api.post("/loop/cancel", {"id": "wide"}))[1]):
-        assert second in problem["detail"] and third in problem["detail"] and first not in problem["detail"]
+    assert (await api.post("/loop/cancel", {"id": "wide"}))[0] == 404
 
 
 async def test_a_game_stands_for_its_unnamed_run_or_else_its_only_unfinished_loop(api):

@@ -29,6 +29,5 @@ def test_program_output_keeps_colours_and_escapes_other_controls() -> None:
     assert log_text(text) == "\x1b[31mred\x1b[0m 5%\r9%\n\\x1b[2J\\x1b]52;c;cm0gLXJm\\x07"
 
 
-@pytest.mark.parametrize("at", [None, "1970-01-01T00:00:00.000Z", "1970-01-01T00:00:01.002Z"])
-def test_a_missing_time_has_no_age(at):
-    assert (ago(at), age(at)) == (None, None)
+def test_a_missing_time_has_no_age():
+    assert (ago(None), age(None)) == (None, None)

@@ -53,7 +53,7 @@ def test_results_of_more_players_go_to_the_variant_that_is_named(live, ok):
 )
 def test_the_ratings_of_a_game_name_its_other_variants(run_at, command, given, others):
     known = ["toy.small_2p", "toy.small_3p", "toy.big_2p", "toy.big_2p:a", "toys_2p"]
-    verdict = {"answer": "Too early", "gain": None, "detail": "Why."}
+    verdict = {"stronger": {"answer": "Too early", "detail": "Why."}, "gain": None}
     row = {"config": known[0], "rank": 1, "agent": "random", "elo": 400, "is_pinned": True}
     row |= dict.fromkeys(("games", "wins", "draws", "losses"), 0)
     with FakeNode() as node:

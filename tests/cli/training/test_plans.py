@@ -4,6 +4,7 @@ import math
 
 import pytest
 
+from ringraft.base.outcomes import outcome_of
 from ringraft.cli.work import warnings
 from ringraft.client import plans
 from ringraft.training.history.loops import is_overtaken
@@ -11,6 +12,7 @@ from tests.cli.fake_node import FakeNode, item
 from tests.cli.kit import on_terminal
 from tests.wording import Naming
 
+YES = {"answer": "Yes", "detail": "Why."}
 START = ("loop", "start", "board_type=mine")
 
 
@@ -83,7 +85,11 @@ def test_a_cancelled_plan_is_reported_without_a_reason(node, run_at):
 
 def entry(number, model, against, promoted):
     fields = {"model": model, "against": against, "promoted": promoted, "score": None, "elo": None, "games": 4}
-    return {"generation": number - 1, "number": number, **fields}
+    return with_outcome({"generation": number - 1, "number": number, **fields})
+
+
+def with_outcome(entry):
+    return entry | {"outcome": outcome_of(entry)}
 
 
 def lines_of(text):
@@ -93,7 +99,7 @@ def lines_of(text):
 def test_a_model_that_a_newer_one_passed_is_not_called_rejected(node, run_at):
     history = [entry(4, "a", "z", False), entry(5, "b", "e", False), entry(6, "c", None, False) | {"errors": 0}]
     history += [entry(7, "d", None, False) | {"errors": 2}, entry(8, "e", "z", True)]
-    history = [one | {"is_overtaken": is_overtaken(one, history)} for one in history]
+    history = [with_outcome(one | {"is_overtaken": is_overtaken(one, history)}) for one in history]
     report = {"state": "running", "endless": True, "first_generation": 4, "generation": 8, "history": history}
     node.answers["GET", "/loop/status"] = (200, report)
     lines = lines_of(run_at(node.address, "loop", "status", "l")[1])
@@ -136,7 +142,7 @@ def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, r
         "games": 9, "busy_s": {"selfplay": 14},
     })  # fmt: skip
     assert "ringraft elo progress mine_2p:a" in run_at(node.address, *START, "--wait")[2]
-    verdict = {"answer": "Yes", "generation": 2, "gain": elo | {"value": 199}, "detail": "Why."}
+    verdict = {"stronger": YES, "generation": 2, "gain": elo | {"value": 199}}
     node.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
     closing, status = run_at(node.address, *START, "--wait")[2], run_at(node.address, "loop", "status", "l")[1]
     assert node.requests[-1][2]["config"] == "mine_2p:a"
@@ -205,7 +211,7 @@ def ungated(node):
     report = {"id": "l", "state": "running", "config": "mine_2p", "best": model, "busy_s": {"selfplay": 72003.513}}
     node.answers["GET", "/loop/status"] = (200, report | {"history": [entry(1, model, None, True)]})
     progress = {
-        "verdict": {"answer": "Too early", "gain": None, "detail": "Why."},
+        "verdict": {"stronger": {"answer": "Too early", "detail": "Why."}, "gain": None},
         "models": [{"model": model, "generation": 1, "elo": 777.2, "error": 50.1}],
     }
     node.answers["GET", "/training/progress"] = (200, progress)
@@ -230,7 +236,7 @@ def test_a_healthy_status_fits_one_screen_and_wide_has_the_rest(ungated, run_at,
         settings={"window_games": 4000}, created_at="2026-01-01T00:00:00Z", dollars=12.5, unpriced_share=0.2,
         promote={"model": "ab" * 32}, forked_from="mine_2p:a@3", items={"RUNNING": 3},
     )  # fmt: skip
-    ungated.answers["GET", "/training/progress"][1]["verdict"]["detail"] = "word " * 40
+    ungated.answers["GET", "/training/progress"][1]["verdict"]["stronger"]["detail"] = "word " * 40
     words = ("loop", "status", "l")
     lines, _ = on_terminal(["-m", "ringraft", *words, "--addr", ungated.address], columns=columns)
     assert sum(max(1, math.ceil(len(line) / columns)) for line in lines) <= 24
@@ -314,7 +320,7 @@ def test_a_status_does_not_say_that_all_games_were_trained_on(ungated, run_at):
 
 
 def test_the_loops_of_all_variants_end_with_their_verdicts(ruined, run_at):
-    verdict = {"answer": "Yes", "generation": 2, "gain": {"value": 149, "low": 80, "high": 218}, "detail": "Why."}
+    verdict = {"stronger": YES, "generation": 2, "gain": {"value": 149, "low": 80, "high": 218}}
     ruined.answers["GET", "/loop/status"][1]["error"] = None
     ruined.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
     ruined.answers["GET", "/games/mine"] = (200, {"name": "mine", "boards": {}, "variants": ["mine_2p", "mine_3p"]})
