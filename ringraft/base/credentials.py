@@ -5,7 +5,6 @@ This module uses only the standard library, because it is copied to hosts as par
 
 from __future__ import annotations
 
-import codecs
 import re
 from pathlib import Path
 
@@ -77,7 +76,7 @@ def read_credentials(path: Path) -> list[str]:
         raise CredentialError(f"cannot be read: {error.strerror or error}") from None
     if len(raw) > FILE_BYTES_MAX:
         raise CredentialError(f"is larger than {FILE_BYTES_MAX} bytes; name the file that holds the secret or token")
-    # Windows PowerShell writes UTF-16. A comment in a legacy encoding does no harm: only credentials must be printable.
-    if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return parse_credentials(raw.decode("utf-16", "replace"))
-    return parse_credentials(raw.decode("utf-8", "surrogateescape"))
+    try:
+        return parse_credentials(raw.decode("utf-8-sig"))
+    except UnicodeDecodeError:
+        raise CredentialError("is not UTF-8; save it as UTF-8") from None

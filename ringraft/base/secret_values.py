@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
+
+from ringraft.base.as_typed import decode_text
+from ringraft.base.secret_text import is_unfinished_pem
 
 BYTES_MAX: Final = 64 << 10
 VALUE_CHARS_MIN: Final = 8
@@ -41,7 +43,7 @@ def check_name(name: str) -> None:
 
 
 def read(path: Path) -> str:
-    """Return the value in a file. Raises ValueError, as ``parse`` does."""
+    """Return the text of a secret's file. Raises ValueError, as ``parse`` does."""
     try:
         with path.open("rb") as file:
             return parse(file.read(BYTES_MAX + 1))
@@ -50,19 +52,12 @@ def read(path: Path) -> str:
 
 
 def parse(data: bytes) -> str:
-    """Return the text without a byte order mark and surrounding whitespace. Raises ValueError, without the value.
-
-    Unlike a token file, a secret has no comments and may have several lines, as a PEM key or a JSON credential does.
-    """
+    """Return the text without a byte order mark and surrounding whitespace. Raises ValueError, without the value."""
     if len(data) > BYTES_MAX:
         raise ValueError(f"is larger than {BYTES_MAX} bytes, the limit of a secret")
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    try:
-        value = data.decode("utf-16" if is_utf16 else "utf-8-sig").replace("\r\n", "\n").strip()
-    except UnicodeDecodeError:
-        value = "\0"
-    if "\0" in value:
-        raise ValueError("is not text; save it as UTF-8, or encode a binary secret with base64")
+    value = decode_text(data).replace("\r\n", "\n").strip()
+    if is_unfinished_pem(value):
+        raise ValueError("has a BEGIN line without its END line; give the whole key")
     if not value:
         raise ValueError("is empty; write the secret into it")
     return value

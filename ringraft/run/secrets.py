@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from ringraft.base import secret_values
+from ringraft.base.secret_text import value_in
 from ringraft.worker.executors import SecretMissing
 
 logger = logging.getLogger(__name__)
@@ -15,7 +16,7 @@ logger = logging.getLogger(__name__)
 def read(name: str, path: Path) -> str:
     """Return the value in a secret's file. Raises SecretMissing."""
     try:
-        return secret_values.read(path)
+        return value_in(secret_values.read(path), name)
     except ValueError as error:
         raise SecretMissing(f"worker.secrets.{name}: {path} {error}") from None
 

@@ -33,8 +33,6 @@ SAVED = {
     "bom": f"\ufeff{SECRET}".encode(),
     "cr": f"# cluster secret\r{SECRET}\r".encode(),
     "concatenated": f"\ufeff# one\n\ufeff# two\n\ufeff{SECRET}\n".encode(),
-    "utf-16": f"# cluster secret\r\n{SECRET}\r\n".encode("utf-16"),
-    "latin-1 comment": f"# clé secrète\n{SECRET}\n".encode("latin-1"),
     "other comments": f"// cluster secret\n; a note\n-- a note\n--------\n//\n{SECRET}\n".encode(),
     "comment after a token": f"{SECRET}  # of w1\n".encode(),
 }
@@ -44,7 +42,9 @@ WITHOUT = {
     b"# cluster secret\n": "holds no credential, only comments",
     b"#cluster-secret\n// to do\n": "holds no credential, only comments",
     b"# note\nab\x07cd\n": "in line 2 that is not printable",
-    b"\xff\x00\x01": "in line 1 that is not printable",
+    SECRET.encode("utf-16"): "is not UTF-8",
+    SECRET.encode("utf-16-le"): "in line 1 that is not printable UTF-8",
+    f"# clé secrète\n{SECRET}\n".encode("latin-1"): "is not UTF-8",
     b"x" * 4097: "4097 characters in line 1; the limit is 4096",
     b"#\n" * FILE_BYTES_MAX: "is larger than 65536 bytes",
 }

@@ -245,7 +245,7 @@ def test_only_voters_get_a_providers_key_from_the_operators_machine(tmp_path, mo
     (tmp_path / "my.key").write_text("")
     with pytest.raises(HostFailed, match="it is empty"):
         provider_keys_of(voter, cluster, has_one)
-    (tmp_path / "my.key").write_text("# from the console\r\nabc \r\n", "utf-16")
+    (tmp_path / "my.key").write_text("# from the console\r\nabc \r\n", "utf-8-sig")
     assert provider_keys_of(voter, cluster, has_one) == {"vast.key": "abc\n"}
     assert provider_keys_of(worker, cluster, has_none) == {}
 

@@ -7,15 +7,16 @@ from ringraft.run import secrets
 from ringraft.worker.executors import SecretMissing
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_secret_is_the_whole_text_of_its_file(tmp_path, encoding):
-    (tmp_path / "key").write_bytes("#a b\r\n-----c\r\n".encode(encoding))
-    assert secrets.read("KEY", tmp_path / "key") == "#a b\n-----c"
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+@pytest.mark.parametrize(("text", "value"), [("#a b\r\na=1\r\nb=2\r\n", "#a b\na=1\nb=2"), ("# mine\r\n'abc'", "abc")])
+def test_a_file_is_read_as_secret_set_reads_it(tmp_path, encoding, text, value):
+    (tmp_path / "key").write_bytes(text.encode(encoding))
+    assert secrets.read("KEY", tmp_path / "key") == value
 
 
 @pytest.mark.parametrize(
     ("content", "cause"),
-    [(b" \n", "is empty"), (b"hidden\xff", "is not text"), (b"hidden" * 20_000, "is larger")],
+    [(b" \n", "is empty"), (b"hidden\xff", "is not UTF-8"), (b"hidden" * 20_000, "is larger")],
     ids=range(3),
 )
 def test_an_unusable_file_is_not_offered_and_its_content_is_not_quoted(tmp_path, content, cause):

@@ -9,10 +9,12 @@ from typing import TYPE_CHECKING
 import click
 
 from ringraft.base import secret_values
+from ringraft.base.secret_text import AmbiguousText, value_in
 from ringraft.cli.support.confirmation import Loss, announce, read_loss
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, render
+from ringraft.cli.support.hidden_input import read_hidden
+from ringraft.cli.support.output import ago, echo_err, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Commands, Rows, listed
 from ringraft.client.secrets import Secrets
@@ -46,9 +48,12 @@ def secret() -> None:
 
 @secret.command("set", context_settings={"allow_extra_args": True})
 @click.argument("name")
-@click.option("--from-file", type=click.Path(path_type=Path), metavar="FILE", help="File that contains only the value.")
+@click.option(
+    "--from-file", type=click.Path(path_type=Path), metavar="FILE", help="File with the value, or a .env file."
+)
+@click.option("--verbatim", is_flag=True, help="Keep comments, quotes and NAME= as a part of the value.")
 @cluster_command
-async def set_secret(target: Target, name: str, from_file: Path | None) -> None:
+async def set_secret(target: Target, name: str, from_file: Path | None, verbatim: bool) -> None:
     """Store a secret, or replace its value.
 
     The value is asked for, or read from standard input. Jobs get it with "ringraft run --secret NAME", on the pools and
@@ -58,7 +63,7 @@ async def set_secret(target: Target, name: str, from_file: Path | None) -> None:
     \b
     Examples:
       ringraft secret set WANDB_API_KEY
-      ringraft secret set HF_TOKEN --from-file token.txt
+      ringraft secret set HF_TOKEN --from-file .env
     """
     if "=" in name or click.get_current_context().args:
         raise click.UsageError("give only the name; type or pipe the value, which keeps it out of the shell's history")
@@ -66,7 +71,7 @@ async def set_secret(target: Target, name: str, from_file: Path | None) -> None:
         secret_values.check_name(name)
     except ValueError as error:
         raise CommandFailed(ExitCode.USAGE, str(error)) from None
-    value, secrets = _read_value(name, from_file), Secrets(target.client)
+    value, secrets = _read_value(name, from_file, is_verbatim=verbatim), Secrets(target.client)
     if any(row["name"] == name for row in await secrets.all()):
         await announce(lambda: _loss(target.client, name))
     changed = await secrets.set(name, value)
@@ -74,20 +79,30 @@ async def set_secret(target: Target, name: str, from_file: Path | None) -> None:
     render(changed, f"{name} is {changed['status']}")
 
 
-def _read_value(name: str, path: Path | None) -> str:
+def _read_value(name: str, path: Path | None, *, is_verbatim: bool) -> str:
     source = "standard input" if path is None else f"--from-file {path}"
     try:
-        if path is not None:
-            value = secret_values.read(path)
-        elif sys.stdin.isatty():
-            value = secret_values.parse(click.prompt(f"{name} (not shown)", hide_input=True, err=True).encode())
-        else:
-            value = secret_values.parse(sys.stdin.buffer.read(secret_values.BYTES_MAX + 1))
+        text = _read_text(name, path)
+        value = text if is_verbatim else value_in(text, name)
+    except AmbiguousText as error:
+        raise CommandFailed(ExitCode.USAGE, f"{source} {error}. If it is all the value, add --verbatim") from None
     except ValueError as error:
         raise CommandFailed(ExitCode.USAGE, f"{source} {error}") from None
-    if any(line.removeprefix("export ").startswith(f"{name}=") for line in value.splitlines()):
-        raise CommandFailed(ExitCode.USAGE, f"{source} has a line {name}=…; give only the value")
+    if value != text:
+        echo_err(f"took the value of {name} without the comments, names or quotes around it; --verbatim keeps them")
     return value
+
+
+def _read_text(name: str, path: Path | None) -> str:
+    """Raises ValueError."""
+    if path is not None:
+        return secret_values.read(path)
+    if not sys.stdin.isatty():
+        return secret_values.parse(sys.stdin.buffer.read(secret_values.BYTES_MAX + 1))
+    typed = read_hidden(f"{name} (not shown): ", secret_values.BYTES_MAX + 1)
+    if b"\x1b" in typed:
+        raise ValueError("has an escape code, as an arrow key sends it; type or paste the value again")
+    return secret_values.parse(typed)
 
 
 async def _loss(client: Client, name: str) -> Loss:

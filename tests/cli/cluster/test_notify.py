@@ -14,7 +14,7 @@ URL = "json://host/hunter2?a=b#c"
 def test_a_url_is_read_from_standard_input_or_a_file_as_editors_save_it(monkeypatch, tmp_path):
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{URL}\n"))
     assert _read_url("-", None) == URL
-    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+    for encoding in ("utf-8", "utf-8-sig"):
         (tmp_path / "url").write_text(f"# ours\r\n {URL} \r\n\r\n", encoding)
         assert _read_url(None, tmp_path / "url") == URL
 

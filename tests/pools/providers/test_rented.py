@@ -221,7 +221,7 @@ async def test_a_wrong_key_is_named_by_every_call_and_a_new_one_needs_no_restart
     for error in [outcome.error, *[await failure_of(call) for call in calls]]:
         assert error.cause is Cause.KEY
         assert str(server.key_file) in str(error)
-    server.key_file.write_bytes(f"# my key\r\n{server.market.key}\r\n".encode("utf-16"))
+    server.key_file.write_bytes(f"# my key\r\n{server.market.key}\r\n".encode("utf-8-sig"))
     assert len(await provider.machines("ours")) == 1
 
 
