@@ -16,11 +16,12 @@ import stat
 import tarfile
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Self
 
-from ringraft.base import gitignore, mac_files, secret_values
+from ringraft.base import credential_files, gitignore, mac_files
+from ringraft.base.as_typed import NotTextError, decode_text
 
 BUNDLE_BYTES_MAX: Final = 512 << 20
 """The size is limited because every worker downloads every version. Models and data sets belong in input files."""
@@ -59,7 +60,7 @@ class Bundle:
 
 
 def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files: Iterable[str] = ()) -> Bundle:
-    """Write the archive of ``directory``, without the relative paths ``left_out``, to ``to``.
+    """Write the archive of ``directory``, without credentials and the relative paths ``left_out``, to ``to``.
 
     ``setup_files`` must be in it. Raises BundleError.
     """
@@ -69,13 +70,13 @@ def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files
     try:
         tracked = gitignore.tracked(root)
         tracked |= {name[:end] for name in tracked for end, letter in enumerate(name) if letter == "/"}
-        walk = _Walk(root, {Path(os.path.realpath(to)), *(root / name for name in left_out)}, tracked, set())
+        walk = _Walk(root, {Path(os.path.realpath(to)), *(root / name for name in left_out)}, tracked)
         members = _collect(walk)
+        notes = credential_files.left_out(walk.credentials, "to upload one, write !PATH in .ringraftignore")
         if missing := set(map(posixpath.normpath, setup_files)) - {member.name for member in members}:
-            raise BundleError(
-                f"the setup file {min(missing)} is not in the bundle; "
-                f"give a path relative to {directory} that no ignore file lists"
-            )
+            fix = f"give a path relative to {directory} that no ignore file lists"
+            fix = notes[0] if min(missing) in walk.credentials else fix
+            raise BundleError(f"the setup file {min(missing)} is not in the bundle; {fix}")
         with tarfile.open(to, "w", format=tarfile.GNU_FORMAT, encoding="utf-8") as archive:
             for member in members:
                 if member.isreg():
@@ -84,9 +85,8 @@ def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files
                     archive.addfile(member)
         with to.open("rb") as file:
             sha256 = hashlib.file_digest(file, "sha256").hexdigest()
-        files = [member.name for member in members if not member.isdir()]
-        warnings = (*_warnings(walk, members), *secret_values.file_warnings(files, "list it in .ringraftignore"))
-        return Bundle(sha256, to.stat().st_size, len(files), warnings)
+        files = sum(not member.isdir() for member in members)
+        return Bundle(sha256, to.stat().st_size, files, (*notes, *_warnings(walk, members)))
     except OSError as error:
         raise BundleError(f"cannot pack {directory}: {error}") from error
 
@@ -104,8 +104,10 @@ class _Walk:
     left_out: set[Path]
     tracked: set[str]
     """The files that git tracks, and their directories."""
-    wanted: set[str]
+    wanted: set[str] = field(default_factory=set)
     """Filled with the paths that a ``!`` pattern includes."""
+    credentials: list[str] = field(default_factory=list)
+    """Filled with the files that are left out as credentials."""
 
 
 def _collect(walk: _Walk) -> list[tarfile.TarInfo]:
@@ -158,6 +160,9 @@ def _walk(walk: _Walk, prefix: str, rules: _Rules, *, is_ignored: bool) -> Itera
         if name in IGNORE_FILES:
             is_kept = True  # The usual way to keep an otherwise empty directory in git.
             continue
+        if credential_files.is_credential(walk.root, relative) and not _is_named(relative, rules):
+            walk.credentials.append(relative)
+            continue
         below = _walk(walk, f"{relative}/", rules, is_ignored=is_excluded)
         for member in below if is_directory else _leaf(path, relative, found):
             is_kept = True
@@ -193,12 +198,23 @@ def _read_rules(path: Path) -> list[gitignore.Rule]:
         data = file.read(IGNORE_FILE_BYTES_MAX + 1)
     if len(data) > IGNORE_FILE_BYTES_MAX:
         raise BundleError(f"{path} is larger than {_size(IGNORE_FILE_BYTES_MAX)}, the limit of an ignore file")
-    return gitignore.parse(data)
+    try:
+        return gitignore.parse(decode_text(data))
+    except NotTextError as error:
+        raise BundleError(f"{path} {error}") from None
 
 
 def _own(rules: _Rules) -> _Rules:
     """The rules of ``.ringraftignore`` files, which also hold for tracked files."""
     return tuple(one for one in rules if one[1] == IGNORE_FILES[-1])
+
+
+def _is_named(name: str, rules: _Rules) -> bool:
+    """Whether a ``.ringraftignore`` includes this very file. ``!*.json`` must not bring a credential back."""
+    plain = tuple(
+        (prefix, file, [rule for rule in some if not rule.has_wildcards]) for prefix, file, some in _own(rules)
+    )
+    return _verdict(name, plain, is_directory=False) is False
 
 
 def _verdict(name: str, rules: _Rules, *, is_directory: bool) -> bool | None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import re
 import stat
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 BYTES_MAX: Final = 64 << 10
 """A larger file is data, whatever its name."""
+NAMES_SHOWN: Final = 20
 DIRECTORIES: Final = frozenset({".ssh", ".aws", ".azure", ".gnupg", ".kube", ".docker", ".secrets"})
 
 _NAMES: Final = (
@@ -17,7 +19,8 @@ _NAMES: Final = (
     r"\.env[._-](?!.*(example|sample|template|dist)$).+",
     r"\.(envrc|netrc|pypirc|npmrc|pgpass|s3cfg|boto|git-credentials)|_netrc|kubeconfig|rclone\.conf",
     r"id_(rsa|dsa|ecdsa|ed25519)",
-    r".*\.(key|token|secret|p12|pfx)",
+    r"(?!.*(rng|seed|random)).*\.key",  # JAX calls the state of its random numbers a key.
+    r".*\.(token|secret|p12|pfx)",
     r"secret(-\d+)?(\.(trial|new|old|bak))?",
     r"(.*[._-])?(secrets?|credentials|password|api[_-]?key)(\.(txt|json|ya?ml|toml|ini))?",
     r"(\.?(hf|gh|github|wandb|access|auth|api)[_-]|\.)?token(\.(txt|json))?",
@@ -26,10 +29,14 @@ _NAMES: Final = (
 _NAME: Final = re.compile("|".join(_NAMES), re.IGNORECASE)
 _CERTIFICATE: Final = re.compile(r"(.*/)?tls\d*/[^/]*\.pem")
 """The rest of what ``ringraft tls`` writes beside the keys."""
-_CONTENT: Final = re.compile(
-    rb'(^|"private_key": *")-----BEGIN [A-Z ]*PRIVATE KEY|^(rrt_|rrj\d+_|whsec_)[\w+/=-]{24,}\s*(#|$)', re.MULTILINE
+_CONTENTS: Final = (
+    rb'(^|"private_key": *")-----BEGIN [A-Z ]*PRIVATE KEY',
+    rb"^(rrt_|whsec_)[\w+/=-]{24,}\s*(#|$)",
+    rb"\b(rrt_[0-9a-f]{10}|rrj\d+)_[\w-]{24}",
+    rb"""^(export )?(?i:aws_secret_access_key) *= *["']?[\w+/]{30}""",
 )
-"""A private key, also in a service account's file, or a line with one of ringraft's tokens."""
+_CONTENT: Final = re.compile(b"|".join(_CONTENTS), re.MULTILINE)
+"""A private key, also in a service account's file, one of ringraft's tokens, as in a join script, or a bucket's key."""
 
 
 def is_credential(root: Path, name: str) -> bool:
@@ -48,6 +55,17 @@ def is_credential(root: Path, name: str) -> bool:
     if _NAME.fullmatch(last) or _CERTIFICATE.fullmatch(name) or not DIRECTORIES.isdisjoint(directories):
         return True
     return stat.S_ISREG(found.st_mode) and _CONTENT.search(_content(path)) is not None
+
+
+def left_out(names: Sequence[str], otherwise: str = "rename a file that is no credential") -> list[str]:
+    """Return the warning that names the credentials which an upload has left out, if there are any."""
+    if not names:
+        return []
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return [
+        f"left out as credentials, because every reader and worker could fetch them: {', '.join(names[:NAMES_SHOWN])}"
+        f"{more}. Give a program its keys with ringraft secret set NAME; {otherwise}"
+    ]
 
 
 def _content(path: Path) -> bytes:

@@ -6,7 +6,6 @@ ignored directory. ``pathspec`` matches those too, so it loses files that a late
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import string
@@ -32,14 +31,12 @@ class Rule(NamedTuple):
     regex: re.Pattern[str]
     is_negated: bool
     is_for_directories: bool
+    has_wildcards: bool
 
 
-def parse(data: bytes) -> list[Rule]:
+def parse(text: str) -> list[Rule]:
     """The rules of an ignore file. Invalid patterns are skipped, as in git."""
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # Windows PowerShell's ``>`` writes UTF-16.
-        data = data.decode("utf-16", "replace").encode()
-    # Git matches bytes, and Latin-1 gives one character for each.
-    text = data.removeprefix(codecs.BOM_UTF8).decode("latin-1")
+    text = text.encode().decode("latin-1")  # Git matches bytes, and Latin-1 gives one character for each.
     lines = (line.removesuffix("\r") for line in text.split("\n" if "\n" in text else "\r"))
     return [rule for line in lines if not line.startswith("#") and (rule := _rule(line))]
 
@@ -62,7 +59,8 @@ def _rule(line: str) -> Rule | None:
     if not regex:
         return None
     anywhere = "" if "/" in body else "(?:.*/)?"
-    return Rule(re.compile(anywhere + regex, re.DOTALL), line.startswith("!"), body != pattern)
+    has_wildcards = any(token[0] in "*?[" for token in _TOKEN.findall(body))
+    return Rule(re.compile(anywhere + regex, re.DOTALL), line.startswith("!"), body != pattern, has_wildcards)
 
 
 def _translate(pattern: str) -> str | None:

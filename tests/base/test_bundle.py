@@ -43,7 +43,7 @@ def test_the_hash_depends_only_on_content_and_execute_bits(tmp_path):
     assert (tmp_path / "out/a.py").stat().st_mode & 0o777 == 0o755
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_ignored_files_and_environments_are_left_out(tmp_path, encoding):
     files = dict.fromkeys(["a.log", "net.pt", "old.pt", "sub/b.log", "sub/x", "x", "runs/1/y", "logs/z"], "")
     files |= dict.fromkeys([".git/HEAD", "myenv/pyvenv.cfg", "myenv/bin/python"], "")
@@ -52,6 +52,31 @@ def test_ignored_files_and_environments_are_left_out(tmp_path, encoding):
     source = write(tmp_path / "game", files)
     (source / "empty").mkdir()
     assert round_trip(source, tmp_path) == ["empty", "logs", "net.pt", "sub", "sub/b.log", "x"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "latin-1"])
+def test_an_ignore_file_in_another_encoding_is_refused_by_name(tmp_path, encoding):
+    source = write(tmp_path / "game", {".gitignore": "données/\n".encode(encoding)})
+    with pytest.raises(BundleError, match=r"game/\.gitignore .*save it as UTF-8"):
+        pack(source, tmp_path / "b.tar")
+
+
+def test_credentials_are_left_out_and_named(tmp_path):
+    credentials = [".env", "secret", "tls/ca.key", "tls/ca.pem", "vast.key"]
+    source = write(tmp_path / "game", dict.fromkeys([*credentials, ".env.example", "train.py"], "made up"))
+    assert round_trip(source, tmp_path) == [".env.example", "train.py"]
+    [warning] = pack(source, tmp_path / "b.tar").warnings
+    assert ", ".join(credentials) in warning and "ringraft secret set" in warning
+    with pytest.raises(BundleError, match=r"setup file \.env .* left out as credentials"):
+        pack(source, tmp_path / "b.tar", setup_files=[".env"])
+    write(source, {".gitignore": "\n".join(credentials)})
+    assert pack(source, tmp_path / "b.tar").warnings == ()
+
+
+def test_only_its_own_line_in_ringraftignore_brings_a_credential_back(tmp_path):
+    files = dict.fromkeys([".env", "conf/credentials.json", "conf/level.key"], "made up")
+    files |= {".gitignore": "!.env\n", ".ringraftignore": "!*.json\n!conf/\n!conf/**\n!conf/level.key\n"}
+    assert round_trip(write(tmp_path / "game", files), tmp_path) == ["conf", "conf/level.key"]
 
 
 def test_a_link_inside_the_bundle_is_kept_and_any_other_is_refused(tmp_path):
@@ -141,7 +166,7 @@ def shipped(git):
     return {name for name in git("ls-files", "-zco", "--exclude-standard") if not name.endswith(".gitignore")}
 
 
-NAMES = ["a", "b", "data", "a.py", "b.py", "keep.txt", ".env", "é", "a b", "c ", "[a]", "#", "!", "*", "1", "-", "]"]
+NAMES = ["a", "b", "data", "a.py", "b.py", "keep.txt", ".dot", "é", "a b", "c ", "[a]", "#", "!", "*", "1", "-", "]"]
 GLOBS = [
     "*", "*", "**", "**", "***", "*.py", "?", "??", "a*", "*a**", "[a-c]", "[!a]*", "[^b].py", "[]]", "[c-a]", "[a-]",
     "[[:digit:]]", "[[:nope:]]", "[[:alpha:].]*", "[a", "[]", "[!]", r"\[a]", r"\#", r"\!", r"\*", "c\\ ",
@@ -192,15 +217,14 @@ def test_a_tracked_file_is_shipped_unless_ringraftignore_lists_it(tmp_path, git)
 
 
 def test_files_that_git_ignores_from_outside_are_uploaded_with_a_warning(tmp_path, git):
-    write(tmp_path, {"repo/.gitignore": ".env\n/game/runs/\n*.pt\n", "repo/.git/info/exclude": "notes\n"})
-    write(tmp_path, {".config/git/ignore": "*.key\n"})
-    names = {".env", "runs/1/log", "notes", "a.key", "net.pt", "train.py"}
+    write(tmp_path, {"repo/.gitignore": ".idea\n/game/runs/\n*.pt\n", "repo/.git/info/exclude": "notes\n"})
+    write(tmp_path, {".config/git/ignore": "*.swp\n"})
+    names = {".idea", "runs/1/log", "notes", "a.swp", "net.pt", "train.py"}
     source = write(tmp_path / "repo/game", dict.fromkeys(names, ""))
     git("add", "-f", "game/net.pt")
     assert bundled(source, tmp_path) == names
-    *warnings, of_credentials = pack(source, tmp_path / "b.tar").warnings
-    assert of_credentials.startswith(".env, a.key may")
-    assert {one.partition("them: ")[2].partition(". To")[0] for one in warnings} == {".env, runs/", "notes", "a.key"}
+    warnings = pack(source, tmp_path / "b.tar").warnings
+    assert {one.partition("them: ")[2].partition(". To")[0] for one in warnings} == {".idea, runs/", "notes", "a.swp"}
     assert all(f"{source}/.ringraftignore" in one for one in warnings)
-    write(source, {".ringraftignore": ".env\nruns\n!notes\n*.key\n"})
+    write(source, {".ringraftignore": ".idea\nruns\n!notes\n*.swp\n"})
     assert pack(source, tmp_path / "b.tar").warnings == ()

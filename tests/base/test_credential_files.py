@@ -6,7 +6,9 @@ import os
 import pytest
 
 from ringraft.base.credential_files import BYTES_MAX, is_credential
+from ringraft.base.join_token import JoinTarget, JoinToken
 from ringraft.client.tokens import make_token
+from ringraft.release.line import start_command
 
 PEM = "-----BEGIN PRIVATE KEY-----\nbWFkZSB1cCBmb3IgYSB0ZXN0\n-----END PRIVATE KEY-----\n"
 
@@ -31,17 +33,30 @@ def test_a_credential_is_known_by_its_name(tmp_path, name):
     "name",
     """.env.example .env.local.sample env.py secret.py secrets.py credentials.py token.py tokens.txt tokenizer.json
     eos_token.json special_tokens_map.json tls/__init__.py cacert.pem release.key.pub id_rsa.pub keys.json
-    secret/level.json checkpoints/model.pt""".split(),
+    secret/level.json state/rng.key checkpoints/model.pt""".split(),
 )
 def test_code_and_data_with_a_similar_name_are_none(tmp_path, name):
     assert not judged(tmp_path, name)
 
 
 @pytest.mark.parametrize(
-    "text", [PEM, json.dumps({"private_key": PEM}), f"# alice\r\n{make_token('4c1f09ab77')}\r\n"], ids=range(3)
+    "text",
+    [
+        PEM,
+        json.dumps({"private_key": PEM}),
+        f"# alice\r\n{make_token('4c1f09ab77')}\r\n",
+        f"curl -H 'Authorization: Bearer {make_token('4c1f09ab77')}' $URL",
+        f"[default]\naws_secret_access_key = {'made/up+' * 5}\n",
+    ],
+    ids=range(5),
 )
 def test_a_private_key_or_a_token_is_known_under_any_name(tmp_path, text):
     assert judged(tmp_path, "notes", text)
+
+
+def test_a_join_script_is_a_credential(tmp_path):
+    token = JoinToken(JoinTarget(("127.0.0.1:1",), (), "c" * 16, "f" * 16), make_token("4c1f09ab77"))
+    assert judged(tmp_path, "join.sh", start_command(token.encode()))
 
 
 def test_code_that_only_mentions_a_key_or_a_token_is_none(tmp_path):

@@ -2,7 +2,6 @@
 
 import pytest
 
-from ringraft.base import bundle
 from ringraft.base.secret_values import variable_warnings
 
 
@@ -23,13 +22,3 @@ def test_settings_get_no_warning():
         "URL": "http://h:80/a@b",
     }
     assert variable_warnings(settings) == []
-
-
-def test_a_bundle_warns_of_files_with_credentials_unless_they_are_ignored(tmp_path):
-    (code := tmp_path / "code").mkdir()
-    for name in (".env", "id_rsa", "id_rsa.pub", ".env.example", "env.py", "tokenizer.json"):
-        (code / name).write_text("x")
-    [warning] = bundle.pack(code, tmp_path / "a.tar").warnings
-    assert warning.startswith(".env, id_rsa may")
-    (code / ".ringraftignore").write_text(".env\nid_rsa\n")
-    assert bundle.pack(code, tmp_path / "b.tar").warnings == ()

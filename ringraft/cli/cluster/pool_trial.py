@@ -122,9 +122,10 @@ class Trial:
             )
         try:
             declared = await asyncio.to_thread(manifest.load, game.directory)
-            await asyncio.to_thread(bundle.pack, game.directory, archive, setup_files=declared.setup_files)
+            packed = await asyncio.to_thread(bundle.pack, game.directory, archive, setup_files=declared.setup_files)
         except (manifest.ManifestError, bundle.BundleError) as error:
             raise CommandFailed(ExitCode.USAGE, f"--game {game.directory}: {error}") from None
+        self._warn(*packed.warnings)
         worker = {name: self._pool.setting(name) for name in ("slots", "pass_environment")}
         return {
             "step": pool_trial.GAME,
