@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import heapq
 import os
 import posixpath
 import shutil
 import stat
 import tarfile
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Self
 
-from ringraft.base import credential_files, gitignore, mac_files
+from ringraft.base import credential_files, git_lfs, gitignore, mac_files
 from ringraft.base.as_typed import NotTextError, decode_text
 
 BUNDLE_BYTES_MAX: Final = 512 << 20
@@ -36,6 +35,8 @@ ALWAYS_LEFT_OUT: Final = frozenset({".git", "__pycache__"})
 ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
 """A directory that holds one of these is a virtual environment, whatever its name."""
 LARGEST_SHOWN: Final = 5
+NEARLY_ALL: Final = 0.9
+"""A refusal names the part of a directory, in place of the directory, that has this share of it."""
 IGNORED_SHOWN: Final = 20
 CHUNK_BYTES: Final = 1 << 20
 
@@ -68,9 +69,9 @@ def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files
     if not root.is_dir():
         raise BundleError(f"{directory} is not a directory")
     try:
-        tracked = gitignore.tracked(root)
-        tracked |= {name[:end] for name in tracked for end, letter in enumerate(name) if letter == "/"}
-        walk = _Walk(root, {Path(os.path.realpath(to)), *(root / name for name in left_out)}, tracked)
+        tracked, outer_files, git_notes = _ask_git(root)
+        above = {name[:end] for name in tracked for end, letter in enumerate(name) if letter == "/"}
+        walk = _Walk(root, {Path(os.path.realpath(to)), *(root / name for name in left_out)}, tracked | above)
         members = _collect(walk)
         notes = credential_files.left_out(walk.credentials, "to upload one, write !PATH in .ringraftignore")
         if missing := set(map(posixpath.normpath, setup_files)) - {member.name for member in members}:
@@ -86,12 +87,38 @@ def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files
         with to.open("rb") as file:
             sha256 = hashlib.file_digest(file, "sha256").hexdigest()
         files = sum(not member.isdir() for member in members)
-        return Bundle(sha256, to.stat().st_size, files, (*notes, *_warnings(walk, members)))
+        notes += [*git_notes, *_empty_submodules(root, members, tracked), *_warnings(walk, members, outer_files)]
+        return Bundle(sha256, to.stat().st_size, files, tuple(notes))
+    except git_lfs.PointerError as error:
+        raise BundleError(
+            f"{error.filename} {error.strerror}. If it is not needed, list it in .ringraftignore"
+        ) from None
     except OSError as error:
         raise BundleError(f"cannot pack {directory}: {error}") from error
 
 
+def _ask_git(root: Path) -> tuple[set[str], list[tuple[Path, str]], list[str]]:
+    """Return the tracked files, the ignore files outside ``root``, and a warning if git does not answer.
+
+    A failure of git is no refusal, because a copied checkout often has no usable repository, and needs none.
+    """
+    try:
+        return gitignore.tracked(root), gitignore.outer_files(root), []
+    except gitignore.GitError as error:
+        lost = "no commit is recorded, and the files that .gitignore lists are left out even if git tracks them"
+        return set(), [], [f"{lost}, because {error}"]
+
+
+def _empty_submodules(root: Path, members: Sequence[tarfile.TarInfo], tracked: set[str]) -> list[str]:
+    return [
+        f"the submodule {member.name} is empty; fetch it with: git submodule update --init --recursive"
+        for member in members
+        if member.isdir() and member.name in tracked and not any((root / member.name).iterdir())
+    ]
+
+
 def _add_file(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
+    git_lfs.refuse_pointer(path)
     with path.open("rb") as file:
         if os.fstat(file.fileno()).st_size != member.size:
             raise BundleError(f"{member.name} changed while it was packed; try again, or list it in .ringraftignore")
@@ -117,12 +144,12 @@ def _collect(walk: _Walk) -> list[tarfile.TarInfo]:
     for member in _walk(walk, "", (), is_ignored=False):
         members.append(member)
         if len(members) > BUNDLE_FILES_MAX:
-            raise BundleError(f"{root} has more than {BUNDLE_FILES_MAX} files, the limit of a bundle. {_hint(members)}")
+            hint = _hint(members, lambda member: member.isreg(), lambda count: f"at least {count}")
+            raise BundleError(f"{root} has more than {BUNDLE_FILES_MAX} files, the limit of a bundle. {hint}")
     size = sum(member.size for member in members)
     if size > BUNDLE_BYTES_MAX:
-        raise BundleError(
-            f"{root} holds {_size(size)}, and the limit of a bundle is {_size(BUNDLE_BYTES_MAX)}. {_hint(members)}"
-        )
+        hint = _hint(members, lambda member: member.size, _size)
+        raise BundleError(f"{root} holds {_size(size)}, and the limit of a bundle is {_size(BUNDLE_BYTES_MAX)}. {hint}")
     targets = {"."} | {member.name for member in members if not member.issym()}
     for member in members:
         if member.issym() and _link_target(member) not in targets:
@@ -225,9 +252,9 @@ def _verdict(name: str, rules: _Rules, *, is_directory: bool) -> bool | None:
     return None
 
 
-def _warnings(walk: _Walk, members: Sequence[tarfile.TarInfo]) -> tuple[str, ...]:
+def _warnings(walk: _Walk, members: Sequence[tarfile.TarInfo], outer_files: list[tuple[Path, str]]) -> tuple[str, ...]:
     """Name the members that git would leave out because of an ignore file outside the directory."""
-    outer = [(path, prefix, _read_rules(path)) for path, prefix in reversed(gitignore.outer_files(walk.root))]
+    outer = [(path, prefix, _read_rules(path)) for path, prefix in reversed(outer_files)]
     ignored: dict[str, Path] = {}
     shown: dict[Path, list[str]] = {}
     for member in members if outer else ():
@@ -257,14 +284,22 @@ def _link_target(link: tarfile.TarInfo) -> str:
     return posixpath.normpath(posixpath.join(posixpath.dirname(link.name), link.linkname))
 
 
-def _hint(members: Sequence[tarfile.TarInfo]) -> str:
-    """Return advice for an oversized bundle: its largest files, its fullest directory, and how to exclude them."""
-    largest = heapq.nlargest(LARGEST_SHOWN, (m for m in members if m.isreg()), key=lambda member: member.size)
-    hint = "The largest files: " + ", ".join(f"{member.name} ({_size(member.size)})" for member in largest) + ". "
-    tops = [member.name.partition("/")[0] for member in members if "/" in member.name]
-    if len(tops) > BUNDLE_FILES_MAX // 2:
-        hint += f"Most files are in {Counter(tops).most_common(1)[0][0]}/. "
-    return hint + "To leave files out of the bundle, list them in .ringraftignore."
+def _hint(
+    members: Sequence[tarfile.TarInfo], weigh: Callable[[tarfile.TarInfo], int], show: Callable[[int], str]
+) -> str:
+    """Return advice for an oversized bundle: the directories and files that weigh most, and how to exclude them."""
+    weights: Counter[str] = Counter()
+    for member in members:
+        weights[member.name] += weigh(member)
+        for directory in Path(member.name).parents[:-1]:
+            weights[f"{directory}/"] += weigh(member)
+    tops = Counter({name: weight for name, weight in weights.items() if weight and "/" not in name.removesuffix("/")})
+    parts = []
+    for top, weight in tops.most_common(LARGEST_SHOWN):
+        inside = (name for name in weights if top.endswith("/") and name.startswith(top))
+        part = max((name for name in inside if weights[name] >= NEARLY_ALL * weight), key=len, default=top)
+        parts.append(f"{part} ({show(weights[part])})")
+    return f"The largest parts: {', '.join(parts)}. To leave one out of the bundle, list it in .ringraftignore."
 
 
 def _size(size_bytes: int) -> str:

@@ -21,14 +21,19 @@ SHOWN_CHARS: Final = 12
 
 
 def read_commit(directory: Path) -> dict[str, Any] | None:
-    """Return the value of ``GIT`` for a directory, or None if git tracks nothing in it. Blocks."""
-    from ringraft.base.gitignore import run_git, tracked
+    """Return the value of ``GIT`` for a directory, or None if git tracks nothing in it or fails. Blocks."""
+    from ringraft.base.gitignore import GitError, run_git, tracked
 
     directory = directory.resolve()
     options = ("--porcelain=v2", "--branch", "--untracked-files=normal")
-    lines = run_git(directory, "--no-optional-locks", "status", *options, ".").splitlines()
+    try:
+        if not tracked(directory):
+            return None
+        lines = run_git(directory, "--no-optional-locks", "status", *options, ".").splitlines()
+    except GitError:
+        return None
     commit = lines[0].removeprefix("# branch.oid ") if lines else ""
-    if not Checker(COMMIT).accepts(commit) or not tracked(directory):
+    if not Checker(COMMIT).accepts(commit):
         return None
     return {"commit": commit, "has_changes": any(not line.startswith("#") for line in lines)}
 

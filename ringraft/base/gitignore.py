@@ -16,6 +16,9 @@ from typing import Final, NamedTuple
 
 GIT_S: Final = 30.0
 """Time allowed for one call of git."""
+GIT_ERROR_CHARS_MAX: Final = 500
+GIT: Final = ("env", "-u", "GIT_DIR", "-u", "GIT_WORK_TREE", "-u", "GIT_INDEX_FILE", "git")
+"""Git sets these variables for a hook. They would make it answer about another directory than the one asked about."""
 _CLASSES: Final = {
     "alnum": string.ascii_letters + string.digits, "alpha": string.ascii_letters, "blank": " \t",
     "cntrl": "".join(map(chr, (*range(32), 127))), "digit": string.digits, "graph": "".join(map(chr, range(33, 127))),
@@ -25,6 +28,10 @@ _CLASSES: Final = {
 _TOKEN: Final = re.compile(r"\*+|\\.|\[[!^]?+\]?+(?:\[:[^]]*:\]|\\.|[^]\\])*+\]|.", re.DOTALL)
 _MEMBER: Final = re.compile(r"\[:([^]]*):\]|(\\.|.)(?:-(\\.|.))?", re.DOTALL)
 _TRAILING_SPACES: Final = re.compile(r"((?:\\.|.)*?) *", re.DOTALL)
+
+
+class GitError(Exception):
+    """Git is missing, or gave no answer about a directory of a repository. The message is the cause."""
 
 
 class Rule(NamedTuple):
@@ -97,14 +104,18 @@ def _bracket(body: str) -> str | None:
 
 
 def tracked(directory: Path) -> set[str]:
-    """The files below ``directory`` that git tracks, and therefore ships even if a pattern matches them."""
+    """The files below ``directory`` that git tracks, and therefore ships even if a pattern matches them.
+
+    A submodule that is not checked out counts as a file. Raises GitError.
+    """
     return set(filter(None, run_git(directory, "ls-files", "-z", "--recurse-submodules").split("\0")))
 
 
 def outer_files(directory: Path) -> list[tuple[Path, str]]:
     """The ignore files outside ``directory`` that git applies to it, in ascending precedence.
 
-    Each comes with the prefix that its patterns see before a path that is relative to ``directory``.
+    Each comes with the prefix that its patterns see before a path that is relative to ``directory``. Raises
+    GitError.
     """
     if (top := _repository(directory)) is None:
         return []
@@ -122,12 +133,17 @@ def _repository(directory: Path) -> Path | None:
 
 
 def run_git(directory: Path, *arguments: str) -> str:
-    """The output of git. It is empty outside a repository, and if git is missing or fails."""
+    """The output of git, which is empty outside a repository. Raises GitError."""
     if _repository(directory) is None:
         return ""
-    command = ("git", "-C", str(directory), "-c", "core.fsmonitor=", *arguments)
+    command = (*GIT, "-C", str(directory), "-c", "core.fsmonitor=", *arguments)
     try:
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=GIT_S, check=True)
-    except (OSError, subprocess.SubprocessError):
-        return ""
+    except OSError as error:
+        raise GitError(f"git cannot be started: {error.strerror}") from None
+    except subprocess.TimeoutExpired:
+        raise GitError(f"git gave no answer in {GIT_S:g} s") from None
+    except subprocess.CalledProcessError as error:
+        said = " ".join(error.stderr.decode(errors="replace").split())[:GIT_ERROR_CHARS_MAX]
+        raise GitError(f"git failed with exit code {error.returncode}: {said}") from None
     return os.fsdecode(done.stdout)

@@ -11,14 +11,9 @@ import pytest
 
 from ringraft.base import bundle
 from ringraft.base.bundle import BundleError, pack, read_member, unpack
+from ringraft.base.git_commit import read_commit
+from tests.base.directories import LFS_POINTER, write
 from tests.breadth import by_tier
-
-
-def write(root, files):
-    for name, content in files.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_bytes(content if isinstance(content, bytes) else content.encode())
-    return root
 
 
 def round_trip(source, tmp_path):
@@ -90,13 +85,28 @@ def test_a_link_inside_the_bundle_is_kept_and_any_other_is_refused(tmp_path):
         pack(source, tmp_path / "c.tar")
 
 
+def test_a_refusal_names_the_folder_of_many_small_files(tmp_path, monkeypatch):
+    files = {f"data/games/{number}.sgf": "x" * 10 for number in range(100)}
+    source = write(tmp_path / "game", files | {"data/README": "x" * 50, "net.pt": "x" * 300})
+    monkeypatch.setattr(bundle, "BUNDLE_BYTES_MAX", 1000)
+    with pytest.raises(BundleError, match=r"parts: data/games/ \(1000 bytes\), net.pt \(300 bytes\)\. "):
+        pack(source, tmp_path / "b.tar")
+
+
+def test_a_git_lfs_pointer_is_refused_unless_it_is_ignored(tmp_path):
+    source = write(tmp_path / "game", {"a.py": "1", "nets/best.pt": LFS_POINTER})
+    with pytest.raises(BundleError, match=r"nets/best\.pt is only a Git LFS pointer.*git lfs pull"):
+        pack(source, tmp_path / "b.tar")
+    assert round_trip(write(source, {".ringraftignore": "nets/"}), tmp_path) == ["a.py"]
+
+
 def test_a_refusal_lists_the_largest_files(tmp_path, monkeypatch):
     source = write(tmp_path / "game", {"a.py": "1", "runs/replay.db": "", "runs/b": "", "runs/c": ""})
     os.truncate(source / "runs/replay.db", bundle.BUNDLE_BYTES_MAX)
-    with pytest.raises(BundleError, match=r"limit of a bundle is 512.0 MiB. The largest files: runs/replay.db \(512"):
+    with pytest.raises(BundleError, match=r"limit of a bundle is 512.0 MiB. The largest parts: runs/replay.db \(512"):
         pack(source, tmp_path / "b.tar")
     monkeypatch.setattr(bundle, "BUNDLE_FILES_MAX", 3)
-    with pytest.raises(BundleError, match=r"more than 3 files.*Most files are in runs/"):
+    with pytest.raises(BundleError, match=r"more than 3 files.*The largest parts: runs/ \(at least 3\)"):
         pack(source, tmp_path / "b.tar")
     assert not (tmp_path / "b.tar").exists()
 
@@ -228,3 +238,36 @@ def test_files_that_git_ignores_from_outside_are_uploaded_with_a_warning(tmp_pat
     assert all(f"{source}/.ringraftignore" in one for one in warnings)
     write(source, {".ringraftignore": ".idea\nruns\n!notes\n*.swp\n"})
     assert pack(source, tmp_path / "b.tar").warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("fault", "cause"), [("index", "index"), ("missing", "cannot be started"), ("slow", "no answer")]
+)
+def test_a_git_that_does_not_answer_is_named_with_what_the_bundle_may_lack(tmp_path, git, monkeypatch, fault, cause):
+    source = write(tmp_path / "repo", {".gitignore": "*.pt\n", "net.pt": "", "train.py": ""})
+    git("add", "-f", "net.pt")
+    if fault == "index":
+        (source / ".git/index").write_text("damaged")
+    elif fault == "missing":
+        monkeypatch.setenv("PATH", str(tmp_path))
+    else:
+        monkeypatch.setattr("ringraft.base.gitignore.GIT_S", 0)
+    [warning] = pack(source, tmp_path / "b.tar").warnings
+    assert "left out even if git tracks them" in warning and cause in warning
+    assert read_commit(source) is None
+
+
+def test_the_variables_of_a_git_hook_do_not_hide_tracked_files(tmp_path, git, monkeypatch):
+    source = write(tmp_path / "repo/game", {".gitignore": "*.pt\n", "net.pt": ""})
+    git("add", "-f", "game/net.pt")
+    monkeypatch.setenv("GIT_DIR", ".git")
+    monkeypatch.setenv("GIT_INDEX_FILE", "other-index")
+    assert bundled(source, tmp_path) == {"net.pt"}
+
+
+def test_a_submodule_that_is_not_checked_out_is_named(tmp_path, git):
+    source = write(tmp_path / "repo", {"train.py": ""})
+    (source / "engine").mkdir()
+    git("update-index", "--add", "--cacheinfo", f"160000,{'1' * 40},engine")
+    [warning] = pack(source, tmp_path / "b.tar").warnings
+    assert "submodule engine is empty" in warning and "git submodule update" in warning
