@@ -91,18 +91,31 @@ def server(tmp_path):
         server.shutdown()
 
 
-def test_a_setup_installs_from_an_index_with_a_password(shell, example, server, tmp_path):
-    (server.root / "mylib").mkdir()
-    with zipfile.ZipFile(server.root / "mylib/mylib-1.0-py3-none-any.whl", "w") as wheel:
-        wheel.writestr("mylib.py", "__version__ = '1.0'\n")
-        wheel.writestr("mylib-1.0.dist-info/METADATA", "Metadata-Version: 2.1\nName: mylib\nVersion: 1.0\n")
-        wheel.writestr("mylib-1.0.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-        wheel.writestr("mylib-1.0.dist-info/RECORD", "")
+def publish(index, name, version, *needs):
+    (index / name).mkdir(parents=True)
+    about = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+    with zipfile.ZipFile(index / name / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
+        info = f"{name}-{version}.dist-info"
+        wheel.writestr(f"{name}.py", "".join(f"import {one}\n" for one in needs) + f"__version__ = '{version}'\n")
+        wheel.writestr(f"{info}/METADATA", about + "".join(f"Requires-Dist: {one}\n" for one in needs))
+        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr(f"{info}/RECORD", "")
+
+
+def test_a_setup_takes_private_packages_from_their_index_and_the_rest_from_pypi(shell, example, server, tmp_path):
+    page = "docs/how-to/private-index.md"
+    publish(server.root / "private", "mylib", "1.0", "helper")
+    for name in ("mylib", "helper", "other"):
+        publish(server.root / "public", name, "1.0")
     (tmp_path / "myjob").mkdir()
-    (tmp_path / "myjob/requirements.txt").write_text("mylib==1.0\n")
-    shell(block_with("docs/how-to/private-index.md", "secret set"), typed=server.url)
+    (tmp_path / "myjob/private.txt").write_text("mylib==1.0\n")
+    (tmp_path / "myjob/requirements.txt").write_text("other\n")
+    as_pypi = f"export PIP_CONFIG_FILE=/dev/null PIP_INDEX_URL={server.url}/public\n"
+    (tmp_path / "myjob/setup.sh").write_text(as_pypi + block_with(page, "--no-deps"))
+    shell(block_with(page, "secret set"), typed=f"{server.url}/private")
     assert LOGIN not in example("private-index", "--setup")
-    assert "/mylib/mylib-1.0-py3-none-any.whl" in server.paths
+    fetched = {path.rpartition("/")[0] for path in server.paths if path.endswith(".whl")}
+    assert fetched == {"/private/mylib", "/public/helper", "/public/other"}
 
 
 def test_a_large_dataset_is_refused_whole_and_accepted_in_shards(example, tmp_path):
