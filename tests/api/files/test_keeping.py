@@ -215,7 +215,6 @@ async def test_steady_growth_is_a_warning_days_ahead_and_one_upload_is_none(clus
 
 async def test_models_that_were_promoted_before_the_upgrade_are_kept_as_far_as_the_archive_knows(cluster, monkeypatch):
     monkeypatch.setattr("tests.api.fake_node.COMMAND_VERSION", 6)
-    monkeypatch.setattr("tests.api.fake_node.StateMachine", lambda strict: StateMachine(strict=strict, version=6))
     await cluster.start()
     cluster.do(ops.PromoteModel(HEX, bytes.fromhex(name_of(0))))
     for number in (1, 2, 3):
