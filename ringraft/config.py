@@ -18,6 +18,7 @@ from importlib.resources import files as package_files
 from pathlib import Path
 from typing import Any, get_type_hints
 
+from ringraft.base.strict_yaml import parse_yaml
 from ringraft.settings.aliases import ALIASES, NEEDED_BY, SWITCHES, WITHOUT_EFFECT
 from ringraft.settings.choices import NodeRole
 from ringraft.settings.convert import Fault, closest, convert, nearest, setting_types
@@ -35,7 +36,6 @@ from ringraft.settings.derive import (
 from ringraft.settings.document import Document, read_document, settings_document
 from ringraft.settings.rules import broken_rules
 from ringraft.settings.secret import Secret
-from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import (
     AuthSettings,
     ClusterSettings,

@@ -8,11 +8,11 @@ from dataclasses import replace
 from docs.tables.render import fields, limits, size
 from ringraft.api.training import file_names, loops, plans
 from ringraft.archive import search
-from ringraft.base import bundle, pgn, rows, run_name
+from ringraft.base import bundle, pgn, rows, run_name, strict_yaml
 from ringraft.base.schema import Field, Object
 from ringraft.cli.training import result_files
 from ringraft.duties.notify import delivery
-from ringraft.games import document, manifest, viewer
+from ringraft.games import manifest, viewer
 from ringraft.games.loop_settings import SETTINGS
 from ringraft.state.cluster.decide import distrust
 from ringraft.state.notices import decide as notices
@@ -81,7 +81,7 @@ FIELDS = [
 GAMES = {
     "Registered games": f"{game.GAMES_MAX}",
     "Earlier versions of a game that are kept": f"{game.VERSIONS_KEPT}",
-    "game.yaml": f"{size(manifest.BYTES_MAX)}, {document.DEPTH_MAX} levels deep",
+    "game.yaml": f"{size(manifest.BYTES_MAX)}, {strict_yaml.DEPTH_MAX} levels deep",
     "Boards of a game": f"{manifest.BOARDS_MAX}; `GAME.BOARD` has at most {manifest.BOARD_CHARS_MAX} characters",
     "A fixed agent's name": f"{manifest.AGENT_CHARS_MAX} letters, digits, `_`, `.` and `-`",
     "A game's directory, without ignored files": f"{size(bundle.BUNDLE_BYTES_MAX)}, {bundle.BUNDLE_FILES_MAX:,} files",

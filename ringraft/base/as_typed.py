@@ -6,7 +6,6 @@ that people save.
 
 from __future__ import annotations
 
-import codecs
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -42,17 +41,6 @@ def decode_text(data: bytes) -> str:
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
         raise NotTextError(f"is not UTF-8 in line {line}; save it as UTF-8") from None
-
-
-def encoding_of(data: bytes) -> str:
-    """Detect UTF-16 and UTF-32, which Windows programs write. Anything else is taken for UTF-8."""
-    if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        return "utf-32"
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return "utf-16"
-    if b"\0" in data[:2]:
-        return "utf-16-be" if data[0] == 0 else "utf-16-le"
-    return "utf-8-sig"
 
 
 def coerce(schema: Schema, value: Any, is_null: Callable[[Any], bool] = lambda value: False) -> Any:

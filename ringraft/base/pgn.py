@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final
 
-from ringraft.base.as_typed import encoding_of
 from ringraft.base.schema import shown
 
 WIN, DRAW, LOSS, UNFINISHED = "1-0", "1/2-1/2", "0-1", "*"
@@ -86,15 +85,16 @@ class Game:
 
 
 def decode(chunks: Iterable[bytes]) -> Iterator[str]:
-    """Yield a file's text in pieces of whole lines, with plain line breaks. The first chunk tells the encoding.
+    """Yield a file's text in pieces of whole lines, with plain line breaks. Raises PgnError.
 
     Bytes that are not UTF-8 are Latin-1, as the standard says. That is decided for each character, because the games of
-    one file often come from several programs.
+    one file often come from several programs. The text makes a game's key, so another reading would count it twice.
     """
     chunks = iter(chunks)
     first_chunk = next(chunks, b"")
-    encoding = encoding_of(first_chunk)
-    decoder = codecs.getincrementaldecoder(encoding)("surrogateescape" if encoding == "utf-8-sig" else "replace")
+    if b"\0" in first_chunk[:4]:
+        raise PgnError("has NUL bytes, so it is UTF-16 or not text; save it as UTF-8")
+    decoder = codecs.getincrementaldecoder("utf-8-sig")("surrogateescape")
     text = ""
     for chunk in chain([first_chunk], chunks):
         text += decoder.decode(chunk)

@@ -17,7 +17,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from ringraft.base.as_typed import encoding_of
+from ringraft.base.as_typed import NotTextError, decode_text
 from ringraft.base.schema import shown
 
 Commas = Literal["decimal", "text"]
@@ -105,7 +105,7 @@ def parse_rows(data: bytes, name: str, *, commas: Commas | None = None) -> Rows:
     """Like ``read_rows``, for the content of the file ``name``. Raises RowsError."""
     table = Rows(name)
     try:
-        text, suffix = _decode(data, table), Path(name).suffix.lower()
+        text, suffix = _decode(data), Path(name).suffix.lower()
         start = text[_skip(text, 0) :]
         is_json = suffix in (".jsonl", ".ndjson", ".json") or re.match(r'(\[\s*)?\{\s*["}]', start) is not None
         table.is_csv = not is_json
@@ -128,27 +128,18 @@ def _all_rows(rows: Iterator[tuple[int, dict[str, Any]]]) -> list[tuple[int, dic
     return first_rows
 
 
-def _decode(data: bytes, table: Rows) -> str:
+def _decode(data: bytes) -> str:
     if len(data) > FILE_BYTES_MAX:
         raise RowsError(f"is larger than {FILE_BYTES_MAX >> 20} MiB; split it")
     for signature, kind in BINARY.items():
         if data.startswith(signature):
             raise RowsError(f"is {kind}; save it as CSV or JSON Lines")
-    encoding = encoding_of(data)
     try:
-        text = data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        text = data.decode("cp1252", "replace")
-        # Excel's plain "CSV" is Windows-1252. A file that also has UTF-8 in it is a mixture, and cannot be read right.
-        if encoding != "utf-8-sig" or "\ufffd" in text or not data.decode("utf-8", "ignore").isascii():
-            raise RowsError(f"line {line} is not valid text; save the file as UTF-8") from None
-        table.warnings.append(f"line {line} is not UTF-8, so the file was read as Windows-1252")
-    text = re.sub(r"\r+\n|\r", "\n", text.rstrip("\x1a\0")).replace("\n\ufeff", "\n").lstrip("\ufeff")
-    if "\0" in text:
-        line = text.count("\n", 0, text.index("\0")) + 1
-        raise RowsError(f"line {line} has a NUL character; save the file as UTF-8 text")
-    return text
+        text = decode_text(data.rstrip(b"\x1a\0"))
+    except NotTextError as error:
+        raise RowsError(str(error)) from None
+    # Files that were joined have a byte order mark each.
+    return re.sub(r"\r+\n|\r", "\n", text).replace("\n\ufeff", "\n").lstrip("\ufeff")
 
 
 def _skip(text: str, position: int) -> int:

@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass
 from functools import lru_cache
 from typing import Any
 
+from ringraft.base.strict_yaml import parse_yaml
 from ringraft.fleet.certificates import CA_FILE, NODE_FILE
 from ringraft.fleet.fanout import HostPool
 from ringraft.fleet.hosts import KEY_FILES, Cluster, Host, cluster_file, has_worker, node_file
@@ -15,7 +16,6 @@ from ringraft.fleet.onhost.settings import SETTINGS_FILES
 from ringraft.fleet.unit import CREDENTIALS_DIRECTORY, STORE_KEYS
 from ringraft.settings.document import settings_document
 from ringraft.settings.limits import LIMIT_OF
-from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import NodeEntry
 
 READ_S = 20.0

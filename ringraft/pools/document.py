@@ -18,11 +18,11 @@ from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
 from ringraft.base.providers import KUBERNETES, PAID, PROVIDERS, WITH_IMAGE
 from ringraft.base.run_config import ALLOWED_SECRETS
 from ringraft.base.schema import Fault, Field, escape
+from ringraft.base.strict_yaml import parse_yaml
 from ringraft.pools.images import image_warnings
 from ringraft.pools.providers.pod_overlay import chooses_nodes, worker_of
 from ringraft.pools.providers.spec import FIELDS, Spec, spec_faults, spec_of
 from ringraft.settings import convert as settings
-from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.state.matching import unpack_map
 from ringraft.state.pools.machines import MICROS
 from ringraft.state.records import PoolOrder

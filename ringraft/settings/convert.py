@@ -27,8 +27,8 @@ from ringraft.base.item_fields import GPUS_MAX
 from ringraft.base.join_token import JoinToken, JoinTokenError
 from ringraft.base.providers import PAID
 from ringraft.base.store_url import parse_store_url
+from ringraft.base.strict_yaml import parse_yaml
 from ringraft.settings.secret import Secret, cluster_secret
-from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import NodeEntry, Range, Settings, Shape, section_names
 from ringraft.state.matching import capabilities_fault
 

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
+from ringraft.base.strict_yaml import parse_yaml
 from ringraft.settings import per_host
 from ringraft.settings.convert import Fault, closest, is_note, nearest, node_entry
-from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import NodeEntry, section_names
 
 API_PORT = 8770

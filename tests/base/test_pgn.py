@@ -42,7 +42,6 @@ def whole_games(*chunks):
     [
         RUNNER.encode(),
         RUNNER.encode("utf-8-sig"),
-        RUNNER.encode("utf-16"),
         RUNNER.encode("latin-1"),
         RUNNER.encode().replace("é".encode(), b"\xe9", 1),
         RUNNER.replace("\n", "\r\n").encode(),
@@ -141,3 +140,9 @@ def test_a_name_stays_one_tag():
 def test_an_error_names_the_line(old, new, message):
     with pytest.raises(pgn.PgnError, match=message):
         whole_games(RUNNER.replace(old, new).encode())
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_utf_16_is_refused_with_the_cause(encoding):
+    with pytest.raises(pgn.PgnError, match="UTF-16 or not text; save it as UTF-8"):
+        whole_games(RUNNER.encode(encoding))

@@ -25,7 +25,6 @@ def read(tmp_path, content, name="rows", **options):
         CLEAN,
         CLEAN.rstrip(),
         CLEAN.replace("\n", "\r"),
-        CLEAN.encode("utf-16"),
         CLEAN + "\x1a",
         "\ufeff" + SEMICOLONS,
         "sep=;\r\n" + SEMICOLONS,
@@ -51,12 +50,11 @@ def test_a_saved_file_gives_the_rows_of_the_clean_one(tmp_path, content):
 @pytest.mark.parametrize(
     ("content", "warning"),
     [
-        (SEMICOLONS.encode("cp1252"), "read as Windows-1252"),
         ("My sweep\n\n" + CLEAN, "header is in line 3"),
         ("My sweep;\r\n" + SEMICOLONS, "header is in line 2"),
     ],
 )
-def test_a_guessed_encoding_or_header_causes_a_warning(tmp_path, content, warning):
+def test_a_guessed_header_causes_a_warning(tmp_path, content, warning):
     rows, table = read(tmp_path, content)
     assert rows == ROWS and warning in table.warnings[0]
 
@@ -97,7 +95,9 @@ def test_a_decimal_comma_needs_the_commas_option(tmp_path):
         ("a,,c\n1,2,3\n", "column 2, which has no name"),
         (b"PK\x03\x04", "save it as CSV"),
         ("a,b\n1,\0\n", "NUL"),
-        ("a\né\n".encode() + b"\xe9\n", "line 3 is not valid text"),
+        ("a\né\n".encode() + b"\xe9\n", "is not UTF-8 in line 3"),
+        (SEMICOLONS.encode("cp1252"), "is not UTF-8 in line 3; save it as UTF-8"),
+        (CLEAN.encode("utf-16"), "is UTF-16 or not text; save it as UTF-8"),
         ('{"a": 1}\n{"a": \n', "line 2 is not JSON"),
         ('{"a": 1}\n[2]\n', "line 2 is "),
         ('{"a": NaN}', "NaN is not a valid JSON value"),

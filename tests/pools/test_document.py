@@ -36,12 +36,11 @@ def test_fields_that_the_provider_does_not_use_are_accepted_with_a_warning():
     "data",
     [
         EXAMPLE.replace("\n", "\r\n").encode("utf-8-sig"),
-        EXAMPLE.encode("utf-16"),
         EXAMPLE.replace("0.45", '"0.450"').replace('"4:00:00"', "4:00:00").replace("20", "020").encode(),
         EXAMPLE.replace("provider: vast", "provider: Vast.ai").encode(),
         f"---\n{EXAMPLE}machines_min:\n".encode(),
     ],
-    ids=["windows", "utf-16", "numbers", "title", "empty field"],
+    ids=["windows", "numbers", "title", "empty field"],
 )
 def test_other_spellings_give_the_same_pool(data):
     assert read(data) == read(EXAMPLE.encode())
@@ -63,7 +62,7 @@ def test_other_spellings_give_the_same_pool(data):
         ("provider: vast", "provider: vastai", "did you mean 'vast'"),
         ("allow_code", "allow_cod", "worker.allow_cod is not a setting of workers (did you mean allow_code?)"),
         ("allow_code: true", "slots: many", "worker.slots"),
-        ("budget: 500", "budget: 500\nbudget: 5", "'budget' appears in line 7 and again in line 8"),
+        ("budget: 500", "budget: 500\nbudget: 5", "'budget' is in line 7 and again in line 8"),
         (EXAMPLE, "", "such as name: cheap"),
     ],
     ids=lambda text: text[:20],

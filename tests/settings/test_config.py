@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from ringraft.base.strict_yaml import parse_yaml
 from ringraft.config import ConfigError, NodeRole, Secret, Settings, defaults_text, load_settings
 from ringraft.settings.convert import setting_types
-from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.state.model import Limits
 
 CONFIG = Path(__file__).resolve().parents[2] / "config"
@@ -200,12 +200,12 @@ def test_a_list_is_written_with_commas_or_as_in_a_file(text: str, command: tuple
 
 def test_a_repeated_key_is_refused_with_its_lines(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "raft:\n  heartbeat_ms: 50\n  heartbeat_ms: 60\n")
-    assert "'heartbeat_ms' appears in line 2 and again in line 3" in faults({}, {}, file)
+    assert "'heartbeat_ms' is in line 2 and again in line 3" in faults({}, {}, file)
 
 
 def test_yaml_cannot_build_objects(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "node: !!python/object/apply:os.getcwd []\n")
-    assert "could not determine a constructor" in faults({}, {}, file)
+    assert "line 1 has the tag tag:yaml.org,2002:python/object" in faults({}, {}, file)
 
 
 def test_missing_file_is_reported(tmp_path: Path) -> None:

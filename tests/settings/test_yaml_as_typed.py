@@ -115,16 +115,25 @@ def test_anchors_merge_and_a_repeated_key_is_refused(saved):
     text = "x-all: &all {user: me, port: 022}\n" + hosts("<<: *all, user: you")
     entry = read_cluster(saved(text)).hosts[0].entry
     assert (entry.user, entry.port) == ("you", 22)
-    with pytest.raises(ConfigError, match="'port' appears in line 3 and again in line 3"):
+    with pytest.raises(ConfigError, match="'port' is in line 3 and again in line 3"):
         read_cluster(saved(hosts("port: 1, port: 2")))
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_saved_on_windows_is_read(saved, encoding):
-    assert read_cluster(saved(hosts("user: rené").replace("\n", "\r\n"), encoding)).hosts[0].entry.user == "rené"
+def test_a_file_from_windows_or_a_web_page_is_read(saved):
+    text = hosts("user: rené").replace("\n  ", "\n\u00a0\u00a0").replace("\n", "\r\n")
+    assert read_cluster(saved(text, "utf-8-sig")).hosts[0].entry.user == "rené"
 
 
-@pytest.mark.parametrize(("text", "cause"), [("a:\n\tb: 1", "not tabs"), ("a:\u00a01\nb: 2", "non-breaking spaces")])
-def test_errors_name_tabs_and_non_breaking_spaces(saved, text, cause):
+@pytest.mark.parametrize(
+    ("text", "encoding", "cause"),
+    [
+        ("a:\n\tb: 1", "utf-8", "line 2 is not valid YAML.*spaces instead of tabs"),
+        ("auth: {secret: !ENV SECRET}", "utf-8", "line 1 has the tag !ENV"),
+        ("a: &a [*a]", "utf-8", "nested more than 16 levels"),
+        ("a: 1", "utf-16", "UTF-16 or not text; save it as UTF-8"),
+        ("a: 1\n# é", "latin-1", "is not UTF-8 in line 2"),
+    ],
+)
+def test_an_unreadable_file_is_refused_with_the_cause(saved, text, encoding, cause):
     with pytest.raises(ConfigError, match=cause):
-        settings_of(saved(text))
+        settings_of(saved(text, encoding))

@@ -47,7 +47,7 @@ def path() -> Path:
 
 def read() -> Contexts:
     """Read the contexts file. A missing file means no contexts. Raises CommandFailed if the file is invalid."""
-    from ringraft.settings.strict_yaml import parse_yaml
+    from ringraft.base.strict_yaml import parse_yaml
 
     try:
         found = parse_yaml(path().read_bytes())

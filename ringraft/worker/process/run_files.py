@@ -21,6 +21,7 @@ from typing import Any, Final
 import msgpack
 import psutil
 
+from ringraft.base.as_typed import decode_text
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, exited
 from ringraft.base.payload import NotStorable, check_size, storable, storable_progress
 from ringraft.base.run_config import RUN_TYPE
@@ -261,7 +262,7 @@ def load_json(path: Path, uid: int | None = None) -> Any:
         data = file.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
         raise ValueError("the file is too large")
-    return parse_json(data.decode(json.detect_encoding(data), "surrogatepass"))
+    return parse_json(decode_text(data))
 
 
 @dataclass(frozen=True, slots=True)
