@@ -138,6 +138,8 @@ def _decode(data: bytes) -> str:
         text = decode_text(data.rstrip(b"\x1a\0"))
     except NotTextError as error:
         raise RowsError(str(error)) from None
+    if text.lstrip().startswith("```"):
+        raise RowsError("begins with ```, which marks code in Markdown; delete that line and the closing one")
     # Files that were joined have a byte order mark each.
     return re.sub(r"\r+\n|\r", "\n", text).replace("\n\ufeff", "\n").lstrip("\ufeff")
 
@@ -343,13 +345,16 @@ def _row(line: int, cells: list[str], names: list[str], delimiter: str, header_l
     header = f"the header in line {header_line} has {width}"
     if len(cells) < width:
         raise RowsError(f"line {line} has only {len(cells)} column(s), but {header}; fill the row in, or delete it")
-    if any(cell.strip() for cell in cells[width:]):
+    if any(cell.strip() for cell in cells[len(names) :]):
         fix = f"put a cell that contains {DELIMITERS[delimiter]} in quotes, and delete any title above the header"
         raise RowsError(f"line {line} has {len(cells)} columns, but {header}; {fix}")
     # pandas and R write their row numbers into a first column without a name.
     for number, (name, cell) in enumerate(zip(names[1:], cells[1:], strict=False), 2):
         if not name and cell.strip():
-            raise RowsError(f"line {line} has {shown(cell)} in column {number}, which has no name in the header")
+            raise RowsError(
+                f"line {line} has {shown(cell)} in column {number}, which has no name in line {header_line}; "
+                "the header must be one line that names every column, with nothing above it"
+            )
     return {name: cell for name, cell in zip(names, cells, strict=False) if name}
 
 

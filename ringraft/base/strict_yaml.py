@@ -97,6 +97,8 @@ def _syntax_error(error: yaml.MarkedYAMLError, text: str) -> str:
     start = f" ({error.context} from line {error.context_mark.line + 1})" if error.context_mark else ""
     if "\t" in line:
         fix = "use spaces instead of tabs"
+    elif line.startswith("```"):
+        fix = "delete the lines with ```, which mark code in Markdown"
     else:
         fix = "check the indentation and brackets, and put quotes around text that has : , # [ ] { or }"
     return f"line {number + 1} is not valid YAML: {error.problem}{start}; {fix}"

@@ -128,6 +128,7 @@ def test_a_file_from_windows_or_a_web_page_is_read(saved):
     ("text", "encoding", "cause"),
     [
         ("a:\n\tb: 1", "utf-8", "line 2 is not valid YAML.*spaces instead of tabs"),
+        ("```yaml\na: 1\n```", "utf-8", "line 1 is not valid YAML.*mark code in Markdown"),
         ("auth: {secret: !ENV SECRET}", "utf-8", "line 1 has the tag !ENV"),
         ("a: &a [*a]", "utf-8", "nested more than 16 levels"),
         ("a: 1", "utf-16", "UTF-16 or not text; save it as UTF-8"),
