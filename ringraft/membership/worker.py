@@ -12,6 +12,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from dataclasses import replace
 from typing import Any
 
+import msgspec
+
 from ringraft.base.clock import Clock
 from ringraft.membership.base import HEALTH_FAULT_KEY, STOPPING_KEY, Member, MemberChange, MemberState, Report
 from ringraft.membership.detector import FailureDetector, HeartbeatDetector, HeartbeatHistory
@@ -170,8 +172,8 @@ class WorkerMembership:
         """Like ``members``. In a large cluster it asks a voter for the other workers, and keeps none of them."""
         if self.pace_s and self._target is not None:
             answer = await self._exchange(self._target, view="")
-            if answer is not None and answer.members is not None:
-                return {**{member.node_id: member for member in answer.members}, **self.members()}
+            if answer is not None and (members := answer.members) is not None:
+                return {**{member.node_id: member for member in members}, **self.members()}
         return self.members()
 
     @property
@@ -384,7 +386,7 @@ class WorkerMembership:
     async def _on_response(self, target: str, answer: Answer) -> None:
         if answer.accepted and self._founding_id not in (None, answer.founding_id or self._founding_id):
             # Heartbeats carry only the cluster id, so the voters cannot detect this case.
-            answer = replace(answer, accepted=False, reason="foreign_cluster")
+            answer = msgspec.structs.replace(answer, accepted=False, reason="foreign_cluster")
         if not answer.accepted:
             await self._refused(target, answer)
             return
@@ -409,8 +411,8 @@ class WorkerMembership:
             self.admitted.set()
         if answer.membership_mode is not None and self._learn_mode is not None:
             await self._learn_mode(answer.membership_mode)
-        if answer.members is not None:
-            self._install(answer.members)
+        if (members := answer.members) is not None:
+            self._install(members)
 
     async def _learn(self, answer: Answer) -> None:
         """Store the identity of the cluster that answered."""
