@@ -73,6 +73,17 @@ def variable_warnings(variables: Mapping[str, str], source: str = "--env") -> li
     ]
 
 
+def refuse_credentials(variables: Mapping[str, str]) -> None:
+    """Raise ValueError, without the value, if a variable looks like a credential."""
+    for name, value in variables.items():
+        if _looks_secret(name, value):
+            raise ValueError(
+                f"the variable {name} looks like a credential, and every reader and worker could see it; store it "
+                f"with ringraft secret set {name}, and name it as a secret. If it is none, start the command "
+                f"with: env {name}=VALUE"
+            )
+
+
 def _looks_secret(name: str, value: str) -> bool:
     if _VALUE.search(value):
         return True

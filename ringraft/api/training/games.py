@@ -20,7 +20,6 @@ from ringraft.base.bundle import BundleError, read_member
 from ringraft.base.git_commit import GIT, stored_commit
 from ringraft.base.item_fields import packed_requirements
 from ringraft.base.schema import ID, Boolean, Checker, Field, Integer, Object, shown
-from ringraft.base.secret_values import variable_warnings
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.games import manifest
@@ -106,8 +105,6 @@ async def add(call: Call) -> GameAdded:
     newest = (one.loop for one in trainings(tables) if one.loop and registered_name(tables, one.key) == game.name)
     loops, failed = loops_of(tables, game.name), [one.loop_id for one in newest if one.state == FAILED]
     warnings += await _rounds_warnings(call, replaced)
-    for env in (game.env, *(stage.env for stage in game.stages.values())):
-        warnings += variable_warnings(env, f"{manifest.FILE_NAME}: env")
     return {**added, "bundle": sha256, "loops": loops, "failed_loops": failed, "warnings": warnings}
 
 

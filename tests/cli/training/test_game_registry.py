@@ -6,7 +6,8 @@ import pytest
 from aiohttp import web
 
 from ringraft.cli.admin.token import token
-from ringraft.cli.training.game_registry import _print_game, _register
+from ringraft.cli.support.exits import CommandFailed
+from ringraft.cli.training.game_registry import _pack, _print_game, _register
 from ringraft.client import ApiError, Client
 from ringraft.client.runs import check_may_upload_code
 from ringraft.state.model import COMMAND_VERSION
@@ -56,3 +57,9 @@ def test_a_game_for_points_is_shown_with_the_players_of_its_game_yaml(capsys):
     _print_game({"name": "gam", "source": "bundle", "players": [2], "seats": 4, "gate": True})
     fields = dict(line.split() for line in capsys.readouterr().out.splitlines())
     assert (fields["players"], fields["points"]) == ("[4]", fields["gate"]) and "seats" not in fields
+
+
+def test_a_game_with_a_credential_among_its_variables_is_refused(tmp_path):
+    (tmp_path / "game.yaml").write_text("name: nim\nmatch: {command: [x], env: {WANDB_API_KEY: 0f3a9c1d77}}\n")
+    with pytest.raises(CommandFailed, match=r"game\.yaml: .*secret set WANDB_API_KEY"):
+        _pack(tmp_path, tmp_path / "game.tar")
