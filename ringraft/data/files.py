@@ -131,9 +131,9 @@ class Files:
                 raise NoRoom(f"the disk is full: {fault}") from fault
             raise DiskFault(f"disk error: {fault}") from fault
 
-    async def keep(self, source: Path, uid: int | None = None) -> Stored:
-        """Copy a local file into the store. With ``uid``, the file must belong to that user. Raises StoreError."""
-        stored = await self._on_disk_checked(self.store.keep, source, uid)
+    async def keep(self, source: Path, uid: int | None = None, *, is_disposable: bool = False) -> Stored:
+        """Copy a local file into the store, as ``Store.keep`` does. Raises StoreError."""
+        stored = await self._on_disk_checked(self.store.keep, source, uid, is_disposable)
         self._note(stored)
         return stored
 

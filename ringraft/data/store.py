@@ -270,14 +270,40 @@ class Store:
         for notes in (NAMES, CHECKPOINTS):
             (self.root / notes / sha256).unlink(missing_ok=True)
 
-    def keep(self, source: Path, uid: int | None = None) -> Stored:
+    def keep(self, source: Path, uid: int | None = None, is_disposable: bool = False) -> Stored:
         """Copy a local file into the store and record its name. Raises StoreError.
 
-        With ``uid``, the file must belong to that user.
+        With ``uid``, the file must belong to that user. One that ``is_disposable`` is about to be deleted, so the store
+        takes the file itself if a copy does not fit.
         """
         with open_plain(source, uid) as file:
-            chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
-            return self.put(chunks, os.fstat(file.fileno()).st_size, source.name, FileName.of(source.name))
+            chunks, size_bytes = iter(lambda: file.read(CHUNK_BYTES), b""), os.fstat(file.fileno()).st_size
+            try:
+                return self.put(chunks, size_bytes, source.name, FileName.of(source.name), may_use_reserve=True)
+            except NoRoom:
+                if is_disposable and size_bytes <= self.file_bytes_max and (stored := self._take_over(source, file)):
+                    return stored
+                raise
+
+    def _take_over(self, source: Path, file: BinaryIO) -> Stored | None:
+        """Store an open file by a hard link. Returns None if that fails, or other links could change the file."""
+        sha256 = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
+        status = os.fstat(file.fileno())
+        if self.use(sha256):
+            return Stored(sha256, status.st_size)
+        temporary = self.root / PARTIAL / f"own-{os.getpid()}-{secrets.token_hex(8)}"
+        try:
+            os.link(source, temporary, follow_symlinks=False)
+            if status.st_nlink > 1 or not os.path.samestat(status, temporary.lstat()):
+                return None
+            os.fsync(file.fileno())
+            os.utime(temporary, (wall_s(),) * 2)
+            self.set_name(sha256, FileName.of(source.name))
+            return self.install(temporary, sha256)
+        except OSError:
+            return None
+        finally:
+            temporary.unlink(missing_ok=True)
 
     def put(
         self,
@@ -286,15 +312,15 @@ class Store:
         label: str,
         name: FileName | None = None,
         *,
-        frees_space: bool = False,
+        may_use_reserve: bool = False,
     ) -> Stored:
         """Store a new file of about ``size_bytes``. ``label`` names it in error messages. Raises StoreError.
 
-        A file that ``frees_space`` may use half of the reserved space, so that a full disk can be emptied.
+        With ``may_use_reserve`` it may take half of the reserved space. That is for what a program has made, which
+        exists nowhere else, and for the files that it takes to empty a full disk.
         """
         self.sweep(wall_s())
-        if not frees_space or self.room_bytes() + self.free_bytes_min // 2 < size_bytes:
-            self.check_room(size_bytes, label)
+        self.check_room(size_bytes, label, may_use_reserve=may_use_reserve)
         digest, temporary = hashlib.sha256(), self.root / PARTIAL / f"own-{os.getpid()}-{secrets.token_hex(8)}"
         try:
             with temporary.open("xb", buffering=0) as target:
@@ -378,7 +404,9 @@ class Store:
                 if is_stale:
                     path.unlink()
 
-    def check_room(self, size_bytes: int, name: str, *, arrived: int = 0, is_copy: bool = False) -> None:
+    def check_room(
+        self, size_bytes: int, name: str, *, arrived: int = 0, is_copy: bool = False, may_use_reserve: bool = False
+    ) -> None:
         """Raises NoRoom unless a file of this size may be written. A cache first evicts what it can.
 
         ``arrived`` of its bytes are on the disk already. With ``is_copy`` the file is written outside the store.
@@ -387,10 +415,12 @@ class Store:
             raise NoRoom(f"{name} has {size_bytes} bytes, and the limit is {self.file_bytes_max} (data.file_bytes_max)")
         if self.evictor is not None:
             self.evictor.make_room(size_bytes - arrived, is_copy=is_copy)
-        if (room := self.room_bytes()) < size_bytes - arrived:
+        free_bytes = self.room_bytes() + self.free_bytes_min
+        reserved_bytes = self.free_bytes_min // 2 if may_use_reserve else self.free_bytes_min
+        if free_bytes - reserved_bytes < size_bytes - arrived:
             raise NoRoom(
-                f"{name} has {size_bytes} bytes, but {room + self.free_bytes_min} are free and {self.free_bytes_min} "
-                "are reserved; free disk space"
+                f"{name} has {size_bytes} bytes, but {free_bytes} are free and {reserved_bytes} are reserved; "
+                "free disk space"
             )
 
     def write(self, file: BinaryIO, chunk: bytes) -> None:

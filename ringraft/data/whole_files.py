@@ -19,7 +19,9 @@ async def write(
 ) -> str:
     """Store ``content`` as durably as a user's upload, and return its SHA-256."""
     files = transfers.files
-    stored = await files.on_disk(partial(files.store.put, frees_space=frees_space), [content], len(content), name.text)
+    stored = await files.on_disk(
+        partial(files.store.put, may_use_reserve=frees_space), [content], len(content), name.text
+    )
     await transfers.replicate(stored.sha256, name, needs_other=needs_other)
     return stored.sha256
 

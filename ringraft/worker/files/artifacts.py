@@ -54,6 +54,11 @@ class Sources:
     """The program's user, when that is not the worker's. Files of other users are refused."""
     checkpoint: Path | None = None
 
+    def is_disposable(self, path: Path) -> bool:
+        """Whether a file is deleted with the attempt. That of a shared or a warm directory is not."""
+        own = [self.run] if self.checkpoint is None else [self.run, self.checkpoint]
+        return any(Path(os.path.realpath(path)).is_relative_to(os.path.realpath(directory)) for directory in own)
+
 
 @dataclass(frozen=True, slots=True)
 class Artifact:

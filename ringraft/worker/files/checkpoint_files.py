@@ -178,7 +178,8 @@ class Packer:
             for name in heapq.nlargest(SEPARATE_FILES_MAX, large, key=lambda name: tree[name].size):
                 separate[name] = self._separate(name, tree[name], [*known, *separate.values()])
             size = sum(entry.size + 2048 for name, entry in tree.items() if name not in separate)
-            archive = self.store.put(self._archive(tree, separate), size, f"{self.kind.name}'s small files").sha256
+            label = f"{self.kind.name}'s small files"
+            archive = self.store.put(self._archive(tree, separate), size, label, may_use_reserve=True).sha256
         except BaseException:
             for one in separate.values():
                 if one.stored not in reused:
@@ -204,7 +205,7 @@ class Packer:
                 content.update(chunk)
                 yield chunk
 
-        stored = self.store.put(with_header(), entry.size, name)
+        stored = self.store.put(with_header(), entry.size, name, may_use_reserve=True)
         return SeparateFile(entry, content.hexdigest(), stored.sha256)
 
     def _open(self, name: str) -> contextlib.AbstractContextManager[BinaryIO]:

@@ -121,7 +121,8 @@ class OutputPacker:
         new_packs, sizes = [], dict(self.before.listing.packs)
         try:
             while stream.has_more():
-                stored = self.store.put(stream.take(header, pack_bytes), min(pack_bytes, total_bytes), LABEL)
+                chunks = stream.take(header, pack_bytes)
+                stored = self.store.put(chunks, min(pack_bytes, total_bytes), LABEL, may_use_reserve=True)
                 new_packs.append(stored.sha256)
                 sizes[stored.sha256] = stored.size_bytes
             files = tuple(_resolve_pieces(file, new_packs, pack_bytes, len(header)) for file in self._files)
@@ -129,7 +130,7 @@ class OutputPacker:
             if len(listing.packs) >= CHECKPOINT_FILES_MAX:
                 raise BadCheckpoint(f"{{out}} has {total_bytes} bytes in all attempts; raise data.file_bytes_max")
             encoded = listing.encode()
-            listing_hash = self.store.put((header, encoded), len(encoded), LABEL).sha256
+            listing_hash = self.store.put((header, encoded), len(encoded), LABEL, may_use_reserve=True).sha256
         except BaseException:
             for sha256 in new_packs:
                 self.store.remove(sha256)

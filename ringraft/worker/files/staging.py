@@ -248,7 +248,9 @@ class Staging:
             entry = artifact.entry
             if artifact.path is not None:
                 try:
-                    stored = await self.files.keep(artifact.path, sources.uid)
+                    stored = await self.files.keep(
+                        artifact.path, sources.uid, is_disposable=sources.is_disposable(artifact.path)
+                    )
                 except StoreError as error:
                     raise StoreError(f"{entry['name']}: {error}") from error
                 if not sources.collect and artifact.path.is_relative_to(sources.output):

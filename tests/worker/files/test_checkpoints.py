@@ -219,10 +219,10 @@ async def test_a_directory_that_never_rests_is_stored_although_its_files_go_mean
 ):
     put = Store.put
 
-    def slow_put(store, *arguments):
+    def slow_put(store, *arguments, **options):
         names = set(tmp_path.rglob("step-*[0-9]"))
         eventually(lambda: not any(path.exists() for path in names))
-        return put(store, *arguments)
+        return put(store, *arguments, **options)
 
     monkeypatch.setattr(Store, "put", slow_put)
     save = "echo $n >$d/a.tmp; mv $d/a.tmp $d/step-$n; ln -sfn step-$n $d/latest; rm -f $d/step-$((n - 1))"

@@ -61,7 +61,7 @@ async def test_artifact_with_an_invalid_path_does_not_stop_the_worker(
 async def test_disk_error_on_an_artifact_fails_the_item_but_not_the_worker(
     make: Start, cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(store: Store, source: Path, uid: int | None) -> Any:
+    def refuse(store: Store, source: Path, uid: int | None, is_disposable: bool) -> Any:
         raise OSError(5, "Input/output error")
 
     monkeypatch.setattr(Store, "keep", refuse)
