@@ -69,8 +69,9 @@ class Checkpoints:
                     with contextlib.suppress(ClientError, TransferError):
                         observed.output = await queue.logs(work_id)
                         observed.steps = [point["step"] for point in await queue.metrics(work_id)]
-                        [path] = await queue.download(work_id, Path(folder, work_id))
-                        observed.artifact = path.read_bytes()
+                        for path in await queue.download(work_id, Path(folder, work_id)):
+                            if path == Path(folder, work_id, "model"):
+                                observed.artifact = path.read_bytes()
 
     async def _run_one(self, context: WorkloadContext, queue: Queue, adder: Caller, folder: Path) -> None:
         # A retry after a lost response sends the same id and body, so it cannot add a second item.

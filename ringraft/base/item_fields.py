@@ -38,8 +38,8 @@ ENGINE_GRACE_DEFAULT_S = 120.0
 """For continuous self-play. KataGo's manual allows its engine a minute or two to write what it has."""
 ENGINE_UPLOAD_S = 45.0
 """After an engine's grace period, a stopping worker waits this long for the upload of its last games."""
-GRACE_DEFAULT_S = 2.0
-"""The grace period, unless the item, its stage or its executor sets one."""
+GRACE_DEFAULT_S = 30.0
+"""The grace period, unless the item, its stage or its executor sets one. Kubernetes and Slurm wait as long."""
 ATTEMPTS = Integer(1, 1000)
 AMOUNT = Number(0, AMOUNT_MAX)
 LABELS = Map(String(128), LABELS_MAX, NAME)

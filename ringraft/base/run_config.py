@@ -37,6 +37,8 @@ SETUP_FILES: Final = Array(
 )
 NEW_FIELDS: Final = ("setup_files", "directories")
 """Workers of release 0.2 refuse these fields."""
+FIRST_WITH_CHECKPOINT_PLACEHOLDER: Final = 10
+"""Workers before release 0.10 would pass ``{checkpoint}`` on as it is."""
 CODE_FIELDS: Final = ("bundle", "setup", "inputs")
 """The fields that say which files a command runs with."""
 CONFIG: Final = Object(
@@ -65,13 +67,26 @@ def placeholders(text: str) -> list[str]:
     return _PLACEHOLDER.findall(text)
 
 
-def values_of(config: Mapping[str, Any], out: str) -> dict[str, str]:
-    """Return the value of each ``{NAME}`` placeholder of a work item, including the built-in ``out`` and ``index``.
+def used_placeholders(config: Mapping[str, Any]) -> set[str]:
+    """Return the names of the placeholders in a config's command and variables."""
+    texts = (*config["command"], *config.get("env", {}).values())
+    return {name for text in texts for name in placeholders(text)}
 
-    An entry of the config's ``values`` with one of these two names overrides the built-in value.
+
+def values_of(config: Mapping[str, Any], out: str = "{out}", checkpoint: str = "{checkpoint}") -> dict[str, str]:
+    """Return the value of each ``{NAME}`` placeholder of a work item, including the built-in ones.
+
+    An entry of the config's ``values`` with one of their names overrides the built-in value.
     """
     index = {"index": str(config["index"])} if "index" in config else {}
-    return {"out": out, **index, **config.get("values", {})}
+    return {"out": out, "checkpoint": checkpoint, **index, **config.get("values", {})}
+
+
+def needs_new_worker(config: Mapping[str, Any]) -> bool | int:
+    """Return the first release whose workers can run a config, or else whether it has one of ``NEW_FIELDS``."""
+    if "checkpoint" in used_placeholders(config) and "checkpoint" not in config.get("values", {}):
+        return FIRST_WITH_CHECKPOINT_PLACEHOLDER
+    return any(name in config for name in NEW_FIELDS)
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:

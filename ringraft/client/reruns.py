@@ -240,7 +240,9 @@ async def _configs(
     if not commands:
         return configs, []
     await runs.check_may_upload_code(client, "running a command")
-    warnings = runs.placeholder_warnings(_placeholders(commands[0]), commands[0]) if changes.command else []
+    warnings = (
+        runs.placeholder_warnings(run_config.used_placeholders(commands[0]), commands[0]) if changes.command else []
+    )
     warnings += secret_values.variable_warnings({name: commands[0]["env"][name] for name in changes.env})
     # A setup needs a bundle, which is empty without a working directory.
     bundled = [config for config in commands if changes.workdir or ("setup" in config and "bundle" not in config)]
@@ -252,11 +254,6 @@ async def _configs(
     for config in commands if inputs else ():
         config["inputs"] = config.get("inputs", {}) | files["inputs"]
     return configs, submission.warnings
-
-
-def _placeholders(config: Mapping[str, Any]) -> set[str]:
-    texts = (*config["command"], *config.get("env", {}).values())
-    return {name for text in texts for name in run_config.placeholders(text)}
 
 
 def _config(item: Item, changes: Changes, inputs: Mapping[str, Path]) -> dict[str, Any]:
@@ -273,7 +270,7 @@ def _config(item: Item, changes: Changes, inputs: Mapping[str, Path]) -> dict[st
         config[kind] = [*(name for name in old.get(kind, ()) if name not in inputs), *names]
         if not config[kind]:
             del config[kind]
-    if unused := changes.values.keys() - _placeholders(config):
+    if unused := changes.values.keys() - run_config.used_placeholders(config):
         name = min(unused)
         raise ValueError(f"--set {name}: the command of {item['work_id']} has no {{{name}}}; give a new one after --")
     if changes.values:

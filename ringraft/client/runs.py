@@ -84,11 +84,7 @@ class Submission:
         check_config(common, found.inputs)
         if found.workdir is not None and not found.workdir.is_dir():
             raise ValueError(f"--workdir {workdir} is not a directory")
-        used = {
-            name
-            for text in (*common["command"], *common.get("env", {}).values())
-            for name in run_config.placeholders(text)
-        }
+        used = run_config.used_placeholders(common)
         if array is not None:
             found.configs = [common | {"index": index} for index in _indexes(array)]
         elif each is not None:
@@ -262,7 +258,7 @@ def placeholder_warnings(used: set[str], config: Mapping[str, Any]) -> list[str]
 
     An unknown ``{name}`` is passed on unchanged, so a misspelled column would otherwise go unnoticed.
     """
-    known = run_config.values_of(config, "")
+    known = run_config.values_of(config)
     columns = {name.lower(): name for name in config.get("values", {})}
     listed = ", ".join(f"{{{name}}}" for name in columns.values())
     warnings, unknown = [], []

@@ -72,7 +72,7 @@ def _with_bundle(executor: Executor, config: Mapping[str, Any]) -> Executor:
     if not config.get("setup"):
         return replace(executor, bundle=config["bundle"], setup=lambda _: None)
     # All items of an array share the setup, so it gets only the variables that they have in common.
-    varying = run_config.values_of(config, "").keys()
+    varying = run_config.values_of(config).keys()
     shared = {
         name: text for name, text in config.get("env", {}).items() if varying.isdisjoint(run_config.placeholders(text))
     }

@@ -31,7 +31,7 @@ def plan(task: Task, note: Note) -> Steps[dict[str, Any]]:
             _unpack(task.file(sha256), target)
         else:
             _place(task.file(sha256), target, is_executable=name in config.get("executable", ()))
-    values = run_config.values_of(config, str(out))
+    values = run_config.values_of(config, str(out), str((task.checkpoint_path or task.checkpoint_dir).absolute()))
     variables = {name: run_config.fill(text, values) for name, text in config.get("env", {}).items()}
     variables["RINGRAFT_WORK_ID"] = task.work_id
     if "index" in config:

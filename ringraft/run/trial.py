@@ -60,7 +60,8 @@ def _file(task: Task) -> dict[str, Any]:
 
 
 def _game(task: Task) -> dict[str, Any]:
-    config, source, gpu_ids = task.config, task.directory / "game", given_gpus() or ()
+    config, gpu_ids = task.config, given_gpus() or ()
+    source = (task.run_dir or task.directory) / "game"  # The working directory's files would be uploaded.
     bundle.unpack(task.file(config["file"]), source)
     game, worker = manifest.load(source), config["worker"]
     offered = resources.capabilities(worker.get("capabilities") or {}, detect({}))

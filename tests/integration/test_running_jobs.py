@@ -360,7 +360,7 @@ def test_the_pytorch_example_has_one_loss_curve_over_three_workers(jobs, queue):
     killed.kill()
     shutil.rmtree(killed.data_dir)
     last = jobs.start_worker({}, **settings)
-    assert [artifact["name"] for artifact in jobs.final(work_id)["artifacts"]] == ["model.pt"]
+    assert [artifact["name"] for artifact in jobs.final(work_id)["artifacts"]] == ["model.pt", "checkpoint/state.pt"]
     last.kill()
     starts = [int(queue.logs(work_id, number).splitlines()[0].split()[-1]) for number in (1, 2, 3)]
     assert 0 == starts[0] < starts[1] < starts[2]

@@ -56,7 +56,7 @@ class Job:
     def __init__(self, cluster, directory, work_id):
         self.cluster, self.directory, self.work_id, self.steps = cluster, directory, work_id, 0
         self.start_worker()
-        flags = ("--id", work_id, "--grace-s", 30, "--max-attempts", 1)
+        flags = ("--id", work_id, "--max-attempts", 1)
         cluster.cli("run", *flags, "--", sys.executable, "-c", PROGRAM, "{out}", directory)
 
     def start_worker(self):
@@ -74,11 +74,14 @@ class Job:
 
     def stop(self):
         self.worker.terminate()
-        self.start_worker()
+        self.retry()
 
     def kill(self):
         self.wait_for_save()
         self.worker.kill()
+        self.retry()
+
+    def retry(self):
         assert self.cluster.final(self.work_id)["state"] == "FAILED"
         self.start_worker()
         self.cluster.cli("work", "retry", self.work_id)
@@ -92,7 +95,9 @@ class Job:
     def complete(self, files):
         self.step(files, code=0)
         assert self.cluster.final(self.work_id)["state"] == "COMPLETED"
-        return self.download(code=0)
+        files = self.download(code=0)
+        assert files.pop("checkpoint/steps") == "." * self.steps
+        return files
 
     def download(self, code):
         to = self.directory / f"download-{self.steps}"

@@ -39,5 +39,5 @@ def admit(
         )
     if approved_dir is not None and (why := approval.refusal(approved_dir, run_config.digest(config, work_id))):
         raise Problem("forbidden", why)
-    has_new_fields = any(name in config for name in run_config.NEW_FIELDS)
-    return run_requirements(requirements, config.get("secrets", ()), needs_new_worker=has_new_fields)
+    needs_new_worker = run_config.needs_new_worker(config)
+    return run_requirements(requirements, config.get("secrets", ()), needs_new_worker=needs_new_worker)

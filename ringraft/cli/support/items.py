@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base import values
+from ringraft.base import not_kept, values
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import (
     OutputFormat,
@@ -237,6 +237,11 @@ def artifact_names(item: Item) -> str:
     if not isinstance(artifacts, list):
         return as_text(artifacts)
     return ", ".join(as_text(one.get("name", one) if isinstance(one, dict) else one) for one in artifacts)
+
+
+def not_kept_lines(item: Item) -> str:
+    """One line for each file that a job has made and that was not kept, with its size and the reason."""
+    return "\n".join(row.text for row in not_kept.rows_of(item))
 
 
 def exit_code_of(found: Iterable[Item]) -> ExitCode:

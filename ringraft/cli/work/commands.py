@@ -241,6 +241,7 @@ async def _gone_artifacts(client: Client, item: items.Item) -> list[str]:
 def _print_item(item: items.Item, gone: Sequence[str]) -> None:
     lost = f"{', '.join(gone)} (deleted, or only on a node that is down)" if gone else None
     print_fields([*_fields(item), ("artifacts gone", lost)])
+    print_fields([("not kept", items.not_kept_lines(item))], whole=True)
     if program := program_fields(item):
         echo()
         print_fields(program, whole=True)

@@ -26,7 +26,7 @@ async def with_program(client: Client, item: Item) -> Item:
 
     config = item["config"]
     if item.get("runs_code"):
-        values = run_config.values_of(config, "{out}")
+        values = run_config.values_of(config)
         arguments = [run_config.fill(argument, values) for argument in config["command"]]
         command = invocation.shell_line(arguments)
         return {**item, "program": {"attempt": None, "command": command, "seed": None, "request": None, "inputs": {}}}

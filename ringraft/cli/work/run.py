@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base import not_kept
 from ringraft.cli.support import items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
@@ -21,6 +22,7 @@ from ringraft.cli.support.output import (
     count_bar,
     echo,
     echo_err,
+    escape_controls,
     log_text,
     plural,
     print_ids,
@@ -44,6 +46,7 @@ FOLLOWED_MAX = 32
 ROWS_SHOWN = 100
 """After waiting for an array with more items than this, only the items that did not complete are listed."""
 FAILURES_SHOWN = 10
+NOT_KEPT_SHOWN = 20
 LINE_CHARS_MAX = 65_536
 """When output lines are prefixed with their item, a line longer than this is printed in parts."""
 
@@ -66,14 +69,15 @@ LINE_CHARS_MAX = 65_536
 @click.option("--wait", is_flag=True, help="Wait for the items. Exit 3 unless all complete.")
 @click.option("-f", "--follow", is_flag=True, help="Like --wait, and print the output. Ctrl-C detaches.")
 @click.option("--download", type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
-              help="Wait, then download what the command wrote to {out} into DIR (an array: DIR/WORK_ID).")  # fmt: skip
+              help="Wait, then download the command's files into DIR (an array: DIR/WORK_ID).")  # fmt: skip
 @cluster_command
 async def run(target: Target, wait: bool, follow: bool, download: Path | None, **given: Any) -> int:
     """Run a command on the workers.
 
-    The command is run without a shell. {out} is replaced by a directory whose files become the item's artifacts. In an
-    array, {index} and {COLUMN} are replaced too. Other braces are left unchanged. Prints the item's id, or an array's
-    group name.
+    The command is run without a shell. {out} is replaced by a directory for results, and {checkpoint} by one that the
+    next attempt gets back. In an array, {index} and {COLUMN} are replaced too. Other braces are left unchanged. The
+    files of both directories, and the new ones of the working directory, become the item's artifacts. Prints the
+    item's id, or an array's group name.
 
     Needs the role developer or admin, and workers with worker.allow_code.
 
@@ -106,7 +110,21 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
     is_compared = not follow and await print_if_comparable(target, found)
     answer = {"group": job.group, "items": found} | ({} if download is None else {"files": files})
     render(answer, lambda _: _print_outcome(job, found, is_followed=follow, is_compared=is_compared))
+    _warn_of_not_kept(found)
     return items.exit_code_of(found)
+
+
+def _warn_of_not_kept(found: Sequence[items.Item]) -> None:
+    """Name each file once, with the first item that has lost it. The items of an array mostly lose the same."""
+    lost: dict[tuple[str, str], list[tuple[str, not_kept.NotKept]]] = {}
+    for item in found:
+        for row in not_kept.rows_of(item):
+            lost.setdefault((row.name, row.reason), []).append((item["work_id"], row))
+    for (work_id, row), *others in list(lost.values())[:NOT_KEPT_SHOWN]:
+        who = work_id + (f" and {len(others)} more" if others else "")
+        echo_err(f"warning: not kept from {who}: {escape_controls(row.text)}")
+    if len(lost) > NOT_KEPT_SHOWN:
+        echo_err(f"warning: {len(lost) - NOT_KEPT_SHOWN} more were not kept; ringraft work show ID names an item's")
 
 
 async def _submit(

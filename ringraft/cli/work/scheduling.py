@@ -24,7 +24,7 @@ OPTIONS = (
     click.option("--unique-key", help="Allow only one unfinished item with this key."),
     click.option("--max-attempts", type=click.IntRange(1), help="Attempts before the item fails. Default: 3."),
     click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Time limit of one attempt, in seconds."),
-    click.option("--grace-s", type=click.FloatRange(0, 3600), help="Seconds from SIGTERM to SIGKILL. Default: 2."),
+    click.option("--grace-s", type=click.FloatRange(0, 3600), help="Seconds from SIGTERM to SIGKILL. Default: 30."),
     click.option("--target-node", shell_complete=completion.node_ids, help="Run only on this node."),
     click.option("--exclude-node", "excluded_nodes", multiple=True, shell_complete=completion.node_ids,
                  help="Never run on this node. Repeatable."),

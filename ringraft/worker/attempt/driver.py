@@ -19,6 +19,7 @@ from ringraft.base import invocation
 from ringraft.base.bundle import BundleError
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.base.item_fields import GRACE_DEFAULT_S
+from ringraft.base.not_kept import NotKept
 from ringraft.base.setup_wait import LINE_CHARS_MAX, SetupWait
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
@@ -33,6 +34,7 @@ from ringraft.worker.attempt.progress import Progress
 from ringraft.worker.attempt.reclaiming import reclaim
 from ringraft.worker.attempt.secrets import read_secrets, setup_with_secrets, stage_secrets
 from ringraft.worker.attempt.states import (
+    FINISHED,
     MAY_HANG,
     NO_REPORT,
     PASSED_ON,
@@ -61,7 +63,8 @@ from ringraft.worker.files.checkpoints import Checkpoints
 from ringraft.worker.files.directories import Directories, DirectoryPool
 from ringraft.worker.files.item_directories import ItemDirectories
 from ringraft.worker.files.job_output import JobOutput, is_job, keep_with_earlier
-from ringraft.worker.files.partial_artifacts import keep_partial
+from ringraft.worker.files.left_files import ROWS_SHOWN, LeftFiles, store_list, summarize
+from ringraft.worker.files.partial_artifacts import record_partial, store_partial, with_repeated
 from ringraft.worker.files.scratch import has_entries, in_thread, remove_tree
 from ringraft.worker.files.shared_inputs import SharedInputs
 from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
@@ -204,6 +207,8 @@ class Attempt:
         self._is_upload_noted = self._has_diverged = False
         self._trainer_state: Restored | None = None
         self._output: JobOutput | None = None
+        self._left: LeftFiles | None = None
+        self.failed_uploads = 0
         self._given = AttemptInputs()
         self._exec_sessions: list[ExecSession] = []
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
@@ -234,6 +239,16 @@ class Attempt:
     @property
     def author(self) -> str | None:
         return self._item.get("author")
+
+    @property
+    def can_resume(self) -> bool:
+        """Whether its program runs, has written to its checkpoint directory, and may start again."""
+        return self.has_program and not self.state.starts_once and self._checkpoints.has_files()
+
+    @property
+    def is_finished_job(self) -> bool:
+        """Whether a job's program has finished, and its files are still on their way to the voters."""
+        return self._output is not None and self.state.phase in FINISHED and not self.task.done()
 
     @property
     def has_program(self) -> bool:
@@ -529,8 +544,9 @@ class Attempt:
         # The worker must not prepare a directory that another user can already write to.
         directories = Directories(services.spares if self._is_short and self._context.user is None else None)
         directory = await services.item_directories.take(self.work_id, self.token, directories)
-        self._context = replace(self._context, checkpoint=directory, directories=directories)
-        if executor.collect and is_job(item) and not (item.get("gang") or {}).get("rank"):
+        keeps_files = executor.collect and is_job(item) and not (item.get("gang") or {}).get("rank")
+        self._context = replace(self._context, checkpoint=directory, directories=directories, keeps_workdir=keeps_files)
+        if keeps_files:
             self._output = JobOutput(services.staging, self._context.sources, note)
         user, flush_metrics = self._context.user, self._capture.flush_metrics
         self._checkpoints = Checkpoints(
@@ -695,6 +711,8 @@ class Attempt:
             self._log.note("a program has changed an input that several shared; the item runs again with its own copy")
             return Exited(RELEASED, was_signalled=self._stopper.has_signalled)
         ending, was_signalled = process.ending(), self._stopper.has_signalled
+        if context.keeps_workdir:
+            self._left = self._left_files(process)
         if process.has_given_way:
             return Exited(RELEASED, was_signalled=was_signalled)
         if not isinstance(ending, Finished):
@@ -707,6 +725,8 @@ class Attempt:
         if not has_artifacts and context.collects and ending.artifacts is None:
             ending = replace(ending, artifacts=[])
         has_artifacts = has_artifacts or self._trainer_state is not None or self._has_earlier_files
+        has_artifacts = has_artifacts or bool(self._repeated_files)
+        has_artifacts = has_artifacts or (self._left is not None and await self._left.exist())
         has_checkpoint = was_signalled and checkpoints.has_files()
         # The next program could overwrite listed artifacts, in a warm working directory or a shared output directory.
         slot_until = Phase.STORING if ending.artifacts else Phase.RUNNING
@@ -714,6 +734,14 @@ class Attempt:
         if is_reported_at_once or self.work_type in AWAITED_TYPES or ending.spawn or ending.then:
             slot_until = Phase.DONE
         return Exited(Outcome("complete", ending.body()), has_artifacts, was_signalled, has_checkpoint, slot_until)
+
+    def _left_files(self, process: Program) -> LeftFiles:
+        context = process.context
+        before = process.workdir_before if context.workdir is None else None
+        secrets = set(self._secrets.values()) - setting_values(self._secrets)
+        return LeftFiles(
+            context.sources, context.user, before, secrets, self._services.staging.files.store.file_bytes_max
+        )
 
     async def _failure_with_cause(self, ending: AttemptFailure, *, was_signalled: bool) -> Outcome:
         """A training's report says that it has diverged, or which file of its window it may have failed on."""
@@ -774,6 +802,11 @@ class Attempt:
     def _has_earlier_files(self) -> bool:
         return self._output is not None and self._output.has_earlier_files
 
+    @property
+    def _repeated_files(self) -> list[dict[str, Any]]:
+        """The files of a job's earlier attempts, if this one has done their work again."""
+        return [] if self._output is None or self._has_earlier_files else self._item.get("partial_artifacts") or []
+
     async def _store(self) -> Outcome | None:
         assert self._process is not None
         staging, body, sources = self._services.staging, dict(self.state.outcome.body), self._process.context.sources
@@ -782,6 +815,9 @@ class Attempt:
             if self._trainer_state is not None:
                 saved = await self._services.trainer_states.save(self._trainer_state, self.token, sources.uid)
                 body["trainer_state"], state_files = saved.field, saved.new_files
+            if self._left is not None and isinstance(listed := body.get("artifacts", []), list):
+                await self._left.add_to_output(listed, with_checkpoint=True)
+                body["artifacts"] = [*listed, *await self._name_not_kept(self._left.not_kept)]
             finished = Finished(**self._redactor.report(body))
             await asyncio.to_thread(note_finished, self.directory, finished, has_earlier_files=self._has_earlier_files)
             listed, cluster, note = body.get("artifacts"), self._services.cluster, self._log.note
@@ -791,13 +827,19 @@ class Attempt:
                 stored = await staging.keep(listed, sources, note)
         except (StoreError, OSError) as error:
             return await self._fail_to_store(error)
-        self._completion, self._files = body | {"artifacts": stored.artifacts}, (*stored.files, *state_files)
+        artifacts = with_repeated(stored.artifacts, earlier) if (earlier := self._repeated_files) else stored.artifacts
+        self._completion, self._files = body | {"artifacts": artifacts}, (*stored.files, *state_files)
         self._until_report().enter_context(staging.holding(self._files))
         staging.release_fetched()
         return None
 
+    async def _name_not_kept(self, rows: Sequence[NotKept]) -> list[dict[str, Any]]:
+        """Return the entry of the artifact that lists ``rows``, if there are any."""
+        if not rows:
+            return []
+        return [await in_thread(store_list, rows, self._services.staging.files.store, self._redactor.value)]
+
     async def _upload(self) -> Outcome:
-        retries = 0
         while True:
             try:
                 await self._services.staging.send(self._files)
@@ -805,12 +847,12 @@ class Attempt:
             except StoreError as error:
                 return await self._fail_to_store(error)
             except TransferFailed as error:
-                if retries % RETRIES_PER_NOTE == 0:
+                if self.failed_uploads % RETRIES_PER_NOTE == 0:
                     message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
                     logger.warning(message, self.work_id, error)
                     self._log.note(upload_wait(error))
                     self._is_upload_noted = True
-                retries += 1
+                self.failed_uploads += 1
             await asyncio.sleep(REPLICATE_RETRY_S)
 
     async def _save(self) -> None:
@@ -820,9 +862,15 @@ class Attempt:
         else:
             progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
             await self._checkpoints.save_last(fatal)
+        if self._left is not None:
+            # After the checkpoint, because the machine may be about to vanish.
+            await self._left.add_to_output(self.state.outcome.body.get("artifacts"), with_checkpoint=False)
+            await self._checkpoints.save_last_output()
+            for row in summarize(self._left.not_kept, ROWS_SHOWN):
+                self._log.note(f"ringraft: not kept: {row.text}")
         stop, is_first = self.state.stop, not (self._item.get("gang") or {}).get("rank")
         is_moving = self.state.is_draining or (stop is not None and (stop.release or "preempted" in stop.reason))
-        # An item that only moves has saved its output, or will write it again. Games are simply played again.
+        # A job that only moves may have saved its output with its checkpoint. Games are simply played again.
         needs_files = not is_moving or self._checkpoints.lacks_output
         if is_first and needs_files and not (self.is_selfplay and stop is not None):
             await self._keep_partial()
@@ -836,8 +884,12 @@ class Attempt:
         assert self._process is not None
         services, sources = self._services, self._process.context.sources
         listed = self._redactor.value(self.state.outcome.body.get("artifacts"))
-        if listed or (sources.collect and has_entries(sources.output)):
-            await keep_partial(self._item, listed, sources, services.staging, services.cluster, self._log.note)
+        left_out = [] if self._left is None else self._left.not_kept
+        if listed or left_out or (sources.collect and has_entries(sources.output)):
+            staging, note = services.staging, self._log.note
+            entries, unstored = await store_partial(listed, sources, staging, note)
+            entries += await self._name_not_kept([*left_out, *unstored])
+            await record_partial(self._item, entries, staging, services.cluster, note)
 
     async def _report(self) -> None:
         """The report is sent after the printed output is uploaded, so that a finished item's output is complete."""

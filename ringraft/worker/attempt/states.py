@@ -238,12 +238,11 @@ def _after_exit(state: State, exited: Exited) -> State:
     if is_finished and exited.was_signalled:
         # Many programs also exit with 0 after they have saved on SIGTERM.
         is_finished = not exited.has_checkpoint and (state.grace_s is None or bool(outcome.body.get("result")))
-    if not is_finished:
-        is_abandoned = stop is not None and stop.at_once
-        return _give_up(state) if is_abandoned else state._replace(phase=Phase.SAVING)
-    if not exited.has_artifacts:
+    if is_finished and not exited.has_artifacts:
         return _report(state, outcome)
-    return state._replace(phase=Phase.STORING) if stop is None else _give_up(state)
+    if is_finished and stop is None:
+        return state._replace(phase=Phase.STORING)
+    return _give_up(state) if stop is not None and stop.at_once else state._replace(phase=Phase.SAVING)
 
 
 def _stop(state: State, stop: Stop) -> Transition:
@@ -261,7 +260,7 @@ def _stop_and_hold(state: State, reason: str) -> Transition:
 
 def _drain(state: State, grace_s: float) -> Transition:
     state = state._replace(is_draining=True)
-    if state.phase <= Phase.FETCHING or (state.phase is Phase.INLINE and state.grace_s is not None):
+    if state.phase <= Phase.INLINE:
         return _stop(state, Stop("drained", release=True))
     return state, (Signal(grace_s),) if state.phase in (Phase.SPAWNING, Phase.RUNNING) else ()
 

@@ -144,8 +144,8 @@ class Checkpoints:
 
     @property
     def lacks_output(self) -> bool:
-        """Whether a job's next attempt may resume from a checkpoint with which no output is stored."""
-        return self._output is not None and self._has_checkpoint and not self._recorded_output
+        """Whether it is a job whose output is not stored with a checkpoint."""
+        return self._output is not None and (not self._recorded_output or self._recorded_output != self._output_files)
 
     async def restore(self) -> None:
         """Unpack the item's checkpoint, if any, into its directory. Raises TransferFailed, StoreError, OSError.
@@ -332,6 +332,10 @@ class Checkpoints:
         self._cut_after_ns = math.inf if fatal_signal is None or was_warned else ended_ns - QUIET_S * 1e9
         if self.has_files():
             await self._retry_final_save(lambda: self._save_unless_torn(fatal_signal, ended_ns))
+        await self.save_last_output()
+
+    async def save_last_output(self) -> None:
+        """Store what is new in the output of a program that has ended, if the item has a checkpoint."""
         await self._retry_final_save(self._save_output)
 
     async def finish(self, progress: Any) -> None:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.base import saved_output
+from ringraft.base import not_kept, saved_output
 from ringraft.base.filenames import safe_name
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.saved_output import EARLIER, Listing, Piece, SavedFile, listing_hash
@@ -158,7 +158,7 @@ def _listing_of_artifacts(partial_artifacts: Any) -> Listing:
     files = []
     for entry, digest in stored_artifacts(partial_artifacts):
         name, size_bytes = entry.get("name"), entry.get("bytes")
-        if isinstance(name, str) and isinstance(size_bytes, int):
+        if isinstance(name, str) and isinstance(size_bytes, int) and not_kept.FIELD not in entry:
             files.append(SavedFile(name, 0, digest.hex(), (Piece(digest.hex(), 0, size_bytes),)))
     # ``partial_artifacts.merged`` gives each further version of a file one more prefix, and the newest none.
     files.sort(key=lambda file: (not file.name.startswith(EARLIER), len(file.name)))

@@ -11,6 +11,7 @@ from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S, ENGINE_UPLOAD_S, G
 from ringraft.worker.attempt.driver import Attempt, Services
 from ringraft.worker.attempt.states import Drain, Phase, Stop
 from ringraft.worker.executors import Executor, Executors
+from ringraft.worker.files.checkpoints import FINAL_TRIES
 from ringraft.worker.leases.backlog import Backlog
 from ringraft.worker.leases.speeds import Speeds
 from ringraft.worker.process.engine import Engine
@@ -27,7 +28,7 @@ PHASE_POLL_S: Final = 0.05
 REPORT_S_MAX: Final = 3.0 + CLOSE_S
 """Maximum time that a stopping worker waits for a stopped program to end and its report to be spooled."""
 SAVE_S_MAX: Final = 600.0
-"""Maximum time that a stopping worker waits for a checkpoint to be stored, after the program has ended."""
+"""Maximum time that a stopping worker waits for a checkpoint or a job's files to be stored."""
 
 
 class Slots:
@@ -112,7 +113,7 @@ class Slots:
         await asyncio.gather(*self._releasing)
 
     async def _end(self, attempt: Attempt, drain_s: float, at_once: bool) -> None:
-        """An item with a grace period gets SIGTERM at once, and others get it shortly before ``drain_s`` ends."""
+        """A program that can resume or has its own grace period gets SIGTERM at once, and others after ``drain_s``."""
         task, grace_s, left_s = attempt.task, attempt.state.grace_s, drain_s
         if attempt.is_continuous and not at_once:
             # It never ends by itself. An engine's last files need an item that has come as far as to run it.
@@ -123,16 +124,29 @@ class Slots:
                     while attempt.state.phase < Phase.RUNNING:  # noqa: ASYNC110
                         await asyncio.sleep(PHASE_POLL_S)
         elif grace_s is None:
-            grace_s = left_s = min(GRACE_DEFAULT_S, drain_s / 2)
-            await asyncio.wait({task}, timeout=drain_s - grace_s)
+            grace_s = left_s = GRACE_DEFAULT_S
+            if not attempt.can_resume:
+                await asyncio.wait({task}, timeout=drain_s)
         if not at_once and not task.done():
             attempt.handle(Drain(grace_s))
             await asyncio.wait({task}, timeout=max(grace_s, left_s))
+        if attempt.is_finished_job and not at_once:
+            await self._deliver(attempt)
         if not task.done():
             attempt.handle(Stop("drained", release=True))
             await asyncio.wait({task}, timeout=REPORT_S_MAX)
         if attempt.state.phase is Phase.SAVING:
             await asyncio.wait({task}, timeout=SAVE_S_MAX)
+
+    async def _deliver(self, attempt: Attempt) -> None:
+        """Wait for a finished job's upload. If that fails, its directory stays for the next start (``leftovers``)."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SAVE_S_MAX):
+                while attempt.is_finished_job and attempt.failed_uploads < FINAL_TRIES:  # noqa: ASYNC110
+                    await asyncio.sleep(PHASE_POLL_S)
+        if attempt.is_finished_job:
+            attempt.task.cancel()
+            await asyncio.wait({attempt.task})
 
     def _begin(
         self,

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from ringraft.base import invocation
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed, raised
-from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S, GRACE_DEFAULT_S
+from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S
 from ringraft.state.training.results import UNPLAYED_GAMES
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.scratch import in_thread
@@ -48,6 +48,8 @@ TIMEOUT_SHARE: Final = 0.8
 SILENCE_FACTOR: Final = 5
 SILENCE_S_MIN: Final = 1800.0
 """Without a time limit, an engine hangs when it announces nothing for this factor times its longest silence so far."""
+HUNG_GRACE_S: Final = 2.0
+"""The default grace period of an engine that hangs."""
 WARM_UP_FACTOR: Final = 3
 """An engine's rate counts once it has played an item's games, and has run this many times as long as its first took."""
 FIRST_SILENCE_S: Final = 86_400.0
@@ -317,7 +319,7 @@ class ContinuousProgram(Program):
     def _grace_s(self) -> float:
         if (grace_s := self._item.get("grace_s")) is not None:
             return float(grace_s)
-        return ENGINE_GRACE_DEFAULT_S if self._hang is None else GRACE_DEFAULT_S
+        return ENGINE_GRACE_DEFAULT_S if self._hang is None else HUNG_GRACE_S
 
     def _check_silence(self, engine: Engine) -> None:
         """The time limits of its items do not end a hung engine, because each new model begins another item."""

@@ -67,6 +67,8 @@ class RunContext:
     """The item's checkpoint directory, which exists. None means one inside ``run``."""
     checks_inputs: bool = False
     """Whether to watch if the commands of a plan open their inputs."""
+    keeps_workdir: bool = False
+    """Whether the new and changed files of the working directory become artifacts."""
     unenforced_limits: str | None = None
     """The limits that were set for items and need ``groups``, with the reason why there are none."""
     directories: Directories = field(default_factory=Directories)

@@ -67,9 +67,8 @@ async def print_stacks(processes: list[psutil.Process], note: Callable[[str], No
             await send(process, signal.SIGURG)
             if _has_signal(process, "SigCgt", signal.SIGWINCH):
                 await asyncio.sleep(ANSWER_S)
-                if not _has_signal(
-                    process, "ShdPnd", signal.SIGURG
-                ):  # Else it has not run at all, and may be anywhere.
+                # A process that has not run at all may be anywhere in its code.
+                if not _has_signal(process, "ShdPnd", signal.SIGURG):
                     await send(process, signal.SIGWINCH)
 
 

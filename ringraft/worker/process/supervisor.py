@@ -23,6 +23,7 @@ from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed
 from ringraft.data.store import StoreError
 from ringraft.state.training.results import DIVERGED
 from ringraft.worker.executors import Executor
+from ringraft.worker.files.left_files import Survey, survey
 from ringraft.worker.files.opened import OpenedFiles
 from ringraft.worker.files.scratch import has_entries, in_thread
 from ringraft.worker.files.workdir import populate
@@ -76,6 +77,8 @@ class Program:
         """Whether a process of the attempt is warm, or has outlived its command."""
         self.has_given_way = False
         """Whether it was stopped for other work before it had a result. Its item then uses no attempt."""
+        self.workdir_before: Survey = {}
+        """With ``keeps_workdir``: the working directory as the first command got it."""
         self._executor = executor
         self._item = item
         self._is_training = item["work_type"] == divergence.TRAINING_TYPE
@@ -351,11 +354,14 @@ class Program:
         """Fill the working directory, and return the plan's first command. Blocks on the disk."""
         if is_empty and (bundle := self.context.bundle) is not None:
             populate(self.context.scratch, bundle)
-        if self._executor.plan is None:
-            return None
-        task = task_of(self._description | {"scratch": self.context.scratch}, self.context.run)
-        self._steps = self._executor.plan(task, self._notes.append)
-        return next(self._steps)
+        command = None
+        if self._executor.plan is not None:
+            task = task_of(self._description | {"scratch": self.context.scratch}, self.context.run)
+            self._steps = self._executor.plan(task, self._notes.append)
+            command = next(self._steps)
+        if self.context.keeps_workdir:
+            self.workdir_before = survey(self.context.scratch)
+        return command
 
     def _resume(
         self, code: int, answer: dict[str, Any] | AttemptFailure | None, last_line: str

@@ -14,7 +14,7 @@ from ringraft.games.work_types import STAGE_NAMES
 
 def about_command(config: Mapping[str, Any]) -> str:
     """Return the question for a ``ringraft run`` item."""
-    values = run_config.values_of(config, "{out}")
+    values = run_config.values_of(config)
     has_setup = "bundle" in config and config.get("setup")
     return _question(
         "a command",

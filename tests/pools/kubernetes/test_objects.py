@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 import yaml
 
-from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S, ENGINE_UPLOAD_S
+from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S, ENGINE_UPLOAD_S, GRACE_DEFAULT_S
+from ringraft.config import load_settings
 from ringraft.pools.document import InvalidPool, order_of, pool_of, read, warnings
 from ringraft.pools.images import index_warnings
 from ringraft.pools.providers.base import Start
@@ -42,6 +43,11 @@ def test_a_pod_asks_for_its_gpus_cpus_memory_and_disk_and_has_room_in_shared_mem
 def test_a_pod_outlasts_an_engine_that_needs_its_whole_grace_period():
     stop_s = ENGINE_GRACE_DEFAULT_S + ENGINE_UPLOAD_S + REPORT_S_MAX + FINAL_REPORT_S
     assert pod_with()["spec"]["terminationGracePeriodSeconds"] > stop_s
+
+
+def test_a_pod_outlasts_a_job_that_needs_the_default_grace_period_and_two_minutes_to_upload():
+    drain_s = load_settings({}, env={}).worker.drain_s
+    assert pod_with()["spec"]["terminationGracePeriodSeconds"] > drain_s + GRACE_DEFAULT_S + 120 + FINAL_REPORT_S
 
 
 def worker_with(fields):

@@ -72,9 +72,10 @@ def test_the_slot_is_kept_for_as_long_as_the_driver_needs_it():
     assert COMPLETE == trace(RUNNING, (reported, STORING), (NEXT, UPLOADING), (StepEnded(COMPLETE), REPORTING))
 
 
-def test_an_inline_executor_starts_no_program_and_may_finish_during_a_drain():
-    lines = (NEXT, INLINE), (Drain(2), INLINE), (StepEnded(COMPLETE), REPORTING)
-    assert COMPLETE == trace(FETCHING, *lines, is_inline=True)
+def test_an_inline_executor_starts_no_program_and_has_no_grace_period():
+    assert COMPLETE == trace(FETCHING, (NEXT, INLINE), (StepEnded(COMPLETE), REPORTING), is_inline=True)
+    lines = (NEXT, INLINE), (Drain(30), INLINE, Do.ABORT_STEP), (NEXT, REPORTING)
+    assert RELEASED == trace(FETCHING, *lines, is_inline=True)
 
 
 def test_a_failed_program_has_its_checkpoint_saved_before_the_report():

@@ -42,7 +42,8 @@ async def interrupt(worker, cluster):
 
 async def result(cluster, store):
     [report] = await until(lambda: cluster.reports["complete"])
-    return {entry["name"]: store.path(entry["sha256"]).read_text() for entry in report["artifacts"]}
+    files = {entry["name"]: store.path(entry["sha256"]).read_text() for entry in report["artifacts"]}
+    return {name: text for name, text in files.items() if name != "checkpoint/step"}
 
 
 async def test_a_model_written_after_the_last_checkpoint_is_kept(start, cluster, store):
@@ -53,10 +54,10 @@ async def test_a_model_written_after_the_last_checkpoint_is_kept(start, cluster,
     assert await result(cluster, store) == {"best.pt": "best\n"}
 
 
-async def test_a_job_that_starts_from_nothing_has_only_its_own_files(start, cluster, store):
-    await interrupt(await start("echo 1 >games-1" + WAIT), cluster)
-    await start("echo 2 >games-2")
-    assert await result(cluster, store) == {"games-2": "2\n"}
+async def test_a_job_that_starts_from_nothing_has_the_earlier_files_apart(start, cluster, store):
+    await interrupt(await start("echo 1 >games-1; echo 0 >config" + WAIT), cluster)
+    await start("echo 2 >games-2; echo 0 >config")
+    assert await result(cluster, store) == {"games-2": "2\n", "config": "0\n", "earlier/games-1": "1\n"}
 
 
 async def test_files_that_count_as_games_come_from_one_attempt(start, cluster, store):
@@ -93,7 +94,7 @@ async def test_more_files_than_an_item_lists_are_all_in_the_result(start, cluste
     *listed, archive = report["artifacts"]
     with tarfile.open(store.path(archive["sha256"])) as packed:
         names = [*packed.getnames(), *(entry["name"] for entry in listed)]
-    assert sorted(names) == sorted([*map(str, range(1, 51)), "earlier/30"])
+    assert sorted(names) == sorted([*map(str, range(1, 51)), "earlier/30", "checkpoint/step"])
 
 
 async def test_a_job_does_not_complete_without_its_earlier_output(start, cluster, store):

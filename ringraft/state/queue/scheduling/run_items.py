@@ -23,15 +23,16 @@ NO_SECRET = "secret"
 SECRETS_SINCE = 13
 """The version from which the cluster stores secrets."""
 NEW_WORKER = "new_worker"
-"""Marks an item that workers of release 0.2 would refuse."""
-NEW_WORKER_SINCE = 7
+"""Marks an item that older workers cannot run. True excludes release 0.2, and a number those before it."""
+NUMBERED_MARKS_SINCE = 14
+"""Earlier command versions read a number there as True."""
 
 
-def run_requirements(requirements: bytes, secrets: Iterable[str], *, needs_new_worker: bool = False) -> bytes:
+def run_requirements(requirements: bytes, secrets: Iterable[str], *, needs_new_worker: bool | int = False) -> bytes:
     """Add ``code`` and ``secrets`` to packed requirements, which marks a ``run`` item as authorised."""
     names = sorted(set(secrets))
     marked = unpack_map(requirements) | {"code": True} | ({"secrets": names} if names else {})
-    marked |= {NEW_WORKER: True} if needs_new_worker else {}
+    marked |= {NEW_WORKER: needs_new_worker} if needs_new_worker else {}
     packed: bytes = msgpack.packb(dict(sorted(marked.items())))
     return packed
 
@@ -41,13 +42,18 @@ def is_run_shape(shape: ShapeKey) -> bool:
 
 
 def needs_newer_release(tables: QueueTables, shape: ShapeKey, node_id: str) -> bool:
-    """Whether a node (lower-case id) runs a release that would refuse a ``run`` item's config."""
+    """Whether a node (lower-case id) runs a release that would refuse or misread a ``run`` item's config."""
     node = tables.nodes.get(node_id)
-    return (
-        node is not None
-        and node.version.startswith(UNNAMED_GAMES_RELEASES)
-        and NEW_WORKER in unpack_map(shape.requirements)
-    )
+    return node is not None and node.version.startswith(_older_releases(shape.requirements, tables.version))
+
+
+@lru_cache(maxsize=4096)
+def _older_releases(requirements: bytes, version: int) -> tuple[str, ...]:
+    if (mark := unpack_map(requirements).get(NEW_WORKER)) is None:
+        return ()
+    if mark is True or version < NUMBERED_MARKS_SINCE:
+        return UNNAMED_GAMES_RELEASES
+    return tuple(f"0.{release}." for release in range(1, mark))
 
 
 def secrets_of(shape: ShapeKey) -> list[str]:

@@ -70,12 +70,20 @@ def test_a_command_is_refused_until_every_voter_knows_it(op):
     assert refused.code == "upgrading" and "ringraft run" in refused.detail and "upgrade n2" in refused.detail
 
 
-def test_a_worker_of_an_earlier_release_gets_no_command_whose_config_it_would_refuse():
+@pytest.mark.parametrize(
+    ("config", "too_old", "upgraded"),
+    [
+        ({"command": ["ls"], "directories": []}, "0.2.0", "0.3.0"),
+        ({"command": ["ls", "{checkpoint}"]}, "0.9.0", "0.10.0.dev0"),
+    ],
+)
+def test_a_worker_of_an_earlier_release_gets_no_command_whose_config_it_would_refuse(config, too_old, upgraded):
+    mark = run_config.needs_new_worker(config)
     queue, offer = Queue(), msgpack.packb({"code": True, "types": {RUN_TYPE: []}})
-    new = NewItem(RUN_TYPE, CONFIG, "new", requirements=run_requirements(b"", (), needs_new_worker=True))
+    new = NewItem(RUN_TYPE, CONFIG, "new", requirements=run_requirements(b"", (), needs_new_worker=mark))
     queue.done(ops.AddBatch((new, command("plain"))))
-    queue.done(ops.RegisterNode("old", 1, ("worker",), (RUN_TYPE,), b"", (), "0.2.0", offer))
+    queue.done(ops.RegisterNode("old", 1, ("worker",), (RUN_TYPE,), b"", (), too_old, offer))
     assert granted(queue, "old") == ["plain"]
     assert "upgrade old" in queue.machine.why("new")["reasons"][0]["detail"]
-    queue.done(ops.RegisterNode("old", 2, ("worker",), (RUN_TYPE,), b"", (), "0.3.0", offer))
+    queue.done(ops.RegisterNode("old", 2, ("worker",), (RUN_TYPE,), b"", (), upgraded, offer))
     assert "new" in granted(queue, "old") and queue.item("new")["requirements"] == {}

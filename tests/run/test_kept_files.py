@@ -1,0 +1,134 @@
+"""What a job has made is kept, through the real commands, voter and worker."""
+
+import itertools
+import shutil
+import sys
+
+import pytest
+
+from tests.run.secured import SecuredCluster
+from tests.waiting import eventually
+from tests.wording import Naming
+
+pytestmark = pytest.mark.timeout(400)
+
+WORKER_NAMES = (f"w{number}" for number in itertools.count(1))
+WAIT = "; echo ready; while :; do sleep 0.05; done"
+SLOW_SAVER = """
+import pathlib, signal, sys, time
+state = pathlib.Path(sys.argv[1], "state")
+if state.exists():
+    sys.exit()
+def save(*_):
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    time.sleep(float(sys.argv[2]))
+    state.write_text("saved")
+    sys.exit(143)
+signal.signal(signal.SIGTERM, save)
+print("ready", flush=True)
+time.sleep(600)
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = SecuredCluster(tmp_path_factory.mktemp("kept"))
+    try:
+        yield cluster.start()
+    finally:
+        cluster.close()
+
+
+@pytest.fixture
+def start_worker(cluster):
+    started = []
+
+    def start(*flags):
+        cluster.start_worker(name := next(WORKER_NAMES), *flags, allow_code=True, drain_s=0.1)
+        started.append(cluster.nodes[name])
+        return started[-1]
+
+    yield start
+    started[-1].terminate()
+
+
+def files_in(directory):
+    return {str(path.relative_to(directory)): path.read_text() for path in directory.rglob("*") if path.is_file()}
+
+
+def download(cluster, work_id, to, code=0):
+    cluster.cli("work", "download", work_id, "--to", to, code=code)
+    return files_in(to)
+
+
+def test_an_unchanged_script_gets_its_model_back_and_hears_what_is_left_out(cluster, start_worker, tmp_path):
+    start_worker()
+    (code := tmp_path / "code").mkdir()
+    (code / ".gitignore").write_text("checkpoints/\n")
+    (code / "notes").write_text("a")
+    (code / "train.sh").write_text(
+        "mkdir checkpoints .cache; printf m >checkpoints/model.pt; printf b >>notes; printf 12345 >.cache/x; echo >.env"
+    )
+    flags = ("--id", "script", "--workdir", code, "--input", shutil.copy(__file__, tmp_path))
+    done = cluster.cli("run", *flags, "--download", tmp_path / "result", "--", "sh", "train.sh")
+    files = files_in(tmp_path / "result")
+    left_out = Naming(".cache/ (5 B)", ".env (1 B)")
+    assert files == {"checkpoints/model.pt": "m", "notes": "ab", "ringraft-not-kept.txt": left_out}
+    assert done.stderr == left_out and cluster.cli("work", "show", "script").stdout == left_out
+
+
+def test_the_final_content_of_the_checkpoint_directory_is_in_the_result(cluster, start_worker, tmp_path):
+    start_worker()
+    cluster.cli("run", "--download", tmp_path, "--", "sh", "-c", 'printf m >"$0/model.safetensors"', "{checkpoint}")
+    assert files_in(tmp_path) == {"checkpoint/model.safetensors": "m"}
+
+
+def test_a_job_without_checkpoints_keeps_its_model_when_its_worker_stops(cluster, start_worker, tmp_path):
+    worker = start_worker()
+    script = f"test -e {tmp_path}/again && exit; touch {tmp_path}/again; printf best >{{out}}/best.pt" + WAIT
+    cluster.cli("run", "--id", "stopped", "--", "sh", "-c", script)
+    cluster.output("stopped", "ready\n")
+    worker.terminate()
+    assert download(cluster, "stopped", tmp_path / "so far", code=1) == {"best.pt": "best"}
+    start_worker()
+    assert cluster.final("stopped")["state"] == "COMPLETED"
+    assert download(cluster, "stopped", tmp_path / "result") == {"earlier/best.pt": "best"}
+
+
+def test_a_job_that_may_start_once_fails_with_its_files_when_its_worker_stops(cluster, start_worker, tmp_path):
+    worker = start_worker()
+    script = "trap 'printf last >{out}/last.pt; exit 143' TERM; printf best >best.pt" + WAIT
+    cluster.cli("run", "--id", "once", "--max-attempts", 1, "--", "sh", "-c", script)
+    cluster.output("once", "ready\n")
+    worker.terminate()
+    assert cluster.final("once")["error"] == Naming("max_attempts")
+    assert download(cluster, "once", tmp_path, code=1) == {"best.pt": "best", "last.pt": "last"}
+
+
+def test_a_job_gets_five_seconds_to_save_when_its_worker_stops(cluster, start_worker, tmp_path):
+    worker = start_worker()
+    cluster.cli("run", "--id", "saver", "--", sys.executable, "-c", SLOW_SAVER, "{checkpoint}", 5)
+    cluster.output("saver", "ready\n")
+    worker.terminate()
+    start_worker()
+    assert cluster.final("saver")["state"] == "COMPLETED"
+    assert download(cluster, "saver", tmp_path) == {"checkpoint/state": "saved"}
+
+
+def test_after_a_timeout_a_slow_save_counts_and_a_job_without_one_keeps_its_files(cluster, start_worker, tmp_path):
+    start_worker()
+    # The save outlasts the time for which the leader waits unasked.
+    cluster.cli("run", "--id", "slow", "--timeout-s", 5, "--", sys.executable, "-c", SLOW_SAVER, "{checkpoint}", 8)
+    cluster.cli("run", "--id", "late", "--timeout-s", 5, "--", "sh", "-c", "printf best >{out}/best.pt" + WAIT)
+    late = cluster.final("late")
+    assert (late["state"], late["attempt"]) == ("FAILED", 1)
+    eventually(lambda: cluster.item("late").get("partial_artifacts"))
+    assert download(cluster, "late", tmp_path / "late", code=1) == {"best.pt": "best"}
+    assert cluster.final("slow")["state"] == "COMPLETED"
+    assert download(cluster, "slow", tmp_path / "slow") == {"checkpoint/state": "saved"}
+
+
+def test_a_worker_with_less_free_space_than_its_reserve_delivers_a_model(cluster, start_worker, tmp_path):
+    start_worker("--set", f"data.free_bytes_min={1 << 50}")
+    cluster.cli("run", "--download", tmp_path, "--", "sh", "-c", "head -c 100000 /dev/zero >{out}/model.pt")
+    assert files_in(tmp_path) == {"model.pt": "\0" * 100_000}
