@@ -23,7 +23,7 @@ from ringraft.base.problem_kinds import Kind
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 from ringraft.consensus.base import ProposalError
 from ringraft.duties.duty import Duty, DutyContext
-from ringraft.membership.base import GPU_FAULT_KEY, Member, MemberState, health_faults
+from ringraft.membership.base import GPU_FAULT_KEY, Member, MemberState, health_faults, workers_with_attempts
 from ringraft.pools import accounts, growth, lifecycle, losses, pacing, status
 from ringraft.pools.accounts import Listing
 from ringraft.pools.delivery import shortfall
@@ -123,6 +123,7 @@ class _Term:
     lacking: dict[str, tuple[str, int]] = field(default_factory=dict)
     deletions: dict[str, Poll] = field(default_factory=dict)
     released_ms: dict[str, int] = field(default_factory=dict)
+    saving_ms: dict[str, int] = field(default_factory=dict)
     creating: dict[str, str] = field(default_factory=dict)
     """The site of each request that is under way, by node id."""
     unknown: dict[str, str] = field(default_factory=dict)
@@ -220,7 +221,8 @@ class Pools(Duty):
             if (record := self._tables.pools.get(name)) is not None and record.revision == watch.revision:
                 for step in lifecycle.steps(self._tables, record, self._observed(term, record, waiting)):
                     if isinstance(step, Eviction):
-                        await self._propose(step.release)
+                        # Together, so that no claim gets the item in between.
+                        await asyncio.gather(self._propose(step.release), self._propose(step.hold))
                         term.released_ms.setdefault(step.node_id, self._clock.wall_ms())
                     else:
                         await self._propose(step)
@@ -255,6 +257,11 @@ class Pools(Duty):
         term.unwell = {name: (text, term.unwell.get(name, ("", now_ms))[1]) for name, text in faults.items()}
         term.deletions = {name: one for name, one in term.deletions.items() if name in tables.machines}
         term.released_ms = {name: at_ms for name, at_ms in term.released_ms.items() if name in tables.machines}
+        term.saving_ms = {
+            name: term.saving_ms.get(name, now_ms)
+            for name in workers_with_attempts(members)
+            if name in tables.machines and not lifecycle.runs_leased_program(tables, name)
+        }
         term.unknown = {name: why for name, why in term.unknown.items() if name in tables.machines}
         for name, site in term.sites.items():
             pools = [one for one in tables.pools.values() if one.order.site == name]
@@ -292,7 +299,7 @@ class Pools(Duty):
             watch.wanted_ms, watch.peak.highest(now_ms / 1000, idle_s),
             ignored={one.requirements for one in waiting if one.is_ignored},
             gathering={one.requirements for one in waiting if one.gang_size and could_form(self._tables, one.shape)},
-            creating=term.creating, released_ms=term.released_ms, lacking=term.lacking,
+            creating=term.creating, released_ms=term.released_ms, saving_ms=term.saving_ms, lacking=term.lacking,
         )  # fmt: skip
 
     async def _list(self, site: _Site, record: PoolRecord) -> None:

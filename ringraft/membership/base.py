@@ -23,6 +23,8 @@ HEALTH_FAULT_KEY = "unhealthy"
 """The key in a worker's ``resources`` that describes a health fault which stops it from claiming."""
 STOPPING_KEY = "stopping"
 """The key that is set while a worker shuts down, and lets its items end."""
+ATTEMPTS_KEY = "attempts"
+"""The key that counts a worker's attempts, also those that still save after their lease has ended."""
 GPU_FAULT_KEY = "gpu_fault"
 """The key that says why some of its GPUs are not offered."""
 UNENFORCED_KEY = "unenforced_limits"
@@ -108,6 +110,12 @@ def health_faults(members: Mapping[str, Member], key: str = HEALTH_FAULT_KEY) ->
         for member in members.values()
         if member.state is MemberState.ALIVE and member.resources.get(key)
     }
+
+
+def workers_with_attempts(members: Mapping[str, Member]) -> list[str]:
+    """Return the lower-case ids of the workers that had an attempt at their last report, and may still be there."""
+    present = (member for member in members.values() if member.state in (MemberState.ALIVE, MemberState.SUSPECT))
+    return [member.node_id.lower() for member in present if member.resources.get(ATTEMPTS_KEY)]
 
 
 def closed_workers(members: Mapping[str, Member]) -> dict[str, str]:

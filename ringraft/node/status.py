@@ -16,6 +16,7 @@ from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import (
+    ATTEMPTS_KEY,
     GPU_FAULT_KEY,
     HEALTH_FAULT_KEY,
     STOPPING_KEY,
@@ -72,6 +73,8 @@ def machine_report(load: Load, worker: Worker | None, settings: Settings) -> dic
         report[UNENFORCED_KEY] = worker.unenforced_limits[:FAULT_CHARS_MAX]
     if worker is not None and (gpu_faults := worker.gpu_faults):
         report[GPU_FAULT_KEY] = "; ".join(gpu_faults)[:FAULT_CHARS_MAX]
+    if worker is not None and worker.attempt_count:
+        report[ATTEMPTS_KEY] = worker.attempt_count
     if worker is not None and worker.is_stopping:
         report[STOPPING_KEY] = True
     if exposure.is_exposed(settings):

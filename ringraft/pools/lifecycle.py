@@ -25,8 +25,19 @@ from ringraft.pools.replacing import poorest
 from ringraft.pools.status import is_outdated
 from ringraft.pools.waiting import GANG_MS, Activity
 from ringraft.state.cluster.decide.enrolment import token_of
-from ringraft.state.commands import AdoptMachine, Cancel, ControlPool, ExplainLoss, MoveMachine, NoteMachine, Release
+from ringraft.state.commands import (
+    AdoptMachine,
+    Cancel,
+    ControlPool,
+    ExplainLoss,
+    Fail,
+    MoveMachine,
+    NoteMachine,
+    Release,
+    SaveCheckpoint,
+)
 from ringraft.state.matching import mismatch
+from ringraft.state.model import WorkState
 from ringraft.state.pools.machines import (
     BOOTING,
     DELETING,
@@ -53,7 +64,12 @@ SEND_MS: Final = 10_000
 SETTLE_MS: Final = 120_000
 """By then a request has been sent and has timed out (60 s), and the list has had 50 s to show its machine."""
 DRAIN_MS, SAVE_MS = 60_000, 30_000
-"""When a machine must go, its items may run for the first time. Then they are released, and get the second to save."""
+"""When a machine must go, its items may run for the first time. Then they are released, and it stays for the second."""
+SAVE_MS_MAX: Final = 900_000
+"""A machine stays up to this long while its worker saves or uploads what its programs have made."""
+SPENT_DRAIN_MS, SPENT_SAVE_MS_MAX = 30_000, 60_000
+"""These replace ``DRAIN_MS`` and ``SAVE_MS_MAX`` once the budget is spent. They cover the default grace period."""
+STARTS_ONCE: Final = "its pool gave the machine back, and max_attempts is 1; work retry starts it again"
 REJOIN_MS: Final = 60_000
 """The time that workers get to reach a new leader, before their absence is held against them."""
 UNWELL_MS: Final = 120_000
@@ -89,7 +105,9 @@ class Eviction(NamedTuple):
     """The release of one item of a machine that must go."""
 
     node_id: str
-    release: Release
+    release: Release | Fail
+    hold: SaveCheckpoint
+    """A new grant would have the program killed without a save. Its worker extends and ends this delay."""
 
 
 Step = AdoptMachine | MoveMachine | NoteMachine | Eviction | ExplainLoss | Cancel | ControlPool
@@ -119,6 +137,8 @@ class Observed:
     """The machines whose request is under way."""
     released_ms: Mapping[str, int] = field(default_factory=dict)
     """By node id: when this leader first released an item of the machine."""
+    saving_ms: Mapping[str, int] = field(default_factory=dict)
+    """By node id: since when its worker has attempts, though no program runs there under a lease."""
     lacking: Mapping[str, tuple[str, int]] = field(default_factory=dict)
     """By node id, for a machine with a ``shortfall``: the cause that its worker names, if any, and since when."""
 
@@ -159,11 +179,12 @@ class _Round:
         self._tables, self._record, self._seen = tables, record, seen
         self._pool: Pool = pool_of(record.order)
         self._broken_hosts = set(broken_hosts(tables, record, record.revision, seen.now_ms))
-        self._closing = ""
+        self._closing, self._drain_ms, self._save_ms_max = "", DRAIN_MS, SAVE_MS_MAX
+        if is_spent(tables, record, seen.now_ms):
+            self._closing = "the pool's budget is spent"
+            self._drain_ms, self._save_ms_max = SPENT_DRAIN_MS, SPENT_SAVE_MS_MAX
         if record.state == REMOVING:
             self._closing = "the pool is being removed"
-        elif is_spent(tables, record, seen.now_ms):
-            self._closing = "the pool's budget is spent"
 
     def steps(self) -> list[Step]:
         found: list[Step] = []
@@ -376,12 +397,15 @@ class _Round:
         )
 
     def _is_drained(self, machine: MachineRecord) -> bool:
+        saving_ms = self._seen.saving_ms.get(machine.node_id)
+        if saving_ms is not None and self._seen.now_ms - saving_ms < self._save_ms_max:
+            return False
         drained_ms = self._seen.now_ms - machine.changed_wall_ms
-        if self._is_urgent(machine) and drained_ms >= DRAIN_MS:
+        if self._is_urgent(machine) and drained_ms >= self._drain_ms:
             # Its items are released late if it was draining before it had to go, or if there was no leader.
             if (released_ms := self._seen.released_ms.get(machine.node_id)) is not None:
                 return self._seen.now_ms - released_ms >= SAVE_MS
-            return drained_ms >= DRAIN_MS + SAVE_MS and not any(self._releases(machine))
+            return drained_ms >= self._drain_ms + SAVE_MS and not any(self._releases(machine))
         return machine.node_id not in self._tables.indexes.leases
 
     def _is_urgent(self, machine: MachineRecord) -> bool:
@@ -390,13 +414,17 @@ class _Round:
         return bool(self._closing) or self._is_too_dear(machine) or has_bad_gpu
 
     def _releases(self, machine: MachineRecord) -> Iterator[Eviction]:
-        """Put a leaving machine's items back in the queue, without using an attempt."""
+        """Put a leaving machine's items back in the queue, without using an attempt. One that may start once fails."""
         name, tables = machine.node_id, self._tables
         if machine.state == DRAINING and self._is_urgent(machine):
-            if self._seen.now_ms - machine.changed_wall_ms >= DRAIN_MS:
+            if self._seen.now_ms - machine.changed_wall_ms >= self._drain_ms:
                 for item in (tables.items[work_id] for work_id in sorted(tables.indexes.leases.get(name, ()))):
                     if (lease := member_on(item, name) or item.grant) is not None and not item.has_exited:
-                        yield Eviction(name, Release(item.spec.work_id, lease.token))
+                        hold = SaveCheckpoint(item.spec.work_id, lease.token, hold_ms=lease.lease_ms)
+                        release: Release | Fail = Release(item.spec.work_id, lease.token)
+                        if item.spec.new.max_attempts == 1 and item.state is WorkState.RUNNING:
+                            release = Fail(item.spec.work_id, lease.token, STARTS_ONCE, retryable=False)
+                        yield Eviction(name, release, hold)
 
     def _give_back(self, machine: MachineRecord, why: str) -> MoveMachine:
         return MoveMachine(machine.node_id, _leaving_state(self._tables, machine), why)
@@ -462,6 +490,10 @@ class _Round:
         if is_spare or seen.now_ms - self._used_ms(machine) >= idle_ms:
             return self._give_back(machine, "it was idle")
         return None
+
+
+def runs_leased_program(tables: Tables, node_id: str) -> bool:
+    return not all(tables.items[work_id].has_exited for work_id in tables.indexes.leases.get(node_id, ()))
 
 
 def broken_hosts(tables: Tables, record: PoolRecord, revision: int, at_ms: int) -> tuple[str, ...]:

@@ -327,6 +327,10 @@ class Worker:
         return self._phase in ("draining", "stopped")
 
     @property
+    def attempt_count(self) -> int:
+        return len(self._slots.attempts)
+
+    @property
     def runs_code(self) -> bool:
         """Whether it runs any code that developers send."""
         return bool(self._node.executors.bundled)

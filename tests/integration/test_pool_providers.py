@@ -118,6 +118,21 @@ def test_a_machine_that_is_given_back_under_another_accounts_key_ends_itself_and
         assert [one["code"] for one in cluster.pool()["problems"]][-1] == "pool_other_account"
 
 
+def test_a_job_gets_the_time_to_save_when_its_pool_is_removed(tmp_path, releases):
+    with (
+        provider_of("vast", tmp_path, releases) as provider,
+        cluster_of(tmp_path, *provider.flags, voters=1) as cluster,
+    ):
+        cluster.add_pool(**provider.fields, machines_max=1, worker=WORKER)
+        script = "trap 'sleep 25; printf saved >{checkpoint}/state; exit 143' TERM; printf best >best.pt"
+        cluster.cli("run", "--id", "job", "--gpus", "1", "--", "sh", "-c", f"{script}; while :; do sleep 0.2; done")
+        wait_for(lambda: cluster.item("job")["state"] == "RUNNING")
+        cluster.cli("pool", "remove", "cheap")
+        wait_for(lambda: not provider.labels())
+        item = cluster.item("job")
+        assert (item["state"], item["checkpoint"]["bytes"], item["checkpoint"]["output"]["bytes"]) == ("PENDING", 5, 4)
+
+
 def test_a_machine_whose_worker_refuses_its_settings_is_given_back_with_the_reason(tmp_path, releases):
     with (
         provider_of("vast", tmp_path, releases) as provider,
@@ -150,7 +165,7 @@ def test_an_item_outlives_the_time_limit_of_its_slurm_job(tmp_path):
         wait_for(lambda: not cluster.pool()["machines"])
         (tmp_path / "job").mkdir()
         (tmp_path / "job" / "job.sh").write_text(RESUMABLE)
-        flags = ["--workdir", str(tmp_path / "job"), "--id", "long", "--grace-s", "10", "--max-attempts", "1"]
+        flags = ["--workdir", str(tmp_path / "job"), "--id", "long"]
         cluster.cli("run", *flags, "--gpu", "RTX 4090", "--", "sh", "job.sh")
 
         wait_for(lambda: cluster.item("long")["state"] == "RUNNING")
@@ -158,7 +173,7 @@ def test_an_item_outlives_the_time_limit_of_its_slurm_job(tmp_path):
         wait_for(lambda: len(cluster.gpus()) == 1)
 
         item = wait_for(lambda: (item := cluster.item("long"))["finished_at"] and item)
-        assert (item["state"], item["max_attempts"]) == ("COMPLETED", 1)
+        assert [one["outcome"] for one in item["history"]] == ["released", "completed"]
         assert "resumed with the state at the warning" in cluster.cli("work", "logs", "long").stdout
         wait_for(lambda: not cluster.pool()["machines"])
         pool = cluster.pool()

@@ -298,6 +298,49 @@ async def test_items_get_their_time_to_save_however_late_they_are_released(world
     assert 28 <= await world.until(lambda: rented.ended_ms, 40)
 
 
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@simulated
+async def test_a_removed_pool_keeps_a_machine_until_its_worker_has_saved(world, is_cancelled):
+    world.run_s = 10_000
+    await running(world)
+    [rented], [machine], [item] = world.market.live(), world.machines(), world.tables.items.values()
+    world.attempts[machine.node_id] = 1
+    if is_cancelled:
+        world.done(ops.Cancel(item.spec.work_id))
+        await world.after(5)
+    world.done(ops.ControlPool("cheap", "remove"))
+    await world.after(400)
+    assert rented.ended_ms is None
+    world.attempts.clear()
+    await world.until(lambda: rented.ended_ms, 10)
+
+
+@simulated
+async def test_a_released_item_is_not_granted_before_its_worker_hears_of_it_and_a_hung_save_is_given_up(world):
+    world.run_s = 10_000
+    await running(world)
+    [rented], [machine] = world.market.live(), world.machines()
+    world.attempts[machine.node_id] = 1
+    world.done(ops.ControlPool("cheap", "remove"))
+    await world.until(lambda: "WORK_RELEASED" in dict(world.events), 70)
+    [item] = world.tables.items.values()
+    assert item.wake_log_ms - world.tables.log_ms > item.grant.lease_ms / 2
+    assert 895 <= await world.until(lambda: rented.ended_ms, 910)
+
+
+@simulated
+async def test_a_removed_pool_does_not_start_an_item_with_one_attempt_again(world):
+    world.run_s = 10_000
+    world.add_pool()
+    world.add(fields={"max_attempts": 1})
+    await world.until(lambda: world.states() == ["running"], 60)
+    await world.after(2)
+    world.done(ops.ControlPool("cheap", "remove"))
+    await world.after(70)
+    [item] = world.tables.items.values()
+    assert (item.state.value, item.error) == ("FAILED", Naming("pool", "max_attempts"))
+
+
 @simulated
 async def test_deletions_that_hang_do_not_keep_the_others_from_their_turn(world):
     world.run_s = 2

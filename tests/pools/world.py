@@ -15,7 +15,7 @@ from ringraft.base.join_token import JoinTarget
 from ringraft.consensus.base import Indeterminate
 from ringraft.duties import pools as duty
 from ringraft.duties.duty import DutyContext
-from ringraft.membership.base import GPU_FAULT_KEY, HEALTH_FAULT_KEY, Member, MemberState
+from ringraft.membership.base import ATTEMPTS_KEY, GPU_FAULT_KEY, HEALTH_FAULT_KEY, Member, MemberState
 from ringraft.pools import document
 from ringraft.pools.demand import RunTimes
 from ringraft.pools.providers.base import Phase
@@ -108,6 +108,7 @@ class World:
         self.broken_hosts, self.unwell, self.claims = set(), {}, True
         self.capabilities, self.work_types = {"cpus": 4, "memory_gb": 32, "gpus": [RTX]}, None
         self.workers, self.due_ms, self.gpu_faults = {}, {}, {}
+        self.attempts = {}
         self.each_second = lambda: None
         self.scheduler = Scheduler()
         if machine is None:
@@ -216,7 +217,11 @@ class World:
     def members(self):
         return {name: Member(name, MemberState.ALIVE, 1, (), ("voter",), 0.0) for name in self.voters_up} | {
             name: Member(name, MemberState.ALIVE, 1, (), ("worker",), 0.0, {key: fault})
-            for key, faults in ((GPU_FAULT_KEY, self.gpu_faults), (HEALTH_FAULT_KEY, self.unwell))
+            for key, faults in (
+                (GPU_FAULT_KEY, self.gpu_faults),
+                (HEALTH_FAULT_KEY, self.unwell),
+                (ATTEMPTS_KEY, self.attempts),
+            )
             for name, fault in faults.items()
         }
 
