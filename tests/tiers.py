@@ -37,6 +37,7 @@ TIERS = {
         # Whole clusters of real processes.
         "integration", "defences", "node/enrolment", "node/test_cluster_process.py", "worker/test_live.py",
         "compat/test_release.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
+        "compat/test_three_voters.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         # Every crash point or mode in turn. The default tier has a smaller test of each of these subjects.
