@@ -6,7 +6,6 @@ from ringraft.api.files.check import FILE_CHECK
 from ringraft.duties.disk_space import SAMPLES_MIN
 from ringraft.duties.file_references import lacking, referenced
 from ringraft.state import commands as ops
-from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits, NewItem
 from tests.api.files.keeping import DAY_S, HEX, MIB, VOTERS, Cluster, name_of
 from tests.wording import Naming

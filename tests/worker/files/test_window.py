@@ -54,7 +54,8 @@ class Trainer:
 
     async def get(self, path, params):
         first, end = int(params["first"]), int(params.get("end", len(self.items)))
-        page = {"items": self.items[first : min(end, first + 2)], "next": first + 2 if first + 2 < end else None}
+        items = [one | {"position": at} for at, one in enumerate(self.items[first : min(end, first + 2)], first)]
+        page = {"items": items, "next": first + 2 if first + 2 < end else None}
         return page | {"trainer": self.trainer}
 
     async def fetch(self, sha256):
