@@ -21,6 +21,7 @@ from ringraft.pools.document import POOL
 from ringraft.settings.tree import NodeEntry
 from ringraft.state.cluster.decide import credential, enrolment, secret
 from ringraft.state.pools import decide as pools
+from ringraft.state.training.decide.file import UPLOADS_MAX
 from ringraft.state.training.decide.promotion import FORMER_MAX
 from ringraft.worker.bundles.cache import BUNDLES_MAX
 from ringraft.worker.files import artifacts, checkpoint_files, left_files, output_packs
@@ -86,6 +87,7 @@ _FILES = {
     "A bundle": f"{size(bundle.BUNDLE_BYTES_MAX)} and {bundle.BUNDLE_FILES_MAX:,} files",
     "Bundles in a worker's cache": f"{BUNDLES_MAX}",
     "Files in an attempt's output directory": f"{artifacts.FILES_MAX:,}",
+    "Uploads that are kept": f"{UPLOADS_MAX:,}",
     "Former best models of a run that never expire": f"{FORMER_MAX:,}",
     "Files that the leader tracks on the nodes' disks": f"{catalog.FILES_MAX:,}",
 }

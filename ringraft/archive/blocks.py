@@ -14,6 +14,7 @@ import sqlite3
 import struct
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -21,6 +22,7 @@ from typing import Any, Final
 import msgpack
 
 from ringraft.archive import kinds
+from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import create_file
 
 RANGE_BITS: Final = 12
@@ -220,12 +222,27 @@ def inflated(compressed: bytes) -> bytes:
     return data
 
 
+def item_rows(contents: Iterable[bytes]) -> Iterator[ArchiveRow]:
+    """Yield the archived items in these blocks. Raises BadBlock."""
+    for content in filter(items_in, contents):
+        with _unpacking(content) as rows:
+            rows.skip()
+            yield from (ArchiveRow(*columns) for _rowid, *columns in rows)
+
+
 def _insert(connection: sqlite3.Connection, content: bytes) -> None:
-    rows: Any = msgpack.Unpacker(use_list=False, max_buffer_size=BLOCK_BYTES_MAX, max_ext_len=0)
-    try:
-        rows.feed(inflated(content[ITEMS.size :]))
+    with _unpacking(content) as rows:
         name, columns = rows.unpack()
         target = f"{_quoted(name)} ({', '.join(map(_quoted, columns))})"
         connection.executemany(f"INSERT INTO {target} VALUES ({', '.join('?' * len(columns))})", rows)
+
+
+@contextmanager
+def _unpacking(content: bytes) -> Iterator[Any]:
+    """Give the unpacker of a block, which has the table's name and columns, and then the rows. Raises BadBlock."""
+    rows = msgpack.Unpacker(use_list=False, max_buffer_size=BLOCK_BYTES_MAX, max_ext_len=0)
+    try:
+        rows.feed(inflated(content[ITEMS.size :]))
+        yield rows
     except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
         raise BadBlock(f"a block of rows is malformed: {error!r}") from error

@@ -303,7 +303,7 @@ async def download(client: Client, wanted: list[Artifact], to: Path, progress: P
         names = ", ".join(f"{one.name} of {one.work_id}" for one in missing[:MISSING_SHOWN])
         raise TransferError(
             f"{len(missing)} of the files are on no reachable node ({names}); {len(saved)} others were saved in {to}. "
-            "Files expire after data.retention_s"
+            "They were deleted or have expired, or their voters are down"
         )
     return saved
 

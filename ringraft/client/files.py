@@ -52,8 +52,9 @@ class Files(_Deleting):
             return error.code == "not_found"
         return False
 
-    async def pins(self) -> list[files.Pin]:
-        return await self._all("/data/pins")
+    async def pins(self, *, uploads: bool = False) -> list[files.Pin]:
+        """The pinned files, and with ``uploads`` also the files that are kept as uploads."""
+        return await self._all("/data/pins", uploads=uploads or None)
 
     async def pin(self, sha256: str, *, note: str | None = None, key: str | None = None) -> files.PinChanged:
         """Protect a file from garbage collection."""
@@ -63,7 +64,7 @@ class Files(_Deleting):
         return await self._write("/data/unpin", {"sha256": sha256}, key)
 
     async def note_upload(self, sha256: str) -> None:
-        """Mark a file as the user's own, so that no deletion frees it early. Voters before 0.8 cannot."""
+        """Mark a file as the user's own, which stays until it is unpinned. Voters before 0.8 cannot."""
         try:
             await since_release("0.8", self._write("/data/uploads", {"sha256": sha256}, None, deadline_s=PROBE_S))
         except ApiError as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 import json
 import logging
+import math
 import os
 import secrets
 import shutil
@@ -112,13 +113,13 @@ class Stream:
 class OutputStore:
     """Stores the output and metrics of attempts.
 
-    It keeps at most ``bytes_max``, nothing older than ``retention_s``, and leaves ``free_bytes_min`` free.
+    It keeps at most ``bytes_max``, leaves ``free_bytes_min`` free, and keeps nothing older than a ``retention_s``.
     """
 
-    def __init__(self, path: Path, *, bytes_max: int, retention_s: float, free_bytes_min: int) -> None:
+    def __init__(self, path: Path, *, bytes_max: int, retention_s: float | None, free_bytes_min: int) -> None:
         self._path = path
         self._bytes_max = bytes_max
-        self._retention_s = retention_s
+        self._retention_s = math.inf if retention_s is None else retention_s
         self._free_bytes_min = free_bytes_min
         self._connection: sqlite3.Connection | None = None
         self.used_bytes = 0

@@ -22,7 +22,7 @@ from ringraft.data.transfer import Transfers
 from ringraft.data.volumes import VolumeFiles
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.file_replication import COLLECT_EVERY_S, FileReplicator
-from ringraft.duties.retention import Archive, Released, Retention
+from ringraft.duties.retention import Archive, Released, longest_retention_s
 from ringraft.duties.run_files import FILES_AT_ONCE, RunFiles
 from ringraft.settings.tree import DataSettings
 from ringraft.state.commands import AdvanceDeletion
@@ -58,7 +58,7 @@ class Deletions(Duty):
     ) -> None:
         super().__init__(context)
         self._archive, self._transfers, self._replicator = archive, transfers, replicator
-        self._longest_s = Retention.longest(settings).default_s
+        self._longest_s = longest_retention_s(settings)
         self._released: list[DeletionRecord] = []
         self._due_s = 0.0
         self._fault: str | None = None

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from ringraft.archive.outputs import JobOutput, split_hashes
 from ringraft.data.file_set import FileSet
 from ringraft.run_key import RunKey
 from ringraft.state.model import COMPLETED, RUN_TYPE, WindowSize
@@ -115,6 +116,21 @@ async def lacking(tables: Tables, is_lacking: Callable[[str], bool]) -> list[Ref
             found.setdefault((one.kind, one.by), {}).update(files)
     merged = [Reference(kind, by, tuple(files)) for (kind, by), files in found.items()]
     return sorted(merged, key=lambda one: KINDS.index(one.kind))
+
+
+def owned_files(tables: Tables, outputs: Iterable[JobOutput]) -> Iterator[tuple[Reference, int]]:
+    """Yield the uploads and the files of these archived jobs, each with its wall time.
+
+    They are not among the ``references``, because a retention that is set applies to them.
+    """
+    for upload in list(tables.uploads.values()):
+        yield Reference(INPUT, "an upload", _hex((upload.sha256,))), upload.wall_ms
+    for output in outputs:
+        artifacts, checkpoint = _hex(split_hashes(output.artifacts)), _hex(split_hashes(output.checkpoint))
+        if artifacts:
+            yield Reference(ARTIFACT, f"an artifact of item {output.key}", artifacts), output.finished_wall_ms
+        if checkpoint:
+            yield Reference(CHECKPOINT, f"the checkpoint of item {output.key}", checkpoint), output.finished_wall_ms
 
 
 def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:

@@ -16,6 +16,7 @@ from typing import Any, Final
 from ringraft.archive.store import ArchiveBusy
 from ringraft.consensus.base import ProposalError
 from ringraft.data.catalog import FILES_MAX, REMOVAL_S, Catalog, NodeReport
+from ringraft.data.file_set import FileSet
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.plan import (
     REMOVALS_PLANNED_MAX,
@@ -31,7 +32,7 @@ from ringraft.duties.file_references import referenced
 from ringraft.duties.game_ages import GameAges
 from ringraft.duties.gpu_throughput import speeds, vram_gb
 from ringraft.duties.missing_files import Missing
-from ringraft.duties.retention import Archive, Released, Retention, retention
+from ringraft.duties.retention import Archive, Released, Retention, default_retention_s, read_permanent, retention
 from ringraft.membership.base import Member, MemberState
 from ringraft.responses.files import Announced, Replication
 from ringraft.settings.tree import DataSettings
@@ -103,7 +104,7 @@ class FileReplicator(Duty):
         link_bytes = int(settings.link_bytes_per_s * settings.sync_s)
         self._rules = ReplicationRules(
             settings.copies,
-            settings.retention_s,
+            default_retention_s(settings),
             settings.spare_bytes,
             link_bytes,
             has_store=settings.store is not None,
@@ -237,6 +238,12 @@ class FileReplicator(Duty):
                 log.info("no files are deleted: the archive cannot be read action=keeper_waits fault=%s", fault)
                 return None
         return found
+
+    async def permanent_files(self) -> FileSet:
+        """Return the files that stay without a reference, until they are deleted. Raises ArchiveBusy."""
+        return await read_permanent(
+            self._tables, self._archive, self._settings, lambda files: FileSet(map(bytes.hex, files))
+        )
 
     def knows_every_file(self) -> bool:
         """Whether this leader knows all files, and which of them are referenced."""

@@ -1,20 +1,25 @@
 """How long each file stays once nothing refers to it.
 
+Unless ``data.retention_s`` is set, the files of jobs (``archive.outputs``) and users' uploads stay for ever. Only the
+intermediate files of runs and the files without an owner expire.
+
 A file's kind is not stored with it. The datasets list the files of games (``game_ages``), and the archive knows
-the models and the checkpoints. Any other file gets ``data.retention_s``. A file of several kinds gets the longest of
-their times. The files of deleted runs go sooner (``deletions``).
+the models and the checkpoints. A file of several kinds gets the longest of their times. The files of deleted runs go
+sooner (``deletions``).
 """
 
 from __future__ import annotations
 
 import math
 import sqlite3
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from array import array
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from ringraft.archive.files import checkpoint_files
+from ringraft.archive.outputs import split_hashes, undeleted_outputs
 from ringraft.data.fingerprints import among, fingerprint, position
 from ringraft.data.store import IDLE_S
 from ringraft.duties.game_ages import GameAges, Games
@@ -27,6 +32,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+INTERMEDIATE_S: Final = 30 * 86_400.0
+"""Without ``data.retention_s``, the retention of the files that are neither a job's nor an upload."""
 COPYING_S: Final = 300.0
 """A deleted run's newest files may still be copied for this long. A later use is somebody else's."""
 
@@ -62,16 +69,20 @@ class Retention:
     games: Games = field(default_factory=Games)
     released: tuple[tuple[Sequence[int], float], ...] = ()
     """The ``keys`` and the ``retention_s`` of each ``Released``."""
+    permanent: Sequence[int] = ()
+    """The sorted fingerprints of the files that stay until they are deleted."""
 
     @classmethod
     def longest(cls, settings: DataSettings) -> Retention:
         """What is safe while the kinds of files are unknown."""
-        return cls(max(_by_kind(settings).values()))
+        return cls(math.inf if settings.retention_s is None else longest_retention_s(settings))
 
     def of(self, sha256: str) -> float:
         """The seconds after which the file expires, if nothing refers to it."""
+        key = fingerprint(bytes.fromhex(sha256)) if self.released or self.permanent else 0
+        if position(self.permanent, key) is not None:
+            return math.inf
         seconds = self._of_kind(sha256)
-        key = fingerprint(bytes.fromhex(sha256)) if self.released else 0
         for table, released_s in self.released:
             if position(table, key) is not None:
                 seconds = min(seconds, released_s)
@@ -92,6 +103,7 @@ class Retention:
             seconds[among(table, keys)] = self.games_s
         for table, _ in self.released:
             seconds[among(table, keys)] = 0.0
+        seconds[among(self.permanent, keys)] = math.inf
         return seconds
 
     @property
@@ -113,7 +125,17 @@ def _by_kind(settings: DataSettings) -> dict[str, float]:
         "checkpoints": settings.checkpoints_retention_s,
         "other": None,
     }
-    return {kind: settings.retention_s if seconds is None else seconds for kind, seconds in given.items()}
+    default_s = default_retention_s(settings)
+    return {kind: default_s if seconds is None else seconds for kind, seconds in given.items()}
+
+
+def default_retention_s(settings: DataSettings) -> float:
+    return INTERMEDIATE_S if settings.retention_s is None else settings.retention_s
+
+
+def longest_retention_s(settings: DataSettings) -> float:
+    """Return the longest retention of any file that expires."""
+    return max(_by_kind(settings).values())
 
 
 def games_retention_s(settings: DataSettings) -> float:
@@ -122,7 +144,7 @@ def games_retention_s(settings: DataSettings) -> float:
 
 def treats_games_apart(settings: DataSettings) -> bool:
     """Whether it matters to a file's retention that it is a game."""
-    return settings.games_bytes_max is not None or games_retention_s(settings) != settings.retention_s
+    return settings.games_bytes_max is not None or games_retention_s(settings) != default_retention_s(settings)
 
 
 async def retention(
@@ -131,8 +153,9 @@ async def retention(
     """Find each file's retention. ``kept`` are the referenced files. Raises ArchiveBusy."""
     seconds, games = _by_kind(settings), Games()
     checkpoints = frozenset(await archive.read(checkpoint_files))
+    permanent = await read_permanent(tables, archive, settings, _sorted_fingerprints)
     if settings.games_bytes_max is None and len(set(seconds.values())) == 1:
-        return Retention(settings.retention_s, {}, checkpoints)
+        return Retention(seconds["other"], {}, checkpoints, permanent=permanent)
     if treats_games_apart(settings):
         # Both lists are of one moment, so no page is sealed between them.
         pages, live = list(tables.game_pages.values()), [one for one in tables.volumes.values() if not one.is_expired]
@@ -141,4 +164,32 @@ async def retention(
     for kind, files in (("models", await archive.read(model_files)), ("checkpoints", checkpoints)):
         for sha256 in files:
             others[sha256] = max(seconds[kind], others.get(sha256, 0.0))
-    return Retention(settings.retention_s, others, checkpoints, seconds["games"], games)
+    return Retention(seconds["other"], others, checkpoints, seconds["games"], games, permanent=permanent)
+
+
+async def read_permanent(
+    tables: Tables, archive: Archive, settings: DataSettings, collect: Callable[[Iterable[bytes]], T]
+) -> T:
+    """Pass the files that stay until they are deleted to ``collect``, in a thread. Raises ArchiveBusy.
+
+    They are the uploads and the archived jobs' files, unless a retention is set for their kind.
+    """
+    uploads = list(tables.uploads)
+
+    def files(connection: sqlite3.Connection) -> Iterator[bytes]:
+        if settings.retention_s is not None:
+            return
+        yield from uploads
+        for output in undeleted_outputs(connection, tables):
+            if not output.run or settings.models_retention_s is None:
+                yield from split_hashes(output.artifacts)
+            if settings.checkpoints_retention_s is None:
+                yield from split_hashes(output.checkpoint)
+
+    return await archive.read(lambda connection: collect(files(connection)))
+
+
+def _sorted_fingerprints(files: Iterable[bytes]) -> Sequence[int]:
+    import numpy as np
+
+    return np.unique(np.asarray(array("Q", map(fingerprint, files)))).data

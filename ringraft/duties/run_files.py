@@ -41,7 +41,6 @@ from ringraft.state.training.datasets import key_of, pages_of, played_from
 from ringraft.state.training.decide.branch import set_games_from
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.games import TRAINING, versions_of
-from ringraft.state.training.loops import origin_of
 from ringraft.state.training.pages import rows_of
 from ringraft.state.training.results import stored_artifacts
 from ringraft.state.training.runs import all_runs
@@ -179,7 +178,7 @@ class RunFiles:
 
     def _owner_of(self, item: Item, singled_out: Collection[str]) -> str | None:
         """Return None if the item's files were deleted."""
-        if key := run_of(item):
+        if key := deletions.run_of(item):
             return None if item.end and deletions.is_of_deleted_run(self._tables, item) else key
         submission = self._note_submission(item, singled_out)
         if deletions.has_deleted_outputs(self._tables, item):
@@ -227,16 +226,6 @@ class RunFiles:
         with suppress(NoSuchFile, OSError):
             return self._files.store.size(sha256)
         return None
-
-
-def run_of(item: Item) -> str:
-    """Return the key of the run that an item is a part of, or an empty string.
-
-    A tournament or a test of two files has its variant's key too, without being a part of the unnamed run.
-    """
-    new, origin = item.spec.new, origin_of(item.spec)
-    is_part = new.experiment or new.work_type in ("selfplay", TRAINING) or (origin is not None and origin.loop)
-    return key_of(new) if is_part else ""
 
 
 def _outside_runs(tables: Tables) -> Iterator[Batch]:
@@ -346,7 +335,7 @@ def _dependency_artifacts(tables: Tables, item: Item) -> Iterator[Batch]:
         return
     for name in item.spec.dependencies:
         dependency = tables.dependency(item.spec, name)
-        if dependency is not None and dependency.end is not None and not run_of(dependency):
+        if dependency is not None and dependency.end is not None and not deletions.run_of(dependency):
             yield Batch("", Part.RECORDS, _hashes(named_in(dependency.end.artifacts)))
 
 

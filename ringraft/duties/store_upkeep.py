@@ -235,7 +235,7 @@ class StoreUpkeep(Duty):
             head = await anext(parts)
             # The scans are time-sliced, so the state changes during each. Together they cover the moment between them.
             after = await referenced(self._tables)
-            files = await joined(before, after)
+            files = await joined(await joined(before, after), await self._files.permanent_files())
             store.backup_uploaded_bytes += await backups.write_files(self._bucket, backup, files)
             del before, after, files
             await add(head)

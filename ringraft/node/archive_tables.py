@@ -6,6 +6,7 @@ from ringraft.archive.audit import AuditTable
 from ringraft.archive.failures import FailureTable
 from ringraft.archive.files import CheckpointTable
 from ringraft.archive.folding import FoldTables
+from ringraft.archive.outputs import JobOutputTable
 from ringraft.archive.row import render_body
 from ringraft.archive.store import DerivedTables
 from ringraft.archive.usage import UsageTables
@@ -18,6 +19,7 @@ TABLES: tuple[DerivedTables, ...] = (
     ProgressTables(),
     UsageTables(),
     CheckpointTable(),
+    JobOutputTable(),
     FoldTables(),
     AuditTable(),
 )

@@ -25,14 +25,19 @@ URGENT_S: Final = 86_400
 FORECAST_KEYS: Final = ("disks:filling", "disks:urgent")
 FORECAST_LASTS_S: Final = 3600.0
 """A run's first minutes say little about its week, so receivers are told of a distant forecast only if it stays."""
+ROOM_WARNED: Final = 0.2
+"""A voter is short of room below this share of the space for its files. Jobs fill a disk in steps, without a trend."""
 WORKER_DISK_S: Final = 60.0
 """A worker gets this long to make room in its cache."""
 DELETION_STALLED_MS: Final = 600_000
 FILES_WARNED: Final = 0.75
 NAMES_SHOWN: Final = 3
 SEE_STATUS: Final = "see ringraft data status"
-FEWER_FILES: Final = f"lower data.games_retention_s, or play more games in each item; {SEE_STATUS}"
-FREE_SPACE: Final = f"enlarge the voters' disks, or set data.games_bytes_max or data.store; {SEE_STATUS}"
+FEWER_FILES: Final = f"lower data.games_retention_s, play more games in each item, or delete jobs' files; {SEE_STATUS}"
+FREE_SPACE: Final = (
+    "enlarge the voters' disks, set data.games_bytes_max or data.store, or delete runs and jobs' files; "
+    "see the largest, and the command that deletes them, with: ringraft data usage"
+)
 PAGE: Final = "files"
 
 Status = Mapping[str, Any]
@@ -64,9 +69,11 @@ def filling_disks(tables: Tables, status: Status) -> Iterator[Problem]:
 
 def short_disks(tables: Tables, status: Status) -> Iterator[Problem]:
     for node in status["nodes"]:
-        if node["is_short"] and node["is_up"]:
-            name = node["node_id"]
-            is_voter = name.lower() in tables.voters
+        name = node["node_id"]
+        is_voter = name.lower() in tables.voters
+        is_mostly_full = node["room_bytes"] < ROOM_WARNED * (node["room_bytes"] + node["size_bytes"])
+        # Only a voter without a store keeps files for good. The other disks are caches.
+        if node["is_up"] and (node["is_short"] or (is_mostly_full and is_voter and not status["store"])):
             fix, after_s = (FREE_SPACE, 0.0) if is_voter else (f"free space there; {SEE_STATUS}", WORKER_DISK_S)
             notice = Notice("disk", f"The disk of {name} is nearly full", (f"disk:{name.lower()}",), after_s)
             cause = f"{name} has {node['room_bytes'] >> 20:,} MiB left for files"

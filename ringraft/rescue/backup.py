@@ -23,7 +23,7 @@ from zlib import crc32
 
 import msgpack
 
-from ringraft.archive.blocks import BadBlock, inflated, items_in
+from ringraft.archive.blocks import BadBlock, inflated, item_rows, items_in
 from ringraft.archive.row import ArchiveRow
 from ringraft.data.objects.backups import LIST_MAGIC
 from ringraft.state.model import COMMAND_VERSION
@@ -179,6 +179,23 @@ def archived_rows(path: Path) -> Iterator[ArchiveRow]:
                 if type(row) is not list or len(row) != ROW_FIELDS:
                     raise BackupDamaged(path, offset, "an archived item is malformed")
                 yield ArchiveRow(*row)
+
+
+def archived_items(path: Path) -> Iterator[ArchiveRow]:
+    """Yield the archived items of any format, and none of a later release's backup. Raises BackupDamaged."""
+    if (wrapped_version(path) or 0) > COMMAND_VERSION:
+        return
+    yield from archived_rows(path)
+    try:
+        yield from item_rows(payloads(path, KIND_BLOCK))
+    except BadBlock as error:
+        raise BackupDamaged(path, 0, str(error)) from error
+
+
+def head_of(path: Path) -> Head:
+    """Read only a backup's header. Raises BackupDamaged."""
+    _, payload, offset = next(_frames(path))
+    return _head(path, offset, payload)
 
 
 def head_in(first_frame: bytes) -> Head:

@@ -27,6 +27,10 @@ MARKER: Final = "ringraft-backup-files"
 """Marks the directory. Its modification time is the end of the last backup; a file that changed later is read again."""
 CLUSTERS: Final = "ringraft-clusters"
 """Has the id of each cluster that has backed up to the directory, one a line."""
+EXPIRED: Final = "ringraft-expired"
+"""Has the hash of each upload or job's file that had expired before a backup could copy it, one a line."""
+DEFAULT_NAME: Final = "backup-files"
+"""The directory beside a backup that has its files, unless another is named."""
 INCOMING: Final = "incoming"
 THREADS: Final = 4
 NO_LIMIT: Final = 1 << 62
@@ -41,10 +45,16 @@ class FileCopies:
         """Open an existing directory. Raises RescueRefused."""
         if not (root / MARKER).is_file():
             state = "was not written by" if root.exists() else "is missing; name the directory of"
-            raise RescueRefused(f"{root} {state} 'ringraft backup create --files'")
+            raise RescueRefused(f"{root} {state} 'ringraft backup create'")
         self.root = root
         self.store = Store(root, file_bytes_max=NO_LIMIT, free_bytes_min=0)
         self._verified_ns = (root / MARKER).stat().st_mtime_ns
+
+    @classmethod
+    def beside(cls, backup: Path, cluster_id: str) -> Path | None:
+        """Return the default directory of a backup's files, if this cluster has backed up to it."""
+        root = backup.parent / DEFAULT_NAME
+        return root if cluster_id in _lines(root / CLUSTERS) else None
 
     @classmethod
     @contextlib.contextmanager
@@ -101,10 +111,17 @@ class FileCopies:
     def note_cluster(self, cluster_id: str) -> list[str]:
         """Record that a cluster backs up to this directory, and return the others that do."""
         path = self.root / CLUSTERS
-        cluster_ids = path.read_text("utf-8").splitlines() if path.exists() else []
+        cluster_ids = _lines(path)
         if cluster_id not in cluster_ids:
-            write_durably(path, "".join(f"{name}\n" for name in (*cluster_ids, cluster_id)).encode())
+            _write_lines(path, (*cluster_ids, cluster_id))
         return [name for name in cluster_ids if name != cluster_id]
+
+    def note_expired(self, files: Iterable[str]) -> None:
+        _write_lines(self.root / EXPIRED, sorted({*_lines(self.root / EXPIRED), *files}))
+
+    def expired(self) -> set[str] | None:
+        """Return None if only earlier releases have written here, which left out uploads and archived jobs."""
+        return set(_lines(self.root / EXPIRED)) if (self.root / EXPIRED).exists() else None
 
     def prune(self, kept: Container[str]) -> int:
         """Delete all other files, and return their number."""
@@ -129,7 +146,7 @@ class FileCopies:
     def paths(self, files: Iterable[str]) -> list[str]:
         """The relative paths that make up a copy of this directory with only ``files``."""
         paths = (path for sha256 in sorted(files) for path in (f"{sha256[:2]}/{sha256}", f"{NAMES}/{sha256}"))
-        return [MARKER, *(path for path in paths if (self.root / path).exists())]
+        return [path for path in (MARKER, EXPIRED, *paths) if (self.root / path).exists()]
 
     def copy_to(self, root: Path, files: Sequence[str], progress: Progress, *, may_link: bool = False) -> set[str]:
         """Copy those of ``files`` that are here and intact into a new content store, and return them.
@@ -163,6 +180,14 @@ class FileCopies:
         for sha256 in set(damaged) - copied:
             target.remove(sha256)
         return copied
+
+
+def _lines(path: Path) -> list[str]:
+    return path.read_text("utf-8").splitlines() if path.exists() else []
+
+
+def _write_lines(path: Path, lines: Iterable[str]) -> None:
+    write_durably(path, "".join(f"{line}\n" for line in lines).encode())
 
 
 def _link(source: Path, link: Path) -> bool:

@@ -346,7 +346,7 @@ class DataSettings:
     file_bytes_max: Annotated[int, Range(LOWEST_FILE_LIMIT_BYTES, HIGHEST_FILE_LIMIT_BYTES)]
     free_bytes_min: Annotated[int, Range(0, 1 << 50)]
     spare_bytes: Annotated[int, Range(0, 1 << 50)]
-    retention_s: Annotated[float, Range(3600, 100 * YEAR_S)]
+    retention_s: Annotated[float, Range(3600, 100 * YEAR_S)] | None
     games_retention_s: Annotated[float, Range(3600, 100 * YEAR_S)] | None
     models_retention_s: Annotated[float, Range(3600, 100 * YEAR_S)] | None
     checkpoints_retention_s: Annotated[float, Range(3600, 100 * YEAR_S)] | None

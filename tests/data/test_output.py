@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from ringraft.config import load_settings
 from ringraft.data import curve
 from ringraft.data.comparison.extremes import Extremes
 from ringraft.data.output import HEAD_BYTES, METRICS_BYTES_MAX, TAIL_BYTES, Point, Position, Update
@@ -22,9 +23,9 @@ from tests.wording import Naming
 def open_store(tmp_path):
     opened = []
 
-    def open_one(bytes_max=1 << 30):
+    def open_one(bytes_max=1 << 30, retention_s=3600):
         path = tmp_path / f"{len(opened)}.db"
-        opened.append(OutputStore(path, bytes_max=bytes_max, retention_s=3600, free_bytes_min=0))
+        opened.append(OutputStore(path, bytes_max=bytes_max, retention_s=retention_s, free_bytes_min=0))
         return opened[-1]
 
     yield open_one
@@ -83,6 +84,12 @@ def test_the_oldest_output_is_deleted_beyond_the_limit_and_the_retention(open_st
     assert store.streams("a", "another item with this id") == []
     store.close()
     assert (tmp_path / "0.db").stat().st_size < 4.2 * 2**20
+
+
+def test_output_and_metrics_do_not_expire_by_default(open_store):
+    store = open_store(retention_s=load_settings({}, files=()).data.retention_s)
+    send(store, Update("old", 1, "w1", 0, Position(), Position(1), b"x", [], []), at_s=time.time() - 365 * 86_400)
+    assert store.stream("old", 1).position.size == 1
 
 
 def test_the_output_of_a_loops_games_makes_room_before_any_other(open_store):

@@ -206,9 +206,9 @@ def restore(machines: Machines, *options: str) -> None:
     items = ringraft("work", "list", "--json")
     (machines.directory / "book.txt").write_text("openings")
     ringraft("data", "pin", pinned := ringraft("data", "put", "book.txt").strip())
-    ringraft("backup", "create", "queue.backup", "--files", "copies")
+    token_id = json.loads(ringraft("token", "create", "reader", "--json"))["token_id"]
+    ringraft("backup", "create", "queue.backup")
     again = ("deploy", *options, "--restore", str(machines.directory / "queue.backup"))
-    again += ("--files", str(machines.directory / "copies"))
     refused = machines.fleet(*again)
     assert (refused.returncode, "voters are running" in refused.stderr) == (1, True)
     for name in machines.names:
@@ -216,9 +216,18 @@ def restore(machines: Machines, *options: str) -> None:
         shutil.rmtree(machines.disk(name) / "data")
     completed = machines.fleet(*again)
     assert completed.returncode == 0, completed
+    assert token_id in [token["token_id"] for token in json.loads(completed.stdout)["tokens_to_review"]]
     assert '"kept"' in items
     assert ringraft("work", "list", "--json") == items
     assert ringraft("data", "get", pinned, "--to", "restored/").strip() == "restored/book.txt"
+
+    next(machines.directory.glob(f"backup-files/??/{pinned}")).unlink()
+    for name in machines.names:
+        kill(machines, name)
+        shutil.rmtree(machines.disk(name) / "data")
+    incomplete = machines.fleet(*again)
+    assert (incomplete.returncode, pinned in incomplete.stderr) == (1, True), incomplete
+    assert ringraft("work", "list", "--json") == items
 
 
 def kill(machines: Machines, name: str) -> None:

@@ -67,7 +67,7 @@ def test_an_endless_loop_goes_on_from_a_backup_with_files_and_one_without_is_rep
     before, rated, best = kept(), ratings(), get("/models/toy_2p")["model"]
     second = answer(toy, "backup", "create", backup, "--force", "--files", files)["files"]
     assert 0 < second["new"] < second["count"] and second["missing"] == []
-    assert "leaves out" in cli(toy, "backup", "create", tmp_path / "bare.backup").stderr
+    assert "leaves out" in cli(toy, "backup", "create", tmp_path / "bare.backup", "--no-files").stderr
     trained = get("/models/toy_2p")["trained"]
     newest = content(trained[-1])
 

@@ -577,6 +577,20 @@ async def test_an_expired_file_stays_while_the_state_or_a_kept_backup_refers_to_
     assert len(await one.keys("backups")) == 4
 
 
+async def test_an_upload_never_expires_and_once_unpinned_stays_while_a_kept_backup_has_it(leader, monkeypatch):
+    monkeypatch.setattr("ringraft.duties.retention.INTERMEDIATE_S", -5)
+    one = await leader(retention_s=None)
+    upload, loose = await one.put(noise(100)), await one.put(noise(100))
+    await one.client.post("/data/uploads", {"sha256": upload})
+    await one.round()
+    assert (await one.has(upload), await one.has(loose)) == (True, False)
+    await one.client.post("/data/unpin", {"sha256": upload})
+    await one.round()
+    assert await one.has(upload)
+    await one.round()
+    assert not await one.has(upload)
+
+
 async def test_a_new_leader_locates_a_stored_file_before_it_has_listed_the_store(leader):
     one = await leader()
     sha256 = await one.put(noise(1000))

@@ -135,7 +135,7 @@ async def faulty_workers(run):
     "store_keeps_versions", "too_few_copies", "files_unchecked", "store_shared", "deletion_stalled",
 )  # fmt: skip
 async def stored_files(run):
-    tables, disk = run.tables, {"full_in_s": 60, "is_short": True, "room_bytes": 0}
+    tables, disk = run.tables, {"full_in_s": 60, "is_short": True, "room_bytes": 0, "size_bytes": 9}
     status = {
         "nodes": [disk | {"node_id": name, "is_up": name != "n2"} for name in ("n1", "n2", "w1")],
         "store": {"fault": "access is denied", "keeps_versions": True, "folder": "a-c"},

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import sqlite3
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
 from itertools import chain
 
@@ -14,14 +14,15 @@ from aiohttp import web
 
 from ringraft.api.server.read_your_writes import parse_index
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
-from ringraft.archive.store import ArchiveBusy
+from ringraft.archive.outputs import JobOutput, undeleted_outputs
+from ringraft.archive.store import Archive, ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Choice, Field
 from ringraft.client.admin import VERSION_HEADER
 from ringraft.client.slow_links import SLICE_BYTES
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.duties.file_references import CHECKPOINT, KINDS, OTHER, references
+from ringraft.duties.file_references import CHECKPOINT, KINDS, OTHER, owned_files, references
 from ringraft.rescue.live import Backups
 from ringraft.rescue.wrapping import Files, wrapped
 from ringraft.state.tables import Tables
@@ -106,14 +107,23 @@ def _frames(call: Call) -> AsyncGenerator[bytes, None]:
     version = node.replica.machine.tables.version
     if version <= (parse_index(call.request.headers.get(VERSION_HEADER)) or UNNAMED_VERSION):
         return backups.frames()
-    return wrapped(backups.frames(), version, lambda: _files(node.replica.machine.tables))
+    return wrapped(backups.frames(), version, lambda: _files(node.replica.machine.tables, archive))
 
 
-async def _files(tables: Tables) -> Files:
+async def _files(tables: Tables, archive: Archive | None) -> Files:
     by_kind: dict[str, list[str]] = {kind: [] for kind in KINDS}
     async for one in references(tables):
         by_kind[one.kind] += one.files
     optional = by_kind.pop(CHECKPOINT) + by_kind.pop(OTHER)
+
+    def list_owned(outputs: Iterable[JobOutput]) -> list[str]:
+        return [sha256 for reference, _ in owned_files(tables, outputs) for sha256 in reference.files]
+
+    # They may have expired, which an older client would take for a loss.
+    if archive is None:
+        optional += list_owned(())
+    else:
+        optional += await archive.read(lambda connection: list_owned(undeleted_outputs(connection, tables)))
     return Files(list(chain.from_iterable(by_kind.values())), optional)
 
 

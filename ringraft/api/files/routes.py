@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from heapq import nsmallest
+from itertools import chain
 from typing import Any, BinaryIO
 
 from aiohttp import web
@@ -36,6 +37,8 @@ from ringraft.responses.files import File, Pin, PinChanged, Replicated, Uploaded
 from ringraft.responses.parts import Page
 from ringraft.state.commands import NoteUpload, Op, PinFile, UnpinFile
 from ringraft.state.model import Command
+from ringraft.state.records import PinRecord
+from ringraft.state.tables import Tables
 from ringraft.state.training.decide.file import NOTE_CHARS_MAX
 from ringraft.state.view import rfc3339
 
@@ -305,18 +308,16 @@ async def pins(call: Call) -> Page[Pin]:
     """Return a page of pins, sorted by hash."""
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
     after = b"" if cursor is None else bytes.fromhex(cursor)
-    stored = call.node.replica.machine.tables.pins
+    tables = call.node.replica.machine.tables
+    stored = chain(tables.pins, tables.uploads.keys() - tables.pins.keys() if call.query.get("uploads") else ())
     found = nsmallest(limit + 1, (sha256 for sha256 in stored if sha256 > after))
-    rows: list[Pin] = [
-        {
-            "sha256": one.hex(),
-            "note": stored[one].note or None,
-            "by": stored[one].by,
-            "at": rfc3339(stored[one].at_wall_ms),
-        }
-        for one in found[:limit]
-    ]
+    rows = [_pin_view(tables, sha256) for sha256 in found[:limit]]
     return {"items": rows, "next_cursor": rows[-1]["sha256"] if len(found) > limit else None}
+
+
+def _pin_view(tables: Tables, sha256: bytes) -> Pin:
+    pin = tables.pins.get(sha256) or PinRecord(sha256, "uploaded", "", tables.uploads[sha256].wall_ms)
+    return {"sha256": sha256.hex(), "note": pin.note or None, "by": pin.by, "at": rfc3339(pin.at_wall_ms)}
 
 
 def _pin_routes() -> list[Route]:
@@ -330,13 +331,14 @@ def _pin_routes() -> list[Route]:
         Route("GET", "/data/pins", pins, (Role.READER,), "List pinned files", "data", consistency=Consistency.STALE,
               answers=[Answer(200, "A page, sorted by SHA-256.", Page[Pin])],
               query={"limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
-                     "cursor": Field(SHA256.type, "`next_cursor` from the previous page.")}),
+                     "cursor": Field(SHA256.type, "`next_cursor` from the previous page."),
+                     "uploads": Field(Boolean(), "Also list the files that are kept as uploads.")}),
         one("pin", "Pin a file, so that it is never deleted", PIN, "conflict"),
-        one("unpin", "Unpin a file", UNPIN, "not_found"),
+        one("unpin", "Unpin a file or an upload", UNPIN, "not_found"),
         Route("POST", "/data/uploads", note_upload, (Role.SUBMITTER,), "Mark a file as your own upload", "data",
-              doc="No deletion of a run or of a group then frees it early, even if that has made the same bytes.",
-              answers=[Answer(200, "The mark was committed.", UploadNoted)], problems=("upgrading",), writes=True,
-              body=Object({"sha256": FILE}), body_example={"sha256": EXAMPLE}),
+              doc="It then stays until it is unpinned, or until `data.retention_s` if that is set.",
+              answers=[Answer(200, "The mark was committed.", UploadNoted)], problems=("upgrading", "conflict"),
+              writes=True, body=Object({"sha256": FILE}), body_example={"sha256": EXAMPLE}),
     ]  # fmt: skip
 
 

@@ -162,9 +162,9 @@ def routes() -> list[Route]:
         Route("GET", "/sync/plan", preview, (Role.READER,), "Preview planned file copies and removals", "data",
               answers=[Answer(200, "The planned copies and removals. They are not executed.", SyncPlan)],
               problems=("conflict",), consistency=at_leader,
-              doc="Each file is kept on `data.copies` nodes, two of them voters. A file older than `data.retention_s` "
-                  "is deleted unless an item, campaign, schedule, pin or window refers to it, it is one of the ten "
-                  "newest models of its variant, or it was ever the best model."),
+              doc="Each file is kept on `data.copies` nodes, two of them voters. A file that nothing refers to is "
+                  "deleted after its retention. The files of jobs and uploads have none unless `data.retention_s` "
+                  "is set."),
         Route("POST", "/sync/plan", execute, plan_roles, "Copy and remove files now, as planned", "data",
               answers=[Answer(200, "The files that nodes are told to fetch and to remove.", SyncPlan)],
               problems=("conflict",), consistency=at_leader, body=Object({}), body_required=False, body_example={},

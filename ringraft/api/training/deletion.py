@@ -408,8 +408,10 @@ def _why_kept(tables: Tables, owner: str, keys: tuple[str, ...]) -> str:
     """Return what another owner needs of the runs, or an empty string."""
     if owner == PINS:
         return "they are pinned; 'ringraft data unpin' lets them expire"
-    if owner in (UPLOADS, ELSEWHERE):
-        return "they came from elsewhere, and expire after data.retention_s"
+    if owner == UPLOADS:
+        return "they were uploaded; 'ringraft data unpin' lets them expire"
+    if owner == ELSEWHERE:
+        return "they came from elsewhere, and expire once they are unused"
     reasons = []
     parent = generations.ancestry_of(tables, owner).forked_from
     if parent is not None and parent[0] in keys:

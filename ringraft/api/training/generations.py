@@ -15,6 +15,7 @@ from ringraft.api.training import rollback_games
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, NAME, Boolean, Checker, Field, Integer, Object
+from ringraft.duties.retention import games_retention_s
 from ringraft.responses.training import Generations, RolledBack
 from ringraft.state.commands import RollBack
 from ringraft.state.model import Done, Rejected
@@ -192,9 +193,7 @@ def check_files(call: Call, target: GenerationRecord) -> list[str]:
         if model in lost or (is_listed and not is_found and not _is_protected(node.replica.machine.tables, target)):
             fix = "upload it with 'ringraft data put FILE', or choose a generation that was the best"
             raise Problem("conflict", f"no node has the model {model} of {name} any more: {fix}")
-    data = node.settings.data
-    retention_s = data.retention_s if data.games_retention_s is None else data.games_retention_s
-    if node.clock.wall_ms() - target.wall_ms > 1000 * retention_s:
+    if node.clock.wall_ms() - target.wall_ms > 1000 * games_retention_s(node.settings.data):
         return [f"the games of {name} are older than data.games_retention_s, so the next windows may lack some files"]
     return []
 

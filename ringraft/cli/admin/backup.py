@@ -107,7 +107,7 @@ def backup() -> None:
 
     \b
     Examples:
-      ringraft backup create cluster.backup --files backup-files
+      ringraft backup create cluster.backup
     """
 
 
@@ -116,37 +116,48 @@ def backup() -> None:
 @click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
 @click.option("--stale", is_flag=True, help="Do not wait for the node to catch up with the leader.")
 @click.option("--no-archive", is_flag=True, help="Omit archived items, which finished long ago.")
-@files_option("Also copy the models, games and other files that the state refers to. Those in DIR are skipped.")
+@files_option("Copy the files to DIR, skipping those in it. Default: backup-files beside FILE, or none with a bucket.")
+@click.option("--no-files", is_flag=True, help="Save no models, games or other files.")
 @click.option("--prune", is_flag=True, help="Then delete the files in DIR that only earlier backups need.")
 @cluster_command
 async def create(
-    target: Target, file: Path, force: bool, stale: bool, no_archive: bool, files_dir: Path | None, prune: bool
+    target: Target,
+    file: Path,
+    force: bool,
+    stale: bool,
+    no_archive: bool,
+    files_dir: Path | None,
+    no_files: bool,
+    prune: bool,
 ) -> int:
-    """Save the cluster's state to FILE, and verify it.
+    """Save the cluster's state to FILE, and its files to a directory.
 
-    The cluster keeps running. FILE is written atomically, with mode 0600. Without --files it has no models, games or
-    code. With --files, exit 1 if the cluster itself lacks one of them.
+    The cluster keeps running. FILE is written atomically, with mode 0600. The directory gets the jobs' files, the
+    uploads, and the models, code and recent games of all runs. Exit 1 if the cluster itself lacks one of them.
 
     \b
     Examples:
-      ringraft backup create cluster.backup --files backup-files
+      ringraft backup create cluster.backup
+      ringraft backup create cluster.backup --files /mnt/backup-files
     """
     from ringraft.cli.admin import backup_files
-    from ringraft.rescue.file_copies import CLUSTERS, FileCopies
+    from ringraft.rescue.file_copies import CLUSTERS, DEFAULT_NAME, FileCopies
 
-    if prune and files_dir is None:
-        raise click.UsageError("--prune deletes files in the directory of --files; give that too")
+    if no_files and (prune or files_dir is not None):
+        raise click.UsageError("--no-files copies no files, so leave out --files and --prune")
     if not force and await asyncio.to_thread(file.exists):
         raise CommandFailed(ExitCode.USAGE, f"{file} already exists; choose another name, or pass --force")
     params = {"consistency": "stale"} if stale else {}
     params |= {"archive": "0"} if no_archive else {}
     require_path(file.parent, kind="directory", code=ExitCode.ERROR)
     with reported_errors(), ExitStack() as stack:
-        copies = None if files_dir is None else stack.enter_context(FileCopies.for_writing(files_dir))
         unfinished = stack.enter_context(scratch_directory(file.parent)) / file.name
-        async with backup_files.keeping_files(target.client) if copies is not None else nullcontext():
+        async with nullcontext() if no_files else backup_files.keeping_files(target.client):
             verified = await _fetch(target, unfinished, params)
             wanted, files = await backup_files.ReferencedFiles.of(unfinished), None
+            if files_dir is None and not no_files and not await backup_files.has_store(target.client):
+                files_dir = file.parent / DEFAULT_NAME
+            copies = None if files_dir is None else stack.enter_context(FileCopies.for_writing(files_dir))
             if copies is not None:
                 others = await asyncio.to_thread(copies.note_cluster, verified.head.cluster_id)
                 if prune and others:
@@ -161,7 +172,8 @@ async def create(
         if copies is not None and files is not None and prune and backup_files.is_complete(files):
             files["pruned"] = await asyncio.to_thread(copies.prune, set(wanted.files))
     told = f"{file}: {plural(verified.head.items, 'item')} at index {verified.head.index}, verified"
-    render(_view(file, verified) | wanted.json(files), told, lambda _: backup_files.say_created(wanted, files))
+    view = _view(file, verified) | wanted.json(files)
+    render(view, told, lambda _: backup_files.say_created(wanted, files, is_in_store=not no_files))
     return ExitCode.OK if files is None or backup_files.is_complete(files) else ExitCode.ERROR
 
 
@@ -257,7 +269,7 @@ async def remove(
 @backup.command()
 @SOURCE
 @options(STORE_OPTIONS)
-@files_option("Also read every file of this backup in DIR. Exit 1 if one is missing or damaged.")
+@files_option("Verify the files in DIR. Default: backup-files beside FILE. Exit 1 if one is missing or damaged.")
 @with_output_options
 def inspect(
     source: str, store_endpoint: str | None, store_credentials_file: Path | None, files_dir: Path | None
@@ -277,7 +289,8 @@ def inspect(
     with reported_errors(), _backup(source, store_endpoint, store_credentials_file) as (file, name):
         verified = check(file)
         machine = machine_of(file)
-        work, wanted = machine.work_status(), asyncio.run(backup_files.ReferencedFiles.by(machine.tables))
+        work, wanted = machine.work_status(), asyncio.run(backup_files.ReferencedFiles.by(machine.tables, file))
+        files_dir = files_dir or backup_files.default_directory(file)
         files = None if files_dir is None else asyncio.run(backup_files.verify(wanted, files_dir))[0]
     view = _view(name, verified) | {"by_state": work["by_status"], "by_type": work["by_type"]}
 
@@ -311,7 +324,7 @@ def inspect(
 @click.option("--peers", metavar="N1=HOST:PORT,…", help="All voters of the new cluster. Default: only this node.")
 @click.option("--bind", metavar="HOST:PORT", default="127.0.0.1:8770", help="This node's address, without --peers.")
 @click.option("--cluster-id", metavar="ID", help="A new cluster id, to run a copy while the original runs.")
-@files_option("Also restore the files that 'backup create --files' copied to DIR. Exit 1 if one is missing or damaged.")
+@files_option("Restore the files in DIR. Default: backup-files beside FILE. Exit 1 if one is missing or damaged.")
 @click.option("--staged", is_flag=True, hidden=True, help="DIR is a checked, temporary copy: link its files.")
 @GAP
 @options(STORE_OPTIONS)
@@ -332,7 +345,8 @@ def restore(
     """Create a data directory from a backup.
 
     With --peers, run this on every voter before starting any, changing only --node-id and --data-dir. The restored
-    cluster gets a higher generation number, and ignores the nodes of the cluster that made the backup.
+    cluster gets a higher generation number, and ignores the nodes of the cluster that made the backup. Review the
+    tokens that the command lists, because those that were revoked after the backup are valid again.
 
     FILE may be s3://bucket/prefix, for the newest backup in that object store. Start the voters with the same
     data.store, and they find all files there. If several clusters or copies have backups there, the command lists
@@ -340,15 +354,16 @@ def restore(
 
     \b
     Examples:
-      ringraft backup restore cluster.backup --files backup-files --node-id n1 --data-dir data/n1
+      ringraft backup restore cluster.backup --node-id n1 --data-dir data/n1
       ringraft backup restore s3://bucket/prefix --node-id n1 --data-dir data/n1
     """
-    from ringraft.cli.admin import backup_files
+    from ringraft.cli.admin import backup_files, restored_tokens
     from ringraft.rescue.restore import restore as write_directory
 
     require_linux_for_data_directory("restore all voters from here: ringraft fleet deploy --restore FILE")
     voters = voters_of("--peers", peers) if peers else voters_of("--node-id/--bind", f"{node_id}={bind}")
     with reported_errors(), _backup(source, store_endpoint, store_credentials_file) as (file, origin):
+        files_dir = files_dir or backup_files.default_directory(file)
         files = backup_files.Restore(asyncio.run(backup_files.ReferencedFiles.of(file)), files_dir, may_link=staged)
         done = write_directory(
             file,
@@ -359,16 +374,18 @@ def restore(
             gap=gap,
             add_files=files.copy_to,
         )
+    tokens = restored_tokens.valid_tokens(files.wanted.tables)
 
     def for_people(_: object) -> None:
         _say_restored(done, files, is_from_store=origin.startswith(SCHEME))
+        restored_tokens.ask_for_review(tokens, files.wanted.tables)
         place = ("--peers", peers) if peers else ("--bind", bind)
         settings, note = voter_settings(origin, store_endpoint, store_credentials_file)
         words = ("ringraft-voter", "--node-id", done.node_id, "--data-dir", str(done.data_dir), *place, *settings)
         echo_err(f"next: {shlex.join(words)}{note}")
 
     fields = {name: _plain(getattr(done, name)) for name in done.__slots__}
-    render(fields | {"backup": origin} | files.wanted.json(files.view), for_people)
+    render(fields | {"backup": origin, "tokens_to_review": tokens} | files.wanted.json(files.view), for_people)
     if files.view is not None and not staged:
         backup_files.fail_if_incomplete(files.view, f"{data_dir} is restored and can start, but without these files")
 

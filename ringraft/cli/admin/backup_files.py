@@ -1,4 +1,4 @@
-"""The option ``--files`` of ``ringraft backup``: copies the files that a backup's state refers to."""
+"""The files of ``ringraft backup``: those that its state refers to, the uploads, and those of its archived jobs."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.archive.outputs import outputs_in
 from ringraft.cli.files.check import in_parallel
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural
@@ -20,14 +21,19 @@ from ringraft.client import ApiError, Client, ClientError
 from ringraft.client.admin import BACKUP_LOCK_PREFIX, BACKUP_LOCK_S
 from ringraft.client.errors import TransferError
 from ringraft.client.lock import Lock
+from ringraft.client.nodes import Nodes
 from ringraft.client.transfer import get_file
-from ringraft.duties.file_references import CHECKPOINT, KINDS, Reference, lacking, references
+from ringraft.duties.file_references import CHECKPOINT, KINDS, Reference, lacking, owned_files, references
+from ringraft.duties.retention import INTERMEDIATE_S
+from ringraft.rescue.backup import archived_items, head_of
 from ringraft.rescue.file_copies import FileCopies
 from ringraft.rescue.restore import machine_of
+from ringraft.responses.admin import Config
 from ringraft.state.tables import Tables
 
 REFERENCES_SHOWN: Final = 10
 LOCK_WAIT_S: Final = 3.0
+RETENTION_SETTINGS: Final = ("data.retention_s", "data.models_retention_s")
 KIND_NAMES: Final = {
     "checkpoint": "checkpoints", "state": "trainers' states", "bundle": "games' code", "best_model": "models",
     "input": "inputs", "pin": "pinned files", "model": "models", "games": "games", "artifact": "artifacts",
@@ -43,25 +49,48 @@ class ReferencedFiles:
     """All of them, in the order in which to copy them."""
     certain: Counter[str]
     """By kind: the number of those that are certainly files."""
+    owned: Sequence[tuple[Reference, int]]
+    """The uploads and the files of archived jobs, with their wall times."""
 
     @classmethod
     async def of(cls, backup: Path) -> ReferencedFiles:
         """Raises BackupDamaged, RescueRefused."""
-        return await cls.by((await asyncio.to_thread(machine_of, backup, for_files=True)).tables)
+        return await cls.by((await asyncio.to_thread(machine_of, backup, for_files=True)).tables, backup)
 
     @classmethod
-    async def by(cls, tables: Tables) -> ReferencedFiles:
+    async def by(cls, tables: Tables, backup: Path) -> ReferencedFiles:
+        """``tables`` are the state of ``backup``."""
+        outputs = (output for output in outputs_in(archived_items(backup)) if not output.is_deleted(tables))
+        owned = await asyncio.to_thread(list, owned_files(tables, outputs))
         ranks: dict[str, int] = {}
-        async for one in references(tables):
-            rank = KINDS.index(one.kind)
-            ranks.update((sha256, min(rank, ranks.get(sha256, rank))) for sha256 in one.files)
-        certain = Counter(KINDS[rank] for rank in sorted(ranks.values()) if KINDS[rank] in KIND_NAMES)
-        return cls(tables, sorted(ranks, key=ranks.__getitem__), certain)
 
-    async def view(self, present: Collection[str], directory: Path) -> dict[str, Any]:
-        """The JSON of a ``directory`` that has the files in ``present``."""
+        def add(reference: Reference) -> None:
+            rank = KINDS.index(reference.kind)
+            ranks.update((sha256, min(rank, ranks.get(sha256, rank))) for sha256 in reference.files)
+
+        async for reference in references(tables):
+            add(reference)
+        for reference, _ in owned:
+            add(reference)
+        certain = Counter(KINDS[rank] for rank in sorted(ranks.values()) if KINDS[rank] in KIND_NAMES)
+        return cls(tables, sorted(ranks, key=ranks.__getitem__), certain, owned)
+
+    def older_than(self, age_s: float) -> set[str]:
+        """Return the uploads and the archived jobs' files that no upload or job of the last ``age_s`` has too."""
+        since_ms = self.tables.wall_ms - 1000 * age_s
+        newer = {sha256 for reference, wall_ms in self.owned if wall_ms >= since_ms for sha256 in reference.files}
+        return {sha256 for reference, _ in self.owned for sha256 in reference.files} - newer
+
+    async def view(self, present: Collection[str], copies: FileCopies) -> dict[str, Any]:
+        """The JSON of a directory that has the files in ``present``."""
         missing = await lacking(self.tables, lambda sha256: sha256 not in present)
-        return {"directory": str(directory), "count": len(present), "missing": [_row(one) for one in missing]}
+        named = {sha256 for reference in missing for sha256 in reference.files}
+        expired = await asyncio.to_thread(copies.expired)
+        for reference, _ in self.owned if expired is not None else ():
+            absent = (sha256 for sha256 in reference.files if sha256 not in present and sha256 not in named)
+            if files := [sha256 for sha256 in absent if sha256 not in (expired or ())]:
+                missing.append(reference._replace(files=files))
+        return {"directory": str(copies.root), "count": len(present), "missing": [_row(one) for one in missing]}
 
     def json(self, view: dict[str, Any] | None) -> dict[str, Any]:
         """``files`` is null if the command did not handle files."""
@@ -71,6 +100,11 @@ class ReferencedFiles:
         """Such as ``23 files (models, games)``."""
         kinds = ", ".join(dict.fromkeys(KIND_NAMES[kind] for kind in self.certain))
         return f"{plural(self.certain.total(), 'file')} ({kinds})" if kinds else "no files"
+
+
+def default_directory(backup: Path) -> Path | None:
+    """Return the directory beside a backup to which its cluster's files were copied, if any. Raises BackupDamaged."""
+    return FileCopies.beside(backup, head_of(backup).cluster_id)
 
 
 def _row(one: Reference) -> dict[str, Any]:
@@ -93,6 +127,7 @@ async def keeping_files(client: Client) -> AsyncIterator[None]:
 
 async def download(client: Client, wanted: ReferencedFiles, copies: FileCopies) -> dict[str, Any]:
     """Download the files that ``copies`` lacks, and return the JSON. Raises ClientError, OSError."""
+    retention_s = _shortest_retention_s(await Nodes(client).settings())
     present: set[str] = set()
     counts: Counter[str] = Counter()
 
@@ -110,8 +145,23 @@ async def download(client: Client, wanted: ReferencedFiles, copies: FileCopies) 
     with count_bar("copying files") as progress:
         await in_parallel(copy, wanted.files)
     await asyncio.to_thread(copies.finish)
-    view = await wanted.view(present, copies.root)
-    return view | {"new": counts["new"], "new_bytes": counts["new_bytes"], "pruned": 0}
+    expired = wanted.older_than(retention_s) - present
+    await asyncio.to_thread(copies.note_expired, expired)
+    view = await wanted.view(present, copies)
+    return view | {"new": counts["new"], "new_bytes": counts["new_bytes"], "expired": len(expired), "pruned": 0}
+
+
+def _shortest_retention_s(config: Config) -> float:
+    """Return the age from which a job's file may have expired. Before release 0.10, all did after 30 days."""
+    settings = config["settings"]
+    given_s = (settings[key]["value"] for key in RETENTION_SETTINGS if key in settings)
+    return float(min((INTERMEDIATE_S, *filter(None, given_s))))
+
+
+async def has_store(client: Client) -> bool:
+    """Return whether the cluster keeps its files in an object store."""
+    store = (await Nodes(client).settings())["settings"].get("data.store")
+    return store is not None and store["value"] is not None
 
 
 async def _get(client: Client, sha256: str, to: Path) -> Path | None:
@@ -134,8 +184,9 @@ def is_complete(view: dict[str, Any]) -> bool:
 async def verify(wanted: ReferencedFiles, directory: Path) -> tuple[dict[str, Any], set[str]]:
     """Read the backup's files. Returns the JSON and the intact files. Raises RescueRefused, OSError."""
     with count_bar("verifying files") as progress:
-        intact = await asyncio.to_thread(FileCopies(directory).intact, wanted.files, progress)
-    return await wanted.view(intact, directory), intact
+        copies = FileCopies(directory)
+        intact = await asyncio.to_thread(copies.intact, wanted.files, progress)
+    return await wanted.view(intact, copies), intact
 
 
 class Restore:
@@ -151,18 +202,21 @@ class Restore:
         if self._copies is not None:
             with count_bar("restoring files") as progress:
                 copied = self._copies.copy_to(root, self.wanted.files, progress, may_link=self._may_link)
-            self.view = asyncio.run(self.wanted.view(copied, self._copies.root))
+            self.view = asyncio.run(self.wanted.view(copied, self._copies))
 
 
-def say_created(wanted: ReferencedFiles, view: dict[str, Any] | None) -> None:
+def say_created(wanted: ReferencedFiles, view: dict[str, Any] | None, *, is_in_store: bool) -> None:
     if view is None:
-        if wanted.certain:
-            echo_err(f"warning: this backup leaves out the {wanted.described()} that the state refers to")
-            echo_err("  unless the cluster has an object store, add --files DIR to copy them")
+        if wanted.certain and is_in_store:
+            echo_err(f"its {wanted.described()} stay in the object store; --files DIR copies them too")
+        elif wanted.certain:
+            echo_err(f"warning: this backup leaves out its {wanted.described()}")
         return
     pruned = f"; {view['pruned']} others were deleted" if view["pruned"] else ""
     new = f"{view['new']} new ({size(view['new_bytes'])})"
     echo_err(f"{view['directory']}: {plural(view['count'], 'file')}, {new}, verified{pruned}")
+    if view["expired"]:
+        echo_err(f"warning: {plural(view['expired'], 'file')} of old jobs or uploads had expired or got lost earlier")
     say_missing(view, "not in the backup, because no node has it")
 
 

@@ -42,7 +42,7 @@ WITHOUT_A_COPY = {
 
 @click.command()
 @click.option("--repair", type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
-              help="Upload the missing files that 'backup create --files' has copied to DIR.")  # fmt: skip
+              help="Upload the missing files that 'backup create' has copied to DIR.")  # fmt: skip
 @cluster_command
 async def check(target: Target, repair: Path | None) -> int:
     """Look for files that the state refers to and no node has.

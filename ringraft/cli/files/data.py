@@ -73,6 +73,15 @@ def _print_status(found: Answer) -> None:
             echo_err(store["fault"])
 
 
+def _largest_deletion(usage: Answer) -> str | None:
+    """Return the command that frees the most space, if any does."""
+    choices = [(row["freed_bytes"], row["run"]) for row in usage["items"]]
+    for row in usage.get("groups", ()):
+        choices.append((row["freed_bytes"], f"--group {row['group']}" if row["group"] else "--item ID"))
+    freed_bytes, subject = max(choices, default=(0, ""))
+    return f"ringraft delete {subject}" if freed_bytes else None
+
+
 def _print_usage(answer: Answer) -> None:
     fields = ("games_bytes", "models_bytes", "states_bytes", "records_bytes", "bytes", "shared_bytes", "freed_bytes")
     rows = [(row["run"], *(size(row[name]) for name in fields)) for row in answer["items"]]
@@ -82,6 +91,8 @@ def _print_usage(answer: Answer) -> None:
         rows = [(row["group"] or "(none)", *(size(row[name]) for name in fields[-3:])) for row in groups]
         echo("")
         print_table(("GROUP", *headings[-3:]), rows)
+    if command := _largest_deletion(answer):
+        echo_err(f"this frees the most, and asks first: {command}", wrap=False)
     warn(answer["warnings"])
     deleted = answer["deleted"]
     if deleted["deleting"]:
@@ -112,7 +123,7 @@ commands.read("where", Files.where, "List the nodes that have a file.", _print_p
 commands.write("pin", Files.pin, "Protect a file from garbage collection.", "{sha256} is {status}",
                example="data pin \"$SHA256\" --note 'opening book'",
                options=[SHA256, click.option("--note", help="A description of the file.")])  # fmt: skip
-commands.write("unpin", Files.unpin, "Let a pinned file, former best model or kept state expire.",
+commands.write("unpin", Files.unpin, "Let a pinned file, upload, former best model or kept state expire.",
                "{sha256} is {status}", example='data unpin "$SHA256"', options=[SHA256],
                loss=losses.of_pin)  # fmt: skip
 commands.read(
@@ -120,6 +131,7 @@ commands.read(
     Rows("items", {"SHA-256": "sha256", "!NOTE~": "note", "BY": "by", "SINCE": lambda one: ago(one["at"])},
          "no files are pinned"),
     example="data pins",
+    options=[click.option("--uploads", is_flag=True, help="Also list the files of 'data put'.")],
 )  # fmt: skip
 commands.read(
     "plan", Files.plan, "Show which files replication would copy or remove.", _print_plan, example="data plan",

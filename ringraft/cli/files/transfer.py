@@ -39,7 +39,7 @@ async def put(target: Target, file: Path) -> None:
     """Upload a file and print its SHA-256.
 
     Items refer to the file by this hash, and programs receive it under its original name. The command returns when
-    other nodes have copies. Run it again to resume an interrupted upload.
+    other nodes have copies. Run it again to resume an interrupted upload. The file stays until 'ringraft data unpin'.
 
     \b
     Examples:
@@ -60,7 +60,7 @@ async def note_upload(client: Client, sha256: str) -> None:
     try:
         await Files(client).note_upload(sha256)
     except ClientError as error:
-        warn([f"the file is stored, but would go with a deleted run that has made the same bytes: {error}"])
+        warn([f"the file is stored, but expires when it is unused, unless you pin it: {error}"])
 
 
 @click.command()

@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.scratch import scratch_directory
-from ringraft.base.store_url import SCHEME
-from ringraft.cli.admin.stored_backup import local_backup
 from ringraft.cli.fleet.first_steps import check_context_name, first_steps
 from ringraft.cli.fleet.release import RELEASE, release_of
+from ringraft.cli.fleet.restore import check_backup, restore_voters
 from ringraft.cli.fleet.secret_file import check_secret, read_secret, secret_for
 from ringraft.cli.fleet.shared import (
     ONE_WAY,
@@ -29,11 +28,10 @@ from ringraft.cli.fleet.shared import (
     holder,
     report_results,
 )
-from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import echo_err, options, wants_document
 
 if TYPE_CHECKING:
-    from ringraft.fleet.deploy import Deployment
     from ringraft.fleet.fanout import HostPool, Result
     from ringraft.fleet.hosts import Cluster, Host
     from ringraft.fleet.release import Release
@@ -48,7 +46,7 @@ ROUNDS = 3
 @click.option("--restore", "backup", metavar="FILE",
               help="Restore this backup first, if all voters were lost. It may be s3://bucket/prefix.")  # fmt: skip
 @click.option("--files", "files_dir", type=click.Path(path_type=Path, file_okay=False), metavar="DIR",
-              help="With --restore: also the files that 'backup create --files' copied to DIR.")  # fmt: skip
+              help="With --restore: the backup's files. Default: backup-files beside it.")  # fmt: skip
 @click.option("--context", "context_name", metavar="NAME",
               help="Save the cluster under this name. Default: fleet, or fleet-2 if that is taken.")  # fmt: skip
 @YES
@@ -80,7 +78,7 @@ async def deploy_command(
     from ringraft.fleet.deploy import Deployment, deploy
     from ringraft.fleet.survey import running_scheme
 
-    _check_backup(shared, backup, files_dir)
+    check_backup(shared, backup, files_dir)
     check_context_name(context_name, shared.cluster)
     named = read_secret(secret_file)
     with scratch_directory() as workspace:
@@ -96,20 +94,24 @@ async def deploy_command(
             announce(one_way, is_confirmed=yes)
             signed = certificates(tls_directory, insecure_transport)
             plan = Deployment(shared.cluster, release, secret.text, health_s, not skip_config_sync, signed)
+            restored = None
             if backup is not None:
-                restored = await _restore(pool, plan, backup, files_dir, workspace)
-                if not all(result.is_ok for result in restored):
+                restored = await restore_voters(pool, plan, backup, files_dir, workspace)
+                if not all(result.is_ok for result in restored.results):
                     echo_err("nothing was started, because not every voter has the backup; fix that and run this again")
-                    return report_results(shared, restored, release=release.release_id)
+                    return report_results(shared, restored.results, release=release.release_id)
             results = await deploy(pool, shared.hosts, plan)
             if not any(result.is_ok for result in results):
                 return report_results(shared, results, exposure_warnings(shared.cluster), release=release.release_id)
             warnings = await cluster_warnings(shared, pool)
             has_tls = await running_scheme(pool, shared.cluster.voters) == "https"
     steps = first_steps(shared, secret.file, tls_directory if has_tls else None, context_name)
-    code = report_results(shared, results, warnings, release=release.release_id, **steps.as_json())
+    more = steps.as_json() | ({} if restored is None else restored.as_json())
+    code = report_results(shared, results, warnings, release=release.release_id, **more)
     if not wants_document():
         steps.print()
+    if restored is not None:
+        restored.finish()
     return code
 
 
@@ -121,52 +123,6 @@ async def _one_way_steps(shared: FleetOptions, pool: HostPool, release: Release)
     supported = await asyncio.to_thread(command_version, release)
     found = await version_step(pool, shared.cluster.voters, shared.hosts, supported, only_stopped=True)
     return [f"{ONE_WAY}{step}" for step in found]
-
-
-def _check_backup(shared: FleetOptions, backup: str | None, files_dir: Path | None) -> None:
-    if backup is None:
-        if files_dir is not None:
-            raise click.UsageError("--files names the files of a backup; give that backup with --restore FILE")
-        return
-    if not backup.startswith(SCHEME):
-        require_path(Path(backup), option="--restore")
-    elif not f"{backup}/".startswith(f"{shared.cluster.settings.get('data.store')}".rstrip("/") + "/"):
-        raise click.UsageError(f"the files of {backup} are in that store; set it as data.store in the host list")
-    if not set(shared.cluster.voters) <= set(shared.hosts):
-        raise click.UsageError("--restore applies to all voters at once; remove --nodes")
-
-
-async def _restore(
-    pool: HostPool, plan: Deployment, backup: str, files_dir: Path | None, workspace: Path
-) -> list[Result]:
-    from ringraft.fleet.restore import restore_cluster
-    from ringraft.fleet.survey import running_scheme
-
-    if await running_scheme(pool, plan.cluster.voters) is not None:
-        raise CommandFailed(
-            ExitCode.ERROR, "voters are running, and --restore applies only when all voters are lost; nothing was done"
-        )
-    given = plan.cluster.settings.get
-    file, _ = await local_backup(backup, workspace, given("data.store_endpoint"), None, given("data.store_region"))
-    files = None if files_dir is None and given("data.store") else await _files_of(file, files_dir)
-    return await restore_cluster(pool, plan, file, files)
-
-
-async def _files_of(backup: Path, directory: Path | None) -> tuple[Path, list[str]] | None:
-    """Verify a backup's files, and warn of those that the restore will lack."""
-    from ringraft.cli.admin import backup_files
-    from ringraft.cli.admin.backup import reported_errors
-    from ringraft.rescue.file_copies import FileCopies
-
-    with reported_errors():
-        wanted = await backup_files.ReferencedFiles.of(backup)
-        if directory is None:
-            if wanted.certain:
-                echo_err(f"warning: {wanted.described()} will not be restored; add --files DIR")
-            return None
-        view, intact = await backup_files.verify(wanted, directory)
-        backup_files.say_missing(view, f"missing or damaged in {directory}")
-        return directory, FileCopies(directory).paths(intact)
 
 
 @click.command()

@@ -102,7 +102,7 @@ async def of_pin(client: Client, sha256: str) -> Loss:
     for pin in await Files(client).pins():
         if pin["sha256"] == sha256.lower():
             return await read_loss(client, f"the pin of {pin['note'] or sha256}, by {pin['by']}")
-    return await read_loss(client, f"{sha256} as a former model or kept state of any run, because it has no pin")
+    return await read_loss(client, f"{sha256} as an upload, or a run's former model or kept state; it has no pin")
 
 
 async def of_receiver(client: Client, receiver: str) -> Loss:

@@ -173,7 +173,7 @@ async def export(target: Target, run: RunKey, to: Path) -> None:
         done = await export_to(target.client, run.run, to, progress)
     state = ", the trainer's state" if done["state"] else ""
     state += f", {plural(done['records'], 'file')} of game records" if done["records"] else ""
-    expired = f"{plural(done['expired'], 'older file')} had expired (data.retention_s)" if done["expired"] else ""
+    expired = f"{plural(done['expired'], 'older file')} had expired (data.games_retention_s)" if done["expired"] else ""
     excluded = f"left out {plural(done['excluded'], 'excluded file')}" if done["excluded"] else ""
     render(done, f"{games_in_files(done)}, {plural(done['models'], 'model')}{state} in {to}", expired, excluded)
     if done["missing"]:

@@ -25,7 +25,9 @@ from ringraft.state.queue.records import SEQS_PER_ENTRY, Item
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import key_of
+from ringraft.state.training.games import TRAINING
 from ringraft.state.training.generations import REMAINS_MARK
+from ringraft.state.training.loops import origin_of
 from ringraft.state.training.records import DeletedRunRecord, ResultSelection, TrainingTables
 from ringraft.state.training.runs import all_runs
 
@@ -79,10 +81,25 @@ def deleted_in(tables: TrainingTables, variant: str) -> list[DeletedRunRecord]:
     return [record for key, record in tables.deleted_runs.items() if RunKey.of(key).variant == variant]
 
 
+def run_of(item: Item) -> str:
+    """Return the key of the run that an item is a part of, or an empty string.
+
+    A tournament or a test of two files has its variant's key too, without being a part of the unnamed run.
+    """
+    new, origin = item.spec.new, origin_of(item.spec)
+    is_part = new.experiment or new.work_type in ("selfplay", TRAINING) or (origin is not None and origin.loop)
+    return key_of(new) if is_part else ""
+
+
 def is_of_deleted_run(tables: TrainingTables, item: Item) -> bool:
     key = key_of(item.spec.new)
+    return is_being_deleted(tables, key) or was_in_deleted_run(tables, key, item.spec.seq)
+
+
+def was_in_deleted_run(tables: TrainingTables, key: str, seq: int) -> bool:
+    """Return whether the item with this sequence number was added before a run of this key was deleted."""
     record = tables.deleted_runs.get(key)
-    return is_being_deleted(tables, key) or (record is not None and item.spec.seq < record.seq)
+    return record is not None and seq < record.seq
 
 
 def group_owner(group: str, submitter: str = "") -> str:
@@ -99,10 +116,14 @@ def item_owner(work_id: str) -> str:
 
 
 def has_deleted_outputs(tables: TrainingTables, item: Item) -> bool:
-    group = item.spec.new.group or ""
-    owners = item_owner(item.spec.id), group_owner(group), group_owner(group, submitter_of(item))
-    records = filter(None, map(tables.deleted_outputs.get, owners))
-    return item.end is not None and any(item.end.wall_ms <= record.wall_ms for record in records)
+    deleted_ms = outputs_deleted_wall_ms(tables, item.spec.id, item.spec.new.group or "", submitter_of(item))
+    return item.end is not None and item.end.wall_ms <= deleted_ms
+
+
+def outputs_deleted_wall_ms(tables: TrainingTables, work_id: str, group: str, submitter: str) -> int:
+    """Return when an item's files were last deleted, alone or with its group, or -1."""
+    owners = item_owner(work_id), group_owner(group), group_owner(group, submitter)
+    return max((record.wall_ms for record in filter(None, map(tables.deleted_outputs.get, owners))), default=-1)
 
 
 def remains_of(key: str, number: int) -> str:

@@ -915,7 +915,7 @@ class PinRecord(Stored):
 
 @stored("upload", key=lambda one: one.sha256, since=12)
 class UploadRecord(Stored):
-    """A file that a user has uploaded. No deletion frees it early, even if a run has made the same bytes."""
+    """A file that a user has uploaded. It stays until it is unpinned, or until a retention that is set."""
 
     sha256: bytes
     wall_ms: int

@@ -42,7 +42,9 @@ OLD_GAMES = {"game0", "game1", "game2", "game3"}
     ("settings", "age_days", "expired"),
     [
         ({}, 29, set()),
-        ({}, 31, {*OLD_GAMES, "model1", "saved", "other"}),
+        ({}, 31, {*OLD_GAMES, "model1", "other"}),
+        ({"retention_s": 30 * DAY_S}, 31, {*OLD_GAMES, "model1", "saved", "other"}),
+        ({"checkpoints_retention_s": DAY_S}, 2, {"saved"}),
         ({"games_retention_s": DAY_S}, 2, OLD_GAMES),
         ({"models_retention_s": DAY_S, "checkpoints_retention_s": 3 * DAY_S}, 2, {"model1"}),
         (
@@ -210,6 +212,15 @@ async def test_steady_growth_is_a_warning_days_ahead_and_one_upload_is_none(clus
     found = (await cluster.problems()).get("disk_filling")
     assert (found and found["detail"]) == (expected and Naming("n2", "full", expected))
     assert "selfplay" not in cluster.tables.paused
+
+
+@pytest.mark.parametrize(("room_gib", "is_warned"), [(26, False), (24, True)])
+async def test_a_voter_that_jobs_have_mostly_filled_is_a_warning_without_any_trend(cluster, room_gib, is_warned):
+    await cluster.start()
+    await cluster.announce({"models": 0}, {"n2": room_gib << 30}, size_bytes=100 << 30)
+    problems = [one for one in cluster.nodes["n1"].service.problems.current() if one.kind == "disk_short"]
+    expected = [(Naming("n2"), Naming("delete", "ringraft data usage"))]
+    assert [(problem.cause, problem.fix) for problem in problems] == expected * is_warned
 
 
 async def test_models_that_were_promoted_before_the_upgrade_are_kept_as_far_as_the_archive_knows(cluster, monkeypatch):

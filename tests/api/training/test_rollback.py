@@ -597,7 +597,7 @@ async def test_a_rollback_to_a_lost_state_is_refused_and_old_games_are_a_warning
     run.api.node.replicator.missing = Missing(files=frozenset([run.tables.generations[KEY, 2].state[0].hex()]))
     status, problem, _ = await run.api.post("/models/toy/rollback", {"to": 2})
     assert (status, problem["detail"]) == (409, Naming("generation 2", "1, 3"))
-    run.api.node.clock.advance_ms(round(1000 * run.api.node.settings.data.retention_s))
+    run.api.node.clock.advance_ms(30 * 86_400_000)
     assert (await run.post("/models/toy/rollback", to=1))["warnings"] == [Naming("data.games_retention_s")]
 
 

@@ -1,4 +1,4 @@
-"""Files protected from garbage collection: pinned files and the newest models of each variant.
+"""Files protected from garbage collection: pinned files, uploads and the newest models of each variant.
 
 A file that an item refers to is protected while the item exists, and needs no record here.
 """
@@ -24,8 +24,12 @@ from ringraft.state.training.results import is_directory_model, trained_model, w
 PINS_MAX = 10_000
 """The most pinned files. Each pin is part of every snapshot."""
 NOTE_CHARS_MAX = 200
-UPLOADS_MAX = 4096
-"""The newest uploads that are remembered."""
+UPLOADS_MAX = 100_000
+"""The most uploads that are kept. Each is part of every snapshot."""
+KEPT_UPLOADS_SINCE = 14
+"""Since this version, an upload is remembered until it is unpinned."""
+NEWEST_UPLOADS_MAX = 4096
+"""Earlier versions remember only so many."""
 MODEL_HISTORY_MAX = 10
 """The newest models of each variant that are protected from garbage collection, for rollback and as opponents."""
 SET_FILES_MAX = 4096
@@ -57,7 +61,10 @@ def note_upload(tables: TrainingTables, op: ops.NoteUpload, at: EntryContext) ->
     if len(op.sha256) != SHA256_BYTES:
         return Rejected("invalid_field", f"sha256 must have {SHA256_BYTES} bytes")
     records: dict[RecordId, Any] = {("upload", op.sha256): UploadRecord(op.sha256, at.wall_ms)}
-    if op.sha256 not in tables.uploads and len(tables.uploads) >= UPLOADS_MAX:
+    is_new = op.sha256 not in tables.uploads
+    if is_new and len(tables.uploads) >= UPLOADS_MAX:
+        return Rejected("conflict", f"{UPLOADS_MAX} uploads are kept, which is the limit: unpin one first")
+    if is_new and tables.version < KEPT_UPLOADS_SINCE and len(tables.uploads) >= NEWEST_UPLOADS_MAX:
         _, oldest = min((upload.wall_ms, upload.sha256) for upload in tables.uploads.values())
         records["upload", oldest] = None
     return Decision(Done({}), records=records)
@@ -65,12 +72,17 @@ def note_upload(tables: TrainingTables, op: ops.NoteUpload, at: EntryContext) ->
 
 @decides(ops.UnpinFile)
 def unpin(tables: TrainingTables, op: ops.UnpinFile, at: EntryContext) -> Decision | Rejected:
-    """Remove a pin. A file without one is dropped from the earlier models and states, which are kept like pins."""
+    """Remove a pin, and forget an upload.
+
+    A file without a pin is dropped from the earlier models and states, which are kept like pins.
+    """
     records: dict[RecordId, Any] = {}
     if op.sha256 in tables.pins:
         records["pin", op.sha256] = None
     elif not op.is_pin_only:
         records = _without_model(tables, op.sha256)
+    if op.sha256 in tables.uploads and tables.version >= KEPT_UPLOADS_SINCE:
+        records["upload", op.sha256] = None
     if not records:
         return Rejected("not_found", f"file {op.sha256.hex()} is not pinned")
     answer = Done({"status": "unpinned", "sha256": op.sha256})
