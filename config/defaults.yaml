@@ -25,11 +25,11 @@ cluster:
   nodes: {}                # the host list: host, port (SSH), provider, gpu, cpus, memory_gb, labels, cost_per_hour
 
 auth:
-  secret: null             # the cluster secret, better set by secret_file; without one a node binds only to loopback
+  secret: null             # the cluster secret, better set by secret_file; without one a node binds only to loopback, and serves only its own user and root
   secret_file: null        # file that holds the cluster secret; mode 600
   token_file: null         # file with this worker's own token; null: the worker uses the cluster secret
   join_token: null         # makes this node a worker of the token's cluster; also --join-token or RINGRAFT_JOIN_TOKEN
-  insecure_transport: false # allow connections to other machines without TLS; anyone on the path can read the traffic
+  insecure_transport: false # allow connections to other machines without TLS; anyone on the path can read the traffic. Without a secret, also serve all local users as admins
   approved_bundles_dir: null # without a secret, only code whose SHA-256 names a file in here is accepted; ringraft dev sets it
   reserve_model_imports: false # only developers may import models and trainers' states, or name a model that no run has; cluster-wide
 

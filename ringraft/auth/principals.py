@@ -82,7 +82,7 @@ def principal_name(token: TokenRecord) -> str:
 
 NOBODY = Principal("nobody", Role.OPEN)
 ANYBODY = Principal("anybody", Role.ADMIN)
-"""The principal of every request when no secret is set. Such a node listens on loopback only."""
+"""The principal of every request when no secret is set. Such a node listens on loopback, for its own user and root."""
 
 ADMIN = Principal("admin", Role.ADMIN)
 

@@ -1,6 +1,6 @@
 """Finds this user's ``ringraft dev`` clusters.
 
-A dev cluster has no authentication. It runs uploaded code only if its owner has created an approval file for that code.
+A dev cluster has no secret. It runs uploaded code only if its owner has created an approval file for that code.
 """
 
 from __future__ import annotations

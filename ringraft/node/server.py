@@ -7,6 +7,7 @@ else, so that a port conflict changes nothing on disk.
 from __future__ import annotations
 
 import errno
+import logging
 import socket
 import stat
 
@@ -15,12 +16,16 @@ from aiohttp import http_parser, web
 
 from ringraft.api.app import SERVICE
 from ringraft.api.server.connection import AIOHTTP_INTERNALS, ConnectionLimiter, Listener
+from ringraft.api.server.service import Service
 from ringraft.base.address import ANY_HOSTS, is_loopback
 from ringraft.base.datadir import StartRefused
 from ringraft.base.extras import reinstall_command
+from ringraft.base.socket_owner import tells_owners
 from ringraft.node.process import connections_allowed
 from ringraft.settings.tree import HttpSettings, Settings
 from ringraft.tls.contexts import Contexts
+
+log = logging.getLogger(__name__)
 
 BACKLOG = 4096
 
@@ -95,6 +100,16 @@ LINGER_S = 2.0
 """Time spent discarding the rest of a refused body, so that the sender receives the error."""
 
 
+def _is_private(service: Service, listening: socket.socket) -> bool:
+    """Return whether to serve only this user and root. Without a secret, every caller would be an admin."""
+    if not service.credentials.is_open or service.node.settings.auth.insecure_transport:
+        return False
+    if tells_owners(listening.getsockname()):
+        return True
+    log.warning("this system does not tell who connects, so all its users are admins action=open_to_all_users")
+    return False
+
+
 class HttpServer:
     """Serves the aiohttp application on the node's socket."""
 
@@ -119,7 +134,8 @@ class HttpServer:
         await runner.setup()
         assert runner.server is not None
         allowed = connections_allowed(http.connections_max + http.connections_reserve)
-        limiter = ConnectionLimiter(http, app[SERVICE], connections_max=max(1, allowed - http.connections_reserve))
+        connections_max = max(1, allowed - http.connections_reserve)
+        limiter = ConnectionLimiter(http, app[SERVICE], connections_max=connections_max)
         listener = Listener(
             runner.server,
             bound,
@@ -130,6 +146,7 @@ class HttpServer:
             keepalive_timeout=http.idle_timeout_s,
             lingering_time=LINGER_S,
         )
+        limiter.is_private = _is_private(app[SERVICE], bound)
         return cls(runner, listener, limiter)
 
     async def close(self) -> None:

@@ -28,7 +28,7 @@ def environment(tmp_path: Path) -> dict[str, str]:
     plain = {
         name: value for name, value in os.environ.items() if not name.startswith(("RINGRAFT_", "RINGRIFT_", "P2P_"))
     }
-    return plain | {"PYTHONPATH": str(ROOT), "TMPDIR": str(tmp_path)}
+    return plain | {"PYTHONPATH": str(ROOT), "TMPDIR": str(tmp_path), "XDG_DATA_HOME": str(tmp_path)}
 
 
 def run(tmp_path: Path, *words: str) -> subprocess.CompletedProcess[str]:

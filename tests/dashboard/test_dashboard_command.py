@@ -5,14 +5,11 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-import os
-import socket
 from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
 
-from ringraft.cli.dashboard.proxy import socket_owner
 from ringraft.tls.authority import Authority, make_authority, write
 from ringraft.tls.channel import trusting
 from tests import forking
@@ -103,11 +100,6 @@ async def test_files_and_event_streams_pass(url, cluster):
 def test_a_port_in_use_is_named(url, cluster):
     done = forking.run(*command(cluster, "--port", str(urlsplit(url).port)))
     assert done.returncode == 2 and "Address already in use; choose another" in done.stderr
-
-
-def test_the_owner_of_a_connection_is_found():
-    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
-        assert socket_owner(client.getsockname()[1], server.getsockname()[1]) == os.getuid()
 
 
 @needs_chromium

@@ -38,6 +38,7 @@ class Reader:
         self.directory = directory
         self.environment = forking.clean_environment() | {
             "TMPDIR": str(directory),
+            "XDG_DATA_HOME": str(directory),
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",  # The examples find NumPy there.
         }
         self.work_id = ""

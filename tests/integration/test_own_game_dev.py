@@ -22,6 +22,7 @@ class Dev:
         self.directory = directory
         (directory / "queue.py").write_text("raise SystemExit('a node has imported a file of the user')")
         self.environment = clean_environment() | {"PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
+        self.environment["XDG_DATA_HOME"] = str(directory)
         settings = (*STEADY, "--set", "worker.lease_s=5", "--set", "worker.slots=2", "--restart-after", "1")
         self.process = self.begin("dev", "--port", str(free_ports(3)[0]), *settings)
         assert self.process.stdout.readline().startswith("http://")
@@ -142,7 +143,7 @@ def test_only_the_user_who_started_the_cluster_ships_code(dev, tmp_path):
     # Without a secret other users can write to the Raft log too, so the workers check the approval themselves.
     sha256 = pack(game, tmp_path / "bundle.tar").sha256
     dev.run("game", "add", str(game))
-    [approval] = dev.directory.glob(f"ringraft-dev-*/*/approved-bundles/{sha256}")
+    [approval] = dev.directory.glob(f"ringraft/dev-*/approved-bundles/{sha256}")
     approval.unlink()
     item = call(dev.urls[0], "POST", "/work/add", {"work_type": "selfplay", "board_type": "other"}).ok()
     failed = eventually(lambda: [one for one in dev.items("state=FAILED") if one["work_id"] == item["work_id"]])

@@ -25,6 +25,7 @@ class Dev:
         self.directory = directory
         self.printed = ""
         self.environment = clean_environment() | {"PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
+        self.environment["XDG_DATA_HOME"] = str(directory)
         command = [
             sys.executable,
             "-P",
@@ -101,7 +102,7 @@ def test_only_the_user_who_started_the_cluster_runs_commands(dev, tmp_path):
     # Without a secret any local user can write to the log, so the workers check the approval too.
     dev.type(f"ringraft work pause {run_config.RUN_TYPE} && ringraft run --id revoked touch {mark}")
     digest = run_config.digest({"command": ["touch", str(mark)]}, "revoked")
-    [approval] = dev.directory.glob(f"ringraft-dev-*/*/approved-bundles/{digest}")
+    [approval] = dev.directory.glob(f"ringraft/dev-*/approved-bundles/{digest}")
     approval.unlink()
     call(dev.url, "POST", f"/work/types/{run_config.RUN_TYPE}/resume", {}).ok()
     error = eventually(lambda: call(dev.url, "GET", "/work/item/revoked").ok()["error"])

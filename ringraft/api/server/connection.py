@@ -39,6 +39,7 @@ from ringraft.api.server.refusals import is_one_request, too_many_requests
 from ringraft.api.server.route import CALL
 from ringraft.api.server.service import Service
 from ringraft.auth.problems import PROBLEM_TYPE, RETRY_AFTER_S, Problem, document
+from ringraft.base.socket_owner import is_other_user
 from ringraft.settings.tree import HttpSettings
 from ringraft.tls.contexts import Contexts
 
@@ -72,6 +73,10 @@ RESERVED_REQUESTS = (
 """What is still served beyond the connection limit: health checks, Raft connections, heartbeats and renewals."""
 
 DETAIL_CHARS_MAX = 200
+ANOTHER_USERS_NODE: Final = (
+    "another user of this machine runs this node, and without a cluster secret it serves nobody else; "
+    "start your own with 'ringraft dev --port N', or have that user set auth.secret_file and give you a token"
+)
 
 AIOHTTP_INTERNALS: Final = (
     "_data_received_cb", "_keepalive_handle", "_messages", "_next_keepalive_close_time", "_payload_parser",
@@ -90,6 +95,8 @@ class ConnectionLimiter:
 
     def __init__(self, settings: HttpSettings, service: Service, *, connections_max: int) -> None:
         """``connections_max`` is ``http.connections_max``, or less if the limit of open files is lower."""
+        self.is_private = False
+        """Whether only the node's own user and root are served."""
         self.admission, self.capacity, self.overload = service.admission, service.capacity, service.overload
         self.capacity.connections_max = connections_max
         self.closing = Closing()
@@ -165,8 +172,8 @@ class ConnectionLimiter:
 
 class Connection(web.RequestHandler):
     __slots__ = (
-        "_address", "_deadline", "_has_partial_head", "_held", "_is_answered", "_is_refused", "_is_reserved", "_lane",
-        "_left_bytes", "_limiter", "_on_connect", "_serving",
+        "_address", "_deadline", "_has_partial_head", "_held", "_is_answered", "_is_refused", "_is_reserved",
+        "_is_stranger", "_lane", "_left_bytes", "_limiter", "_on_connect", "_serving",
     )  # fmt: skip
 
     def __init__(
@@ -187,6 +194,7 @@ class Connection(web.RequestHandler):
         """The beginning of a request that waits to start."""
         self._lane = OTHER
         self._is_refused = False
+        self._is_stranger = False
         self._has_partial_head = False
         self._is_answered = False
         """Nothing was received since the last response. aiohttp's request loop learns that an iteration later."""
@@ -202,6 +210,9 @@ class Connection(web.RequestHandler):
             self._serving.add_done_callback(self._served)
         peer = transport.get_extra_info("peername")
         self._address = peer[0] if isinstance(peer, tuple) else ""
+        if self._limiter.is_private:
+            own = transport.get_extra_info("sockname")
+            self._is_stranger = peer is None or own is None or is_other_user(peer, own)
         if self._on_connect is not None:
             self._on_connect()
         self._is_reserved = self._limiter.acquire(self._address)
@@ -349,10 +360,14 @@ class Connection(web.RequestHandler):
 
     async def serve(self, handler: Handler, request: web.BaseRequest) -> web.StreamResponse:
         """Pass a request of this connection to ``handler``, unless it is refused."""
-        if self._is_refused:
+        if self._is_stranger:
+            body, headers = self._limiter.problem(Problem("forbidden", ANOTHER_USERS_NODE))
+            response: web.StreamResponse = web.Response(body=body, status=403, headers=headers)
+            response.force_close()
+        elif self._is_refused:
             self._is_refused = False
             body, headers = self._limiter.refusal(self._lane)
-            response: web.StreamResponse = web.Response(body=body, status=429, headers=headers)
+            response = web.Response(body=body, status=429, headers=headers)
         elif self._is_reserved:
             response = await self._serve_reserved(handler, request)
         else:

@@ -7,15 +7,14 @@ cookies to all its ports, where other users may listen, so the cookie is limited
 from __future__ import annotations
 
 import asyncio
-import os
 import secrets
-from pathlib import Path
 from typing import Final
 
 import aiohttp
 from aiohttp import web
 from yarl import URL
 
+from ringraft.base.socket_owner import is_other_user, tells_owners
 from ringraft.client.cluster import TRY_S, why_not
 from ringraft.reach.proxies import NoNodeBehindProxy, require_node
 
@@ -26,7 +25,6 @@ ANSWER_S: Final = 8.0
 BODY_BYTES_MAX: Final = 1024 * 1024
 REQUEST_HEADERS: Final = ("Accept", "Authorization", "Content-Type", "Idempotency-Key", "If-None-Match", "Range")
 CONNECTION_HEADERS: Final = frozenset({"connection", "keep-alive", "transfer-encoding", "set-cookie"})
-TCP_TABLE: Final = Path("/proc/net/tcp")
 NOT_SIGNED_IN: Final = "Open the address that `ringraft dashboard` printed. It changes each time the command starts."
 
 
@@ -54,7 +52,7 @@ class Proxy:
         if request.host.rsplit(":", 1)[0] not in LOCAL_NAMES:
             return _refusal(403, "This port answers only as 127.0.0.1 or localhost.")
         if request.path == "/" and self._is_key(key := request.query.get("key")):
-            return await self._sign_in(request, key)
+            return self._sign_in(request, key)
         if not request.raw_path.startswith(self._root) or not _matches(request.cookies.get(COOKIE), self._cookie):
             return _refusal(403, NOT_SIGNED_IN)
         target, own_origin = request.raw_path[len(self._root) - 1 :], f"http://{request.host}"
@@ -74,16 +72,14 @@ class Proxy:
     def _is_key(self, given: str | None) -> bool:
         return any(_matches(given, key) for key in (self.key, self._browser_key) if key is not None)
 
-    async def _sign_in(self, request: web.BaseRequest, key: str | None) -> web.Response:
-        ends = [request.get_extra_info(name) for name in ("peername", "sockname")]
-        if None in ends:
+    def _sign_in(self, request: web.BaseRequest, key: str | None) -> web.Response:
+        peer, own = request.get_extra_info("peername"), request.get_extra_info("sockname")
+        if peer is None or own is None:
             return _refusal(403, NOT_SIGNED_IN)
-        owner = await asyncio.to_thread(socket_owner, ends[0][1], ends[1][1])
-        if owner not in (None, 0, os.getuid()):
-            return _refusal(403, "Another user of this machine started this dashboard.")
-        if not self._is_key(key):  # Another request has used it meanwhile.
-            return _refusal(403, NOT_SIGNED_IN)
-        if owner is None and key == self._browser_key:
+        if tells_owners(own):
+            if is_other_user(peer, own):
+                return _refusal(403, "Another user of this machine started this dashboard.")
+        elif key == self._browser_key:
             self._browser_key = None
         response = web.Response(status=303, headers={"Location": self._root, "Cache-Control": "no-store"})
         response.set_cookie(COOKIE, self._cookie, path=self._root, httponly=True, samesite="Lax")
@@ -140,16 +136,6 @@ def open_session(connector: aiohttp.TCPConnector) -> aiohttp.ClientSession:
         auto_decompress=False,
         skip_auto_headers=("Accept-Encoding",),
     )
-
-
-def socket_owner(own_port: int, peer_port: int) -> int | None:
-    """Return the user id of the loopback socket with these ports, or None where the system does not tell."""
-    try:
-        rows = [line.split() for line in TCP_TABLE.read_text("ascii").splitlines()[1:]]
-    except OSError:
-        return None
-    wanted = (f":{own_port:04X}", f":{peer_port:04X}")
-    return max((int(row[7]) for row in rows if (row[1][-5:], row[2][-5:]) == wanted), default=None)
 
 
 async def _relay(request: web.BaseRequest, answer: aiohttp.ClientResponse) -> web.StreamResponse:

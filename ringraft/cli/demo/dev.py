@@ -22,7 +22,7 @@ import click
 from ringraft.base.approval import adopt_restored
 from ringraft.base.extras import missing_for_built_in_games
 from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, PortTaken, usable_cpus
-from ringraft.cli.demo.rundir import RunDirectory, private_directory
+from ringraft.cli.demo.rundir import private_directory
 from ringraft.cli.demo.selfplay import LEADER_S, first_leader, leader
 from ringraft.cli.support.connect import DEFAULT_ADDRESS
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -111,28 +111,36 @@ def running_or_fail(port: int | None) -> Running:
     return min(found, key=lambda one: one.port != port)
 
 
-def _reserve(port: int, data_dir: Path | None) -> tuple[Path, Path, RunDirectory | None]:
-    """Write a new cluster's state file. Return it, the data directory, and that directory's lock if it is temporary.
+def _default_directory(port: int, voters: int) -> Path:
+    """Each port has its own cluster. So has each number of voters, because a cluster needs most of its own to start."""
+    from ringraft.config import inherited_environment
+
+    data_home = inherited_environment().get("XDG_DATA_HOME") or os.path.expanduser("~/.local/share")
+    return Path(data_home, "ringraft", f"dev-port{port}-voters{voters}")
+
+
+def _reserve(port: int, directory: Path) -> Path:
+    """Write a new cluster's state file, and return its path.
 
     Raises CommandFailed if a running cluster has the port or the directory.
     """
     from ringraft.client.dev_cluster import STATE_FILE
 
-    base, given = _state_directory(), data_dir and data_dir.resolve()
+    base = _state_directory()
     with (base / START_LOCK).open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         for path, other in _state_files().items():
             if other is None:
                 path.unlink(missing_ok=True)
-            elif other.has_port(port) or other.directory == given:
-                where, flag = (f"on port {port}", "--port") if other.has_port(port) else (f"in {given}", "--data-dir")
+            elif other.has_port(port) or other.directory == directory:
+                where, flag = f"in {directory}", "--data-dir"
+                if other.has_port(port):
+                    where, flag = f"on port {port}", "--port"
                 message = f"a dev cluster is already running {where} (pid {other.pid}); give this one another {flag}"
                 raise CommandFailed(ExitCode.USAGE, message)
         path = base / (f"dev-{os.getpid()}.json" if (base / STATE_FILE).exists() else STATE_FILE)
-        scratch = RunDirectory(base, keep=False) if given is None else None
-        directory = scratch.path if scratch is not None else given or Path()
         _write_state(path, LocalCluster(directory, 0, 0, port))
-    return path, directory, scratch
+    return path
 
 
 def _is_process(pid: int, started_s: float) -> bool:
@@ -156,7 +164,7 @@ def _is_process(pid: int, started_s: float) -> bool:
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
-    help="Keep the data here. Default: a temporary directory that the next start deletes.",
+    help="Keep the data here. Default: in ~/.local/share/ringraft, apart for each port and number of voters.",
 )
 @click.option(
     "--restart-after",
@@ -174,8 +182,9 @@ def _is_process(pid: int, started_s: float) -> bool:
 def dev(context: click.Context, /, **options: Any) -> int:
     """Run a local cluster for development.
 
-    The cluster runs until Ctrl-C. It listens on loopback only and has no authentication, but only you can add games or
-    run commands on it. Run the subcommands in another terminal. A second cluster needs its own --port.
+    The cluster runs until Ctrl-C, and the next start goes on with its runs and jobs. To start empty, delete the
+    directory that it prints. It listens on loopback, and serves only your user and root. Run the subcommands in another
+    terminal. A second cluster needs its own --port.
 
     Workers that join with a token run code only in a cluster with a secret. Give it one with --set
     auth.secret_file=FILE, and give the other commands --token-file FILE.
@@ -203,10 +212,12 @@ async def _run(
     settings = dict(_assignment(word) for word in assignments)
     secret_file = _secret_file(settings)
     secret = _secret(secret_file)
-    path, directory, scratch = _reserve(port, data_dir)
+    directory = (data_dir or _default_directory(port, voters)).resolve()
+    path = _reserve(port, directory)
     slots = str(max(1, usable_cpus() // max(workers, 1) // 2))
     try:
-        (directory / APPROVED).mkdir(mode=0o700, parents=True, exist_ok=True)
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (directory / APPROVED).mkdir(mode=0o700, exist_ok=True)
         for number in range(1, voters + 1):
             adopt_restored(directory / f"n{number}", directory / APPROVED)
     except OSError as error:
@@ -231,8 +242,6 @@ async def _run(
         path.unlink(missing_ok=True)
         echo_err("stopping")
         await _stop(cluster)
-        if scratch is not None:
-            scratch.close()
     return ExitCode.OK
 
 

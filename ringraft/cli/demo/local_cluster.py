@@ -172,6 +172,8 @@ class LocalCluster:
             self.nodes = {node.node_id: node for node in (*self._voters(addresses), *self._workers(addresses))}
             for name, address in addresses.items():
                 self.nodes[name].url = f"http://{address}"
+            if attempt == 1:
+                self._rotate_logs()
             if planned is not None:
                 planned()
             try:
@@ -213,6 +215,12 @@ class LocalCluster:
     def urls(self) -> list[str]:
         """The URLs of all voters, running or not."""
         return [node.url for node in self.voter_nodes() if node.url]
+
+    def _rotate_logs(self) -> None:
+        """Keep only the logs of the last start, because a dev cluster uses its directory for months."""
+        for node in self.nodes.values():
+            with suppress(FileNotFoundError):
+                node.log.replace(f"{node.log}.1")
 
     def _addresses(self, attempt: int) -> dict[str, str]:
         names = [f"n{i}" for i in range(1, self.voters + 1)]

@@ -1,4 +1,4 @@
-"""The temporary data directory of a demo or dev cluster. A later run deletes it unless it is marked to be kept."""
+"""The temporary data directory of a demo. A later run deletes it unless it is marked to be kept."""
 
 from __future__ import annotations
 

@@ -7,6 +7,7 @@ from ringraft.api.server.admission import Admission
 from ringraft.api.server.capacity import Capacity
 from ringraft.api.server.connection import ConnectionLimiter
 from ringraft.api.server.overload import Overload
+from ringraft.auth.principals import Credentials
 from ringraft.auth.problems import LeaderHint
 from ringraft.base.clock import ManualClock
 from ringraft.base.serving_clock import ServingClock
@@ -20,5 +21,6 @@ def listening_node(connections_max: int = 1000) -> Any:
     node.overload = Overload("n1", clock, node.serving_clock)
     node.admission = Admission(clock, node.overload, lambda: node.proposals)
     node.capacity = Capacity(http, node.overload)
+    node.credentials = Credentials("a secret")
     node.limiter = ConnectionLimiter(http, node, connections_max=connections_max)
     return node

@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
+import socket
+import subprocess
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import psutil
@@ -12,8 +17,10 @@ import pytest
 from ringraft.client.dev_cluster import APPROVED, approval_directory
 from tests import forking
 from tests.cli.kit import run, start_process, stop_process
+from tests.integration.cluster import call
 from tests.node.processes import free_ports
 from tests.waiting import HANG_S, eventually
+from tests.wording import Naming
 
 
 @pytest.mark.long
@@ -50,6 +57,42 @@ def test_dev_cluster_survives_killing_the_leader(tmp_path: Path) -> None:
     finally:
         assert stop_process(process) == 0
     assert run(tmp_path, "dev", "status").returncode == 4
+
+
+@contextmanager
+def dev_cluster(tmp_path: Path, port: int, voters: int) -> Iterator[str]:
+    process = start_process(tmp_path, "dev", "--voters", str(voters), "--workers", "0", "--port", str(port))
+    try:
+        yield process.stdout.readline().strip()
+    finally:
+        assert stop_process(process) == 0
+
+
+@pytest.mark.parametrize("voters", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_a_dev_cluster_keeps_its_items_until_its_next_start_also_if_its_port_is_taken_then(tmp_path, voters):
+    port = free_ports(voters)[0]
+    with dev_cluster(tmp_path, port, voters) as url:
+        call(url, "POST", "/work/add", {"work_type": "render", "work_id": "evening"}).ok()
+    with socket.create_server(("127.0.0.1", port)), dev_cluster(tmp_path, port, voters) as url:
+        assert call(url, "GET", "/work/item/evening").ok()["state"] == "PENDING"
+    [directory] = tmp_path.glob("ringraft/dev-*")
+    assert directory.stat().st_mode & 0o077 == 0
+    assert sorted(path.name for path in directory.glob("n1.log*")) == ["n1.log", "n1.log.1"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can connect as another user")
+def test_a_dev_cluster_serves_its_own_user_and_no_other(tmp_path):
+    body = json.dumps({"work_type": "render"})
+
+    def add(url, user):
+        curl = ["curl", "-qs", f"{url}/work/add", "-H", "Content-Type: application/json", "-d", body]
+        return json.loads(subprocess.run(curl, user=user, cwd="/", capture_output=True, check=True).stdout)
+
+    with dev_cluster(tmp_path, free_ports(1)[0], 1) as url:
+        refusal = add(url, 65534)
+        assert (refusal["status"], refusal["detail"]) == (403, Naming("another user", "dev --port"))
+        assert add(url, None)["status"] == "added"
+        assert len(call(url, "GET", "/work/items").ok()["items"]) == 1
 
 
 @pytest.mark.long
