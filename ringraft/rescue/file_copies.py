@@ -146,7 +146,7 @@ class FileCopies:
     def paths(self, files: Iterable[str]) -> list[str]:
         """The relative paths that make up a copy of this directory with only ``files``."""
         paths = (path for sha256 in sorted(files) for path in (f"{sha256[:2]}/{sha256}", f"{NAMES}/{sha256}"))
-        return [path for path in (MARKER, EXPIRED, *paths) if (self.root / path).exists()]
+        return [path for path in (MARKER, *paths) if (self.root / path).exists()]
 
     def copy_to(self, root: Path, files: Sequence[str], progress: Progress, *, may_link: bool = False) -> set[str]:
         """Copy those of ``files`` that are here and intact into a new content store, and return them.
