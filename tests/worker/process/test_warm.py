@@ -62,7 +62,8 @@ async def test_items_share_a_process_and_nothing_else(run, tmp_path):
     assert [result["work_id"] for result in results] == [report["work_id"] for report in reports]
     assert {(tuple(result["files"]), result["is_own"], result["stdin"]) for result in results} == {((), True, "")}
     assert [report["output"] for report in reports] == [config.get("print", "") for config in configs]
-    assert [[one["name"] for one in report["artifacts"]] for report in reports] == [[], [], ["a"], [], ["b"], []]
+    names = [[one["name"] for one in report["artifacts"]] for report in reports]
+    assert names == [[], [], ["a", "checkpoint/a"], [], ["b", "checkpoint/b"], []]
     assert run.worker.status()["idle_processes"] == [{"work_type": "collects", "pid": results[0]["pid"]}]
     await run.worker.stop()
     assert not alive(results[0]["pid"])
