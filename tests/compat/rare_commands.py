@@ -30,3 +30,18 @@ def test_the_models_from_before_an_upgrade_are_recalled():
     queue.done(ops.FormVoters("f", (row("v1", COMMAND_VERSION),)))
     queue.done(ops.RecallModels("hex8_2p", models))
     assert queue.machine.tables.configs["hex8_2p"].recalled == models
+
+
+def test_a_secret_is_resealed():
+    queue = Queue()
+    queue.done(ops.SetSecret("KEY", (b"old",)))
+    queue.done(ops.ResealSecret("KEY", (b"old",), (b"new",)))
+    assert queue.machine.tables.secrets["KEY"].sealed == (b"new",)
+
+
+def test_a_store_folder_and_lengths_are_set():
+    queue = Queue()
+    queue.done(ops.SetStoreFolder(0, "a-b", "a-c", ("0f",), "a-b"))
+    queue.done(ops.SetLengths((("selfplay", "nim_2p", 500),)))
+    assert queue.machine.tables.store_folders[""].folder == "a-c"
+    assert queue.machine.tables.lengths["selfplay", "nim_2p"].length == 500
