@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import shutil
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 import psutil
@@ -17,6 +19,7 @@ import psutil
 from ringraft.worker.machine import container
 from ringraft.worker.machine.resources import GIB
 from ringraft.worker.process.launcher import Child, Launcher
+from ringraft.worker.process.memory_use import held_bytes, shared_file_bytes
 
 logger = logging.getLogger(__name__)
 
@@ -28,6 +31,7 @@ GROWTH_BYTES_PER_S: Final = 4 * GIB
 POLL_S_MIN, POLL_S_MAX = 0.02, 2.0
 PROGRAMS_SHARE_MIN: Final = 0.25
 """If all programs together hold less of the memory, something else has filled it."""
+SHARED_MEMORY: Final = Path("/dev/shm")
 EXIT_S: Final = 10.0
 """How long a killed program may take to free its memory, before another is chosen."""
 
@@ -47,7 +51,7 @@ async def guard_memory(launcher: Launcher) -> None:
 
 
 async def _kill_one(children: Sequence[Child], total_bytes: int) -> None:
-    sizes = await asyncio.to_thread(lambda: {child: _used_bytes(child) for child in children})
+    sizes = await asyncio.to_thread(_used_bytes, children)
     if any(child.code is not None and size > RESERVE_BYTES_MIN for child, size in sizes.items()):
         return  # Its exit may have freed enough.
     if sum(sizes.values()) < PROGRAMS_SHARE_MIN * total_bytes:
@@ -67,13 +71,22 @@ async def _kill_one(children: Sequence[Child], total_bytes: int) -> None:
                 await asyncio.sleep(POLL_S_MIN)
 
 
-def _used_bytes(child: Child) -> int:
-    """Pages that processes share, as a trainer does with its data loaders, count once."""
-    used_bytes = 0
-    for process in child.processes():
+def _used_bytes(children: Sequence[Child]) -> dict[Child, int]:
+    """Closed files in ``/dev/shm`` name no owner, so they count for each program that can have written them."""
+    processes = {child: list(child.processes()) for child in children}
+    closed_bytes = shutil.disk_usage(SHARED_MEMORY).used if SHARED_MEMORY.is_dir() else 0
+    closed_bytes = max(0, closed_bytes - shared_file_bytes([one for own in processes.values() for one in own]))
+    return {
+        child: held_bytes(own) + (min(closed_bytes, _not_stored_bytes(own)) if closed_bytes else 0)
+        for child, own in processes.items()
+    }
+
+
+def _not_stored_bytes(processes: Sequence[psutil.Process]) -> int:
+    """What the processes, and those that they have waited for, have written to something other than a disk."""
+    total_bytes = 0
+    for process in processes:
         with contextlib.suppress(psutil.Error):
-            try:
-                used_bytes += process.memory_full_info().pss
-            except psutil.AccessDenied:
-                used_bytes += process.memory_info().rss
-    return used_bytes
+            counters = process.io_counters()
+            total_bytes += max(0, counters.write_chars - counters.write_bytes)
+    return total_bytes

@@ -11,6 +11,7 @@ import psutil
 
 from ringraft.data.resource_use import SAMPLE_S, Counters
 from ringraft.worker.machine.nvml import GIB, Gpu
+from ringraft.worker.process.memory_use import held_bytes
 from ringraft.worker.process.tree import descendants
 
 COST_SHARE_MAX: Final = 0.01
@@ -70,14 +71,11 @@ def _read(pid: int) -> _Reading | None:
         processes, cpu_s = descendants(parent), _cpu_s(parent)
     except psutil.Error:
         return None
-    size_bytes = 0
     for process in processes:
         with contextlib.suppress(psutil.Error):
             cpu_s += _cpu_s(process)
     at_s = time.monotonic()
-    for process in processes:
-        with contextlib.suppress(psutil.Error):
-            size_bytes += _memory_bytes(process, may_share=len(processes) > 1)
+    size_bytes = held_bytes(processes)
     if not size_bytes:  # The program has just exited. A last sample of 0 would hide its leak.
         return None
     return _Reading(at_s, parent.pid, cpu_s, size_bytes / GIB)
@@ -86,11 +84,3 @@ def _read(pid: int) -> _Reading | None:
 def _cpu_s(process: psutil.Process) -> float:
     times = process.cpu_times()
     return times.user + times.system + times.children_user + times.children_system
-
-
-def _memory_bytes(process: psutil.Process, *, may_share: bool) -> int:
-    """Forked data loaders share most of their pages, which the proportional size counts once. It is slow to read."""
-    if may_share:
-        with contextlib.suppress(psutil.AccessDenied, AttributeError):
-            return int(process.memory_full_info().pss)
-    return int(process.memory_info().rss)
