@@ -113,7 +113,10 @@ FIELDS: Final[Mapping[str, Field]] = {
         schema.String(TEXT_CHARS_MAX, 1, r"^\w[\w.:/@+…-]*$", "an image's name"),
         f"An image with Python 3.11 or newer. Its entrypoint is replaced. Required for {', '.join(WITH_IMAGE)}.",
     ),
-    "disk_gb": Field(schema.Integer(DISK_GB_MIN, 100_000), f"The container's disk. Default: {DISK_GB}."),
+    "disk_gb": Field(
+        schema.Integer(DISK_GB_MIN, 100_000),
+        f"The container's disk. Default: {DISK_GB}. A Pod by default asks for none, and uses what its node has free.",
+    ),
     "cuda": Field(
         schema.String(8, 3, r"^\d\d?\.\d\d?$", "a CUDA version"),
         "The lowest CUDA version of the host's driver. Default: the one in the image's name.",
@@ -153,6 +156,7 @@ class Spec:
     price_max_per_hour: float | None = None
     image: str = ""
     disk_gb: int = DISK_GB
+    """0 asks for none. Kueue admits no Pod whose queue lacks a quota for disk, and a node's disk may be small."""
     cuda: str = ""
     options: Mapping[str, Any] = field(default_factory=dict)
     """The section of pool.yaml that is named after the provider."""
@@ -178,7 +182,7 @@ def spec_of(pool: Mapping[str, Any]) -> Spec:
         gpu_count=pool.get("gpu_count", 1 if gpu else 0),
         price_max_per_hour=pool.get("price_max_per_hour"),
         image=image,
-        disk_gb=pool.get("disk_gb", DISK_GB),
+        disk_gb=pool.get("disk_gb", 0 if provider == KUBERNETES else DISK_GB),
         cuda=pool.get("cuda") or cuda_of_image(image),
         options=pool.get(provider, {}),
     )

@@ -217,7 +217,7 @@ def test_a_pool_works_where_every_job_and_pod_needs_kueues_label(namespace):
     provider = provider_of(pod={"metadata": {"labels": {label: "lab"}}, "spec": {"schedulingGates": gates}})
     assert asyncio.run(provider.offers(Search()))
     create(provider, f"{OURS}queued")
-    machine = wait_for_machine(provider, "queued", Phase.QUEUED, "SchedulingGated")
+    machine = wait_for_machine(provider, "queued", Phase.QUEUED, "Kueue")
     namespace.call("PATCH", f"{namespace.path}/pods/{machine.id}", {"spec": {"schedulingGates": None}})
     wait_for_machine(provider, "queued", Phase.RUNNING)
 

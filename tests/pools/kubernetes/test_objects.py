@@ -29,7 +29,7 @@ def pod_with(overlay="{}", more="", **start):
 
 
 def test_a_pod_asks_for_its_gpus_cpus_memory_and_disk_and_has_room_in_shared_memory():
-    spec = pod_with(more="gpu: A100\ngpu_count: 2\n")["spec"]
+    spec = pod_with(more="gpu: A100\ngpu_count: 2\ndisk_gb: 40\n")["spec"]
     [worker] = spec["containers"]
     assert worker["resources"] == {
         "limits": {"cpu": "8000m", "memory": "32768Mi", "ephemeral-storage": "40Gi", "nvidia.com/gpu": 2}
@@ -38,6 +38,10 @@ def test_a_pod_asks_for_its_gpus_cpus_memory_and_disk_and_has_room_in_shared_mem
     assert {"name": shared, "emptyDir": {"medium": "Memory"}} in spec["volumes"]
     assert (spec["terminationGracePeriodSeconds"], spec["automountServiceAccountToken"]) == (180, False)
     assert pod_with()["metadata"]["annotations"] == {"karpenter.sh/do-not-disrupt": "true"}
+
+
+def test_a_pod_asks_for_no_disk_by_default():
+    assert list(pod_with()["spec"]["containers"][0]["resources"]["limits"]) == ["cpu", "memory"]
 
 
 def test_a_pod_outlasts_an_engine_that_needs_its_whole_grace_period():

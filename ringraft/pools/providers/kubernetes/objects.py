@@ -116,7 +116,7 @@ def _limits(spec: Spec) -> Object:
     resources = worker_of(spec.options.get("pod", {})).get("resources", {})
     overlaid = {*resources.get("requests", ()), *resources.get("limits", ())}
     limits: Object = {"cpu": f"{round(1000 * cpus)}m", "memory": f"{round(1024 * memory_gb)}Mi"}
-    if _has_ephemeral_home(spec) and DISK not in overlaid:
+    if spec.disk_gb and _has_ephemeral_home(spec) and DISK not in overlaid:
         limits[DISK] = f"{spec.disk_gb}Gi"
     if "intel" in spec.gpu.lower():
         if not any(name.startswith(("gpu.intel.com/", "habana.ai/")) for name in overlaid):
@@ -148,7 +148,7 @@ def _variables(spec: Spec, label: str) -> list[Object]:
         # CUDA's images ask NVIDIA's runtime for all of the node's GPUs.
         variables.append({"name": "NVIDIA_VISIBLE_DEVICES", "value": "void"})
     if _has_ephemeral_home(spec):
-        # The kubelet fills it in, so it is right also if a policy has changed the limit.
+        # The kubelet fills it in, so it is right also if a policy has set the limit. Without one it is the node's.
         variables.append({"name": DISK_VARIABLE, "valueFrom": {"resourceFieldRef": {"resource": f"limits.{DISK}"}}})
     if given := worker_of(spec.options.get("pod", {})).get("env"):
         variables.append({"name": PASSED_VARIABLE, "value": ",".join(variable["name"] for variable in given)})

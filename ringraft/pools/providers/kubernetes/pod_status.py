@@ -6,7 +6,7 @@ Only the worker's container counts, and the init containers that it waits for. A
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
@@ -34,6 +34,8 @@ OVER_DISK_LIMIT: Final = re.compile(
 )
 """The kubelet's words for a Pod, a container and a volume."""
 
+KUEUE_GATE: Final = "kueue.x-k8s.io/admission"
+
 Pod = Mapping[str, Any]
 
 
@@ -54,8 +56,15 @@ def is_overdue(pod: Pod, now_s: float) -> bool:
     return due is not None and now_s > seconds_of(due) + OVERDUE_S
 
 
-def machine_of(pod: Pod, now_s: float) -> Machine:
+def waits_for_kueue(pod: Pod) -> bool:
+    return any(gate["name"] == KUEUE_GATE for gate in pod["spec"].get("schedulingGates", ()))
+
+
+def machine_of(pod: Pod, now_s: float, workloads: Iterable[Mapping[str, Any]] = ()) -> Machine:
+    """``workloads`` are Kueue's, which alone say why it holds a Pod back."""
     phase, detail, is_stuck, blame = _state(pod, now_s)
+    if phase is Phase.QUEUED and waits_for_kueue(pod):
+        detail = f"its Pod waits for Kueue ({_kueues_reason(pod, workloads) or 'see kubectl describe workloads'})"
     metadata, node = pod["metadata"], pod["spec"].get("nodeName", "")
     return Machine(
         metadata["name"], metadata["labels"].get(MACHINE_LABEL, ""), phase, 0.0, node, detail, is_stuck, blame
@@ -90,6 +99,15 @@ def _state(pod: Pod, now_s: float) -> _State:
     if fix := CANNOT_START.get(waiting.get("reason", "")):
         return _State(Phase.STARTING, f"its Pod cannot start ({_reason(waiting)}); {fix}", is_stuck=True)
     return _State(Phase.STARTING, f"its Pod is starting ({_reason(waiting) or 'Pending'})")
+
+
+def _kueues_reason(pod: Pod, workloads: Iterable[Mapping[str, Any]]) -> str:
+    for workload in workloads:
+        if any(owner["uid"] == pod["metadata"]["uid"] for owner in workload["metadata"].get("ownerReferences", ())):
+            for condition in workload.get("status", {}).get("conditions", ()):
+                if condition["type"] in ("QuotaReserved", "Admitted") and condition["status"] == "False":
+                    return _reason(condition)
+    return ""
 
 
 def _exit_of(container: Mapping[str, Any]) -> Any:

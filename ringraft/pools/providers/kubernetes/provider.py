@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Collection
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -75,6 +75,8 @@ class Kubernetes:
         try:
             async with _time_limit():
                 await self._kubectl.create(objects.secret_of(label, Start("true")), is_dry_run=True)
+                if start.excluded_hosts and await self._has_karpenter():
+                    start = replace(start, excluded_hosts=())
                 is_sent = True
                 pod = await self._kubectl.create(objects.pod_of(self.spec, label, start))
                 await self._kubectl.create(objects.secret_of(label, start, pod), secrets=start.secrets)
@@ -86,7 +88,11 @@ class Kubernetes:
     async def machines(self, prefix: str) -> list[Machine]:
         selector = f"--selector={CLUSTER_LABEL}={objects.cluster_of(prefix)}"
         pods = (await self._kubectl.read("get", "pods", selector))["items"]
-        machines = (pod_status.machine_of(pod, self._now_s()) for pod in pods)
+        workloads = []
+        if any(map(pod_status.waits_for_kueue, pods)):
+            with suppress(ProviderError):  # They only explain a wait, and the voters may not be allowed to list them.
+                workloads = (await self._kubectl.read("get", "workloads.kueue.x-k8s.io"))["items"]
+        machines = (pod_status.machine_of(pod, self._now_s(), workloads) for pod in pods)
         return [machine for machine in machines if machine.label.startswith(prefix)]
 
     async def delete(self, machine_id: str) -> None:
@@ -95,6 +101,10 @@ class Kubernetes:
             # A lost node never confirms the end. Its worker can do no harm, because its token goes with the machine.
             force = ["--force", "--grace-period=0"] if pod_status.is_overdue(pod, self._now_s()) else []
             await self._kubectl.run("delete", "pod", machine_id, "--wait=false", "--ignore-not-found", *force)
+
+    async def _has_karpenter(self) -> bool:
+        """Karpenter starts no node for a Pod that rules one out, whether by its name or by its hostname label."""
+        return any(line.startswith("karpenter.sh/") for line in (await self._kubectl.run("api-versions")).splitlines())
 
     @property
     def _kubectl(self) -> Kubectl:
