@@ -23,6 +23,7 @@ from yarl import URL
 from ringraft.base.credentials import CredentialError, parse_value
 from ringraft.client.connector import LifoConnector
 from ringraft.client.errors import OVERLOADED, ApiError, ClientError, Unreachable, needs_upgrade
+from ringraft.client.outages import is_outlasting
 from ringraft.client.slow_links import StallTimeout
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
 from ringraft.client.waits import Waits
@@ -245,7 +246,8 @@ class Client:
         headers = self._headers_of(method, key, has_body=data is not None)
         query = f"?{urlencode(params)}" if params else ""
         now_s = asyncio.get_running_loop().time
-        end_s = now_s() + (self.timeout_s + wait_s if deadline_s is None else deadline_s)
+        round_s = self.timeout_s + wait_s if deadline_s is None else deadline_s
+        end_s = now_s() + round_s
         alone = address is not None or len(self.addresses) == 1
         if not (repeatable or alone or self._has_answer):
             await self._find_node(end_s - now_s())
@@ -284,11 +286,23 @@ class Client:
                 pause_s = self._pause_s(failure, tries, alone) if must_pause else 0.0
                 if now_s() + self._retry_needs_s(failure, pause_s, wait_s) >= end_s:
                     failure = _reason_to_report(failure, earlier, try_s)
-                    if unknown:
-                        failure.outcome = "unknown"
-                    raise failure
+                    if not (method in READS and deadline_s is None and self.goes_on_after(failure)):
+                        if unknown:
+                            failure.outcome = "unknown"
+                        raise failure
+                    end_s = now_s() + pause_s + round_s
                 earlier = failure
                 await asyncio.sleep(pause_s)
+
+    def goes_on_after(self, failure: ClientError) -> bool:
+        """Whether a read whose time is up is tried again, because it is a part of a wait. The user is then told.
+
+        A client that has never had an answer gives up, because its address may be wrong.
+        """
+        if not (is_outlasting() and self._has_answer and _may_pass(failure)):
+            return False
+        self.waits.note_outage(failure)
+        return True
 
     def _headers_of_try(self, answer_s: float) -> dict[str, str]:
         """The node's timeout, and the cluster's ids, which may become known between retries."""
@@ -450,6 +464,7 @@ class Client:
                 self._try_s = min(self._try_s, max(TRY_S, 3 * took_s))
                 if response.status >= 400:
                     raise _error_of(response, raw)
+                self.waits.note_answer()
                 return Answer(response.status, response.headers, _parse(raw, response.content_type), raw)
         except NoNodeBehindProxy as error:
             self._address_health.failed(address)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import FINAL
 from ringraft.client.subject import Json, Subject, given
 
@@ -27,12 +28,13 @@ class Items(Subject):
 
     async def get(self, work_id: str, *, wait_s: float | None = None, consistency: str | None = None) -> work.WorkItem:
         """With ``wait_s``, the answer comes when the item has finished, or after that time."""
-        return await self._get(f"/work/item/{work_id}", wait_s=wait_s, consistency=consistency)
+        return await self._get_known(f"/work/item/{work_id}", wait_s=wait_s, consistency=consistency)
 
     async def wait(self, work_id: str) -> work.WorkItem:
         """Wait without a time limit until the item has finished."""
-        while (item := await self.get(work_id, wait_s=LONG_POLL_S))["state"] not in FINAL:
-            pass
+        with outlasting_outages():
+            while (item := await self.get(work_id, wait_s=LONG_POLL_S))["state"] not in FINAL:
+                pass
         return item
 
     async def all(self, limit: int | None = None, **filters: Any) -> list[work.WorkItem]:

@@ -9,10 +9,14 @@ from typing import Any, Final
 from ringraft.base.invocation import Invocation, parse
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError
+from ringraft.client.items import Items
+from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import FINAL
 
 LONG_POLL_S: Final = 10.0
 POLL_S: Final = 0.5
+LAG_TRIES: Final = 4
+"""How often a node is asked again for an item or an attempt that it does not know yet."""
 ATTEMPTS_READ_MAX: Final = 5
 """The most logs that are searched for what an item's program got."""
 
@@ -65,18 +69,9 @@ async def follow_log(
     With ``attempt``, only that attempt is followed. Otherwise the newest attempt and all later ones are, until the item
     finishes. ``on_attempt`` is called with the number and the node of each attempt, before its first output.
     """
-    number, offset, announced, may_lag = attempt, 0, 0, True
+    number, offset, announced = attempt, 0, 0
     while True:
-        query = selection(number, rank) | {"offset": offset, "wait_s": LONG_POLL_S}
-        try:
-            page = await client.get(f"/work/item/{work_id}/output", params=query, wait_s=LONG_POLL_S)
-        except ApiError as error:
-            if error.code != "not_found" or selection(number, rank) or not may_lag:
-                raise
-            may_lag = False  # The node may not have applied the item's addition yet.
-            await client.get(f"/work/item/{work_id}")
-            await asyncio.sleep(POLL_S)
-            continue
+        page = await _read_page(client, work_id, selection(number, rank) | {"offset": offset, "wait_s": LONG_POLL_S})
         number, offset = page["attempt"] or None, page["next_offset"]
         if number is not None and number != announced:
             on_attempt(announced := number, page["node_id"])
@@ -86,15 +81,32 @@ async def follow_log(
             continue
         if number is None:
             return
-        if offset == 0 and (text := await read_log(client, work_id, number, rank)):
+        with outlasting_outages():
+            text = "" if offset else await read_log(client, work_id, number, rank)
+        if text:
             yield text  # The worker has it, and has not sent it to the voters.
             offset = len(text.encode())
         while attempt is None and page["attempts"] == number and page["state"] not in FINAL:
             await asyncio.sleep(POLL_S)
-            page = await client.get(f"/work/item/{work_id}/output", params=selection(number, rank) | {"offset": offset})
+            page = await _read_page(client, work_id, selection(number, rank) | {"offset": offset})
             offset = page["next_offset"]
             if page["text"]:
                 yield page["text"]
         if attempt is not None or page["attempts"] == number:
             return
         number, offset = number + 1, 0
+
+
+async def _read_page(client: Client, work_id: str, query: Mapping[str, float]) -> Any:
+    """Return the next part of the output. A node that is behind, as after its restart, is given time to catch up."""
+    path, wait_s = f"/work/item/{work_id}/output", query.get("wait_s", 0.0)
+    with outlasting_outages():
+        for _ in range(LAG_TRIES):
+            try:
+                return await client.get(path, params=query, wait_s=wait_s)
+            except ApiError as error:
+                if error.code != "not_found":
+                    raise
+            await Items(client).get(work_id, consistency="linearizable")
+            await asyncio.sleep(POLL_S)
+        return await client.get(path, params=query, wait_s=wait_s)

@@ -5,16 +5,15 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 
-from ringraft.client.errors import ApiError, ClientError
+from ringraft.client.errors import ApiError
 from ringraft.client.items import Items
+from ringraft.client.outages import outlasting_outages
 from ringraft.client.subject import Json, Subject
 
 if TYPE_CHECKING:
     from ringraft.responses import training
 
 POLL_S: Final = 1.0
-OUTAGE_S: Final = 120.0
-"""Following a plan retries for this long while no node answers. The plan itself survives elections and restarts."""
 CANCEL_ROUNDS_MAX: Final = 5
 """A step may complete while it is being cancelled, and the next round cancels its successor."""
 ENDED: Final = ("done", "failed", "cancelled")
@@ -40,27 +39,18 @@ class Plans(Subject, Generic[Row, Status]):
 
     async def status(self, plan_id: str, *, consistency: str | None = None) -> Status:
         """Its ``state``, progress and results."""
-        return await self._get(f"/{self.kind}/status", id=plan_id, consistency=consistency)
+        return await self._get_known(f"/{self.kind}/status", id=plan_id, consistency=consistency)
 
     async def follow(self, plan_id: str) -> AsyncIterator[Status]:
         """Yield its status every second. The last one has the state ``done``, ``failed`` or ``cancelled``."""
         import asyncio
 
-        now_s = asyncio.get_running_loop().time
-        until_s = now_s() + OUTAGE_S
         while True:
-            try:
+            with outlasting_outages():
                 report = await self.status(plan_id)
-            except ClientError as error:
-                # A node that has just restarted may not have applied the plan's start yet.
-                is_transient = not isinstance(error, ApiError) or error.retryable or error.status == 404
-                if not is_transient or now_s() > until_s:
-                    raise
-            else:
-                yield report
-                if report["state"] in ENDED:
-                    return
-                until_s = now_s() + OUTAGE_S
+            yield report
+            if report["state"] in ENDED:
+                return
             await asyncio.sleep(POLL_S)
 
     async def wait(self, plan_id: str, *, wait_s: float | None = None) -> Status:

@@ -16,6 +16,7 @@ from ringraft.client.cluster import Client
 from ringraft.client.errors import TransferError
 from ringraft.client.items import LONG_POLL_S, Items
 from ringraft.client.nodes import Nodes
+from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import Added, Event, ItemFields, Job, WorkItem
 from ringraft.client.transfer import Progress
 from ringraft.client.work import LEASE_S, Work
@@ -28,6 +29,7 @@ class Queue:
 
     Each method raises ApiError for an error response and Unreachable when no node answers in time. The exception's
     ``outcome`` says whether the write may have been applied. Calling again with the same ``key`` is always safe.
+    The methods that wait or follow go on through an outage of any length, once the client has had an answer.
     """
 
     def __init__(self, client: Client) -> None:
@@ -77,9 +79,9 @@ class Queue:
         ``progress`` is called with the number of finished items and the total.
         """
         async with asyncio.timeout(wait_s):
-            return [
-                WorkItem.of(item) for item in await batches.wait_all(self.client, job.group, job.work_ids, progress)
-            ]
+            with outlasting_outages():
+                found = await batches.wait_all(self.client, job.group, job.work_ids, progress)
+        return list(map(WorkItem.of, found))
 
     async def group_counts(self, group: str) -> dict[str, int]:
         """Return the number of a group's items in each state. Archived items are not counted."""
@@ -221,7 +223,8 @@ class Queue:
         """Yield events from now on, or after event ``since``: in order, once each, and across failovers."""
         seq = await Nodes(self.client).newest_event() if since is None else since
         while True:
-            page = await Nodes(self.client).events(since=seq, wait_s=LONG_POLL_S)
+            with outlasting_outages():
+                page = await Nodes(self.client).events(since=seq, wait_s=LONG_POLL_S)
             if page.get("lost"):
                 yield Event(seq, "lost", None, {})
             for body in page["items"]:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import quote
 
 from ringraft.client.errors import ApiError
+from ringraft.client.outages import is_outlasting
 
 if TYPE_CHECKING:
     from ringraft.client.cluster import Client
@@ -39,6 +40,15 @@ class Subject:
         params = {name: str(value).lower() if type(value) is bool else value for name, value in given(**query).items()}
         found: T = await self.client.get(path, params=params, wait_s=params.get("wait_s", 0.0), **self._options)
         return found
+
+    async def _get_known(self, path: str, /, *, consistency: str | None, **query: Any) -> T:
+        """Like ``_get``. A wait believes only the leader's 404, because a node that has just restarted is behind."""
+        try:
+            return await self._get(path, consistency=consistency, **query)
+        except ApiError as error:
+            if error.code != "not_found" or consistency is not None or not is_outlasting():
+                raise
+        return await self._get(path, consistency="linearizable", **query)
 
     async def _all(self, path: str, limit: int | None = None, /, **query: Any) -> list[T]:
         """The rows of a paged list. No further page is read once there are ``limit`` rows."""

@@ -83,7 +83,8 @@ class _Transfer:
             return
         self._failures += 1
         rounds = self._failures if same_address else self._failures // len(self._addresses)
-        if rounds and self._failures > 1 and time.monotonic() - self._progress_s > self._client.timeout_s:
+        is_time_up = rounds and self._failures > 1 and time.monotonic() - self._progress_s > self._client.timeout_s
+        if is_time_up and not self._client.goes_on_after(error):
             raise error
         if not same_address and not (isinstance(error, ApiError) and error.status == 429):
             self._addresses.append(self._addresses.pop(0))

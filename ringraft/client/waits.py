@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from asyncio import CancelledError
 from collections.abc import Callable, Iterator
@@ -35,6 +36,19 @@ class Waits:
         self._open: dict[Wait, None] = {}
         self.show_progress: ProgressDisplay = lambda step: nullcontext(lambda done, total: None)
         """Commands replace this, so that every upload shows its steps."""
+        self.tell: Callable[[str], None] = logging.getLogger("ringraft.client").warning
+        """Gets one line when an outage begins, and one when it is over."""
+        self._is_reconnecting = False
+
+    def note_outage(self, failure: ClientError) -> None:
+        if not self._is_reconnecting:
+            self._is_reconnecting = True
+            self.tell(f"reconnecting for as long as it takes: {failure}")
+
+    def note_answer(self) -> None:
+        if self._is_reconnecting:
+            self._is_reconnecting = False
+            self.tell("reconnected")
 
     @contextmanager
     def reading(self, step: str, total_bytes: int) -> Iterator[Callable[[int], None]]:

@@ -21,6 +21,7 @@ from ringraft.client import ApiError, Unreachable
 from ringraft.client.items import LONG_POLL_S
 from ringraft.client.nodes import Nodes
 from ringraft.client.notifications import Notifications
+from ringraft.client.outages import outlasting_outages
 from ringraft.client.subject import PAGE_MAX
 
 if TYPE_CHECKING:
@@ -76,7 +77,8 @@ async def tail(target: Target, count: int, since: int | None, without: str | Non
     for event in newest:
         render(event, _print)
     while follow:
-        seq, items = await _page(target.client, without, seq, LONG_POLL_S)
+        with outlasting_outages():
+            seq, items = await _page(target.client, without, seq, LONG_POLL_S)
         for event in items:
             render(event, _print)
 

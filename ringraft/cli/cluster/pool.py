@@ -20,6 +20,7 @@ from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError, ClientError
+from ringraft.client.outages import outlasting_outages
 from ringraft.client.pools import Pools
 
 POLL_S = 0.5
@@ -307,7 +308,8 @@ async def _wait_until_gone(pools: Pools, name: str, total: int, spend: float) ->
     with count_bar("giving back") as progress, pools.client.waits.during(f"pool {name} to give its machines back"):
         while True:
             try:
-                found = await pools.get(name)
+                with outlasting_outages():
+                    found = await pools.get(name)
             except ApiError as error:
                 if error.code == "not_found":
                     return spend

@@ -40,7 +40,7 @@ class Target:
         """The client for the cluster, created at its first use. Raises CommandFailed."""
         from ssl import SSLError
 
-        from ringraft.cli.support.waiting import show_progress
+        from ringraft.cli.support.waiting import show_outage, show_progress
         from ringraft.client import Client
 
         if self.ca_file is not None:
@@ -53,6 +53,7 @@ class Target:
         except ValueError as error:
             raise CommandFailed(ExitCode.USAGE, str(error)) from None
         client.waits.show_progress = show_progress
+        client.waits.tell = show_outage
         return client
 
     def run(self, body: Callable[[Target], Awaitable[T]]) -> T:

@@ -29,6 +29,7 @@ from ringraft.cli.support.reasons import readable
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError, ClientError
 from ringraft.client.items import Items
+from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import FINAL
 
 if TYPE_CHECKING:
@@ -75,7 +76,8 @@ async def changes(client: Client, work_ids: Iterable[str]) -> AsyncIterator[Item
     open_ids = list(work_ids)
     while open_ids:
         for work_id in list(open_ids):
-            item = await Items(client).get(work_id)
+            with outlasting_outages():
+                item = await Items(client).get(work_id)
             node_id = lease["node_id"] if (lease := item.get("lease")) else None
             mark = (item["state"], node_id, item.get("progress"), item.get("waiting"), item["attempt"])
             if seen.get(work_id) != mark:

@@ -49,6 +49,11 @@ def show_progress(step: str) -> Iterator[Callable[[int, int], None]]:
     yield print_line
 
 
+def show_outage(line: str) -> None:
+    if not _may_be_parsed():
+        echo_err(readable(line))
+
+
 async def report_waits(open_waits: Callable[[], Sequence[Wait]]) -> None:
     """Print each long wait and its cause once, until cancelled."""
     if _may_be_parsed():

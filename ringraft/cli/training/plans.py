@@ -42,6 +42,7 @@ from ringraft.cli.support.watch import watchable
 from ringraft.cli.training.agents import agent_text, interval_columns, points_columns, with_lead
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
+from ringraft.client.outages import outlasting_outages
 from ringraft.client.plans import ENDED, CmaesRuns, Gauntlets, Plans, Tournaments
 from ringraft.client.records import FINAL
 from ringraft.client.subject import PAGE_MAX
@@ -371,7 +372,9 @@ async def show_progress(
             echo_err(f"{label}warning: {escape_controls(readable(said := stuck))}")
         for warning in await warnings.new():
             echo_err(f"{label}warning: {escape_controls(warning)}")
-        for one in await kind.problems(client, report) if kind.problems else ():
+        with outlasting_outages():
+            problems = await kind.problems(client, report) if kind.problems else ()
+        for one in problems:
             if one["kind"] not in told:
                 told.add(one["kind"])
                 echo_err(label + problem_line(one))

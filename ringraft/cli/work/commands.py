@@ -53,6 +53,7 @@ from ringraft.cli.work.reproduce import reproduce
 from ringraft.cli.work.rerun import rerun
 from ringraft.cli.work.resources import print_resources, with_resources
 from ringraft.client.items import Items
+from ringraft.client.outages import outlasting_outages
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -346,7 +347,7 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
     async with items.within(wait_s):
         full_ids = await _resolve_ids(client, work_ids, group)
         async with items.explaining_delay(client, full_ids, group):
-            with client.waits.during(f"{plural(len(full_ids), 'item')} to end"):
+            with client.waits.during(f"{plural(len(full_ids), 'item')} to end"), outlasting_outages():
                 if group is not None and len(full_ids) > SINGLE_READS_MAX:
                     with count_bar("finished") as progress:
                         found = await wait_all(client, group, full_ids, progress)

@@ -37,6 +37,7 @@ from ringraft.cli.work.compare import print_if_comparable
 from ringraft.cli.work.output import announce_attempt
 from ringraft.cli.work.scheduling import with_scheduling
 from ringraft.cli.work.submitting import adding_bar, local_errors, name_value_pairs, program_options
+from ringraft.client.outages import outlasting_outages
 
 if TYPE_CHECKING:
     from ringraft.client import Job, Queue
@@ -100,7 +101,7 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
         render(_added(job), lambda _: _print_job(job))
         return ExitCode.OK
     echo_err(f"added {_name(job)}, waiting")
-    with _detaching(job):
+    with _detaching(job), outlasting_outages():
         async with items.explaining_delay(target.client, job.work_ids, job.group):
             if follow:
                 await _follow(queue, job, given["fields"].get("gang", {}).get("size", 1))
