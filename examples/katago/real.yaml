@@ -27,7 +27,7 @@ params:
 loop:
   endless: true
   num_games: 20000     # at 60 rows a game, about samples_max
-  window_games: 250000
+  window_games: 250000 # at most; train.sh takes the newest of them by KataGo's formula, which grows with the run
   lead_games: 200000   # self-play waits for a trainer that is down, before games would leave the window unused
   on_collapse: pause  # rollback goes back to the strongest model, with its settings and code
   on_plateau: warn    # pause stops the loop when its models gain little

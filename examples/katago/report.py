@@ -9,15 +9,19 @@ import numpy as np
 
 LOSSES = {"loss": "loss", "policy_loss": "p0loss", "value_loss": "vloss"}
 """KataGo's name for each. They are moving averages over about 1,000 batches, and ``loss`` sums some 25 terms."""
+MIN_ROWS, EXPANSION, EXPONENT = 250_000, 0.4, 0.65
+"""The constants of the window in KataGo's shuffle.sh."""
 
 
 def count_rows(directory: str) -> int:
     return sum(len(np.load(path)["globalInputNC"]) for path in Path(directory).rglob("*.npz"))
 
 
-def rows(directory: str) -> None:
-    """The number of training rows below a directory."""
-    print(count_rows(directory))
+def window(directory: str, total_rows: str, new_rows: str) -> None:
+    """How many of a directory's newest rows to train on: KataGo's window for a run of this size, or all new rows."""
+    growth = (max(1.0, int(total_rows) / MIN_ROWS) ** EXPONENT - 1) / EXPONENT
+    wanted = max(int(MIN_ROWS * (1 + EXPANSION * growth)), int(new_rows))
+    print(min(wanted, count_rows(directory)))
 
 
 def stats(records: list[str]) -> dict[str, float]:
@@ -44,4 +48,4 @@ def result(model: str, samples: str, window_rows: str) -> None:
 
 
 if __name__ == "__main__":
-    {"rows": rows, "curve": curve, "result": result}[sys.argv[1]](*sys.argv[2:])
+    {"window": window, "curve": curve, "result": result}[sys.argv[1]](*sys.argv[2:])

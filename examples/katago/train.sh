@@ -20,7 +20,7 @@ echo "$network" >"$state/network"
 # rows, and make the next one later still.
 old_rows=$(cat "$state/rows" 2>/dev/null || echo 0)
 ((old_rows <= total_rows)) || old_rows=0 # The state comes from another run.
-window_rows=$(.venv/bin/python report.py rows "$files")
+window_rows=$(.venv/bin/python report.py window "$files" "$total_rows" $((total_rows - old_rows)))
 new_rows=$(min $((total_rows - old_rows)) "$window_rows")
 ((new_rows >= 2 * batch)) || too_little_data
 samples=$(min $((new_rows * per_row)) "$samples_max")
@@ -38,10 +38,10 @@ if ((finished > 0)); then
     cp "$saves/epoch-$finished" "$state/checkpoint.ckpt"
 fi
 
-# The first three options make shuffle.py draw from every file that it is given. An epoch takes whole shuffled files.
+# The first four options make shuffle.py draw from the newest window_rows rows. An epoch takes whole shuffled files.
 # OMP_NUM_THREADS has the item's cpus.
 mkdir shuffled scratch
-run shuffle.py "$files" -min-rows 1 -expand-window-per-row 1 -taper-window-exponent 1 \
+run shuffle.py "$files" -min-rows 1 -expand-window-per-row 1 -taper-window-exponent 1 -max-rows "$window_rows" \
     -keep-target-rows $(((epochs - finished) * epoch_samples)) -num-processes "${OMP_NUM_THREADS:-1}" \
     -approx-rows-per-out-file "$(min $((epoch_samples / 8 + 8 * batch)) 70000)" \
     -batch-size "$batch" -out-dir shuffled/train -out-tmp-dir scratch -output-npz

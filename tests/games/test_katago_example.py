@@ -156,6 +156,23 @@ def test_a_training_is_as_long_as_the_new_rows_in_its_window_allow(trainer):
     assert samples == [300, None, 120, 150]
 
 
+@pytest.mark.parametrize(
+    ("total_rows", "new_rows", "expected"),
+    [
+        (200_000, 50_000, 250_000),
+        (2_400_000, 1_200_000, 1_200_000),
+        (15_000_000, 1_200_000, 2_298_000),
+        (9**9, 1, 3e6),
+    ],
+    ids=["the least", "without the random games", "KataGo's formula", "all that there is"],
+)
+def test_the_window_grows_with_the_run_and_has_every_new_row(game, total_rows, new_rows, expected):
+    (game / "window").mkdir()
+    np.savez(game / "window/games.npz", globalInputNC=np.zeros((3_000_000, 0)))
+    command = [sys.executable, "report.py", "window", "window", str(total_rows), str(new_rows)]
+    assert int(subprocess.check_output(command, cwd=game)) == pytest.approx(expected, rel=0.001)
+
+
 COUNTS_EPOCHS = """
 import os
 from pathlib import Path
