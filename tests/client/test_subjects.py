@@ -40,15 +40,15 @@ async def test_a_loop_is_started_steered_followed_and_cancelled_by_its_name(clie
     loops = Loops(client)
     started = await loops.start({"board_type": "hex5"}, name="deep", key="once")
     assert (await loops.start(board_type="hex5", name="deep", key="once"))["id"] == started["id"]
-    await loops.change("deep", epochs=3)
-    await loops.pause("deep")
+    await loops.change("hex5:deep", epochs=3)
+    await loops.pause("hex5:deep")
     with pytest.raises(TimeoutError):
-        await loops.wait("deep", wait_s=0)
+        await loops.wait("hex5:deep", wait_s=0)
     states = []
-    async for status in loops.follow("deep"):
+    async for status in loops.follow("hex5:deep"):
         states.append(status["state"])
         if len(states) == 1:
-            assert await loops.cancel("deep") == {"id": started["id"], "status": "cancelled", "count": 1}
+            assert await loops.cancel("hex5:deep") == {"id": started["id"], "status": "cancelled", "count": 1}
     assert (states, status["settings"]["epochs"]) == (["paused", "cancelled"], 3)
 
 

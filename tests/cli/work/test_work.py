@@ -274,7 +274,9 @@ def test_retry_expands_an_id_prefix(node: FakeNode, run: Any) -> None:
 def test_logs_are_printed_as_they_are(node: FakeNode, run: Any) -> None:
     node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED"))
     node.answers["GET", "/work/item/a1/log"] = (200, "one\ntwo\n")
-    assert run("logs", "a1", "-f")[:2] == (0, "one\ntwo\n")
+    page = {"attempt": 1, "attempts": 1, "node_id": "w1", "state": "COMPLETED", "is_complete": True}
+    node.answers["GET", "/work/item/a1/output"] = (200, page | {"text": "one\ntwo\n", "next_offset": 8})
+    assert run("logs", "a1")[:2] == run("logs", "a1", "-f")[:2] == (0, "one\ntwo\n")
 
 
 def serve_status(node: FakeNode, **more: Any) -> dict[str, Any]:
@@ -323,6 +325,7 @@ def test_markup_and_control_characters_in_errors_are_shown_as_text(node: FakeNod
     ])  # fmt: skip
     node.answers["GET", "/work/item/a1"] = (200, failed)
     node.answers["GET", "/work/items"] = (200, {"items": [failed], "next_cursor": None})
+    node.answers["GET", "/work/groups"] = (200, {"items": [], "next_cursor": None})
     for words in (("show", "a1"), ("list",)):
         code, out, _ = run(*words)
         assert code == 0 and shown in out, out
