@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from ringraft.client.errors import ApiError, ClientError
-from ringraft.client.subject import given, if_found, part, since_release
+from ringraft.client.subject import given, if_found, part
 from ringraft.client.training import _Deleting
 
 if TYPE_CHECKING:
@@ -64,12 +64,8 @@ class Files(_Deleting):
         return await self._write("/data/unpin", {"sha256": sha256}, key)
 
     async def note_upload(self, sha256: str) -> None:
-        """Mark a file as the user's own, which stays until it is unpinned. Voters before 0.8 cannot."""
-        try:
-            await since_release("0.8", self._write("/data/uploads", {"sha256": sha256}, None, deadline_s=PROBE_S))
-        except ApiError as error:
-            if error.code != "upgrading":
-                raise
+        """Mark a file as the user's own, which stays until it is unpinned."""
+        await self._write("/data/uploads", {"sha256": sha256}, None, deadline_s=PROBE_S)
 
     async def status(self) -> files.SyncStatus:
         """The state of replication, and each node's free space."""
@@ -77,7 +73,7 @@ class Files(_Deleting):
 
     async def usage(self) -> DataUsage:
         """The space of each run's games, models, trainer's states and game records, and of groups, counted now."""
-        answer: DataUsage = await since_release("0.7", self._get("/data/usage", recount=True))
+        answer: DataUsage = await self._get("/data/usage", recount=True)
         while answer["is_counting"]:
             answer = await self._get("/data/usage")
         return answer

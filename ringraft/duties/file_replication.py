@@ -37,8 +37,9 @@ from ringraft.membership.base import Member, MemberState
 from ringraft.responses.files import Announced, Replication
 from ringraft.settings.tree import DataSettings
 from ringraft.state.commands import RecallModels
+from ringraft.state.encoding.versions import why_not_live
 from ringraft.state.pools.machines import is_given_back
-from ringraft.state.training.decide.promotion import FORMER_MAX, FORMER_SINCE
+from ringraft.state.training.decide.promotion import FORMER_MAX
 from ringraft.training.history.models import promoted_models
 
 log = logging.getLogger(__name__)
@@ -224,8 +225,8 @@ class FileReplicator(Duty):
         if not await self._is_current():
             return None
         tables = self._tables
-        if tables.version < FORMER_SINCE or any(one.awaits_recall for one in tables.configs.values()):
-            log.info("no files are deleted until all voters are upgraded action=keeper_waits")
+        if why_not_live(self._replica.voter_table) or any(one.awaits_recall for one in tables.configs.values()):
+            log.info("no files are deleted until the former best models are recalled action=keeper_waits")
             return None
         found = await referenced(tables, after_seq)
         if after_seq < 0:

@@ -233,7 +233,6 @@ class Worker:
             cache=cache,
             gpus=gpus,
             blame_gpus=lambda names, end_program: self._node.blame_gpus(names, end_program),
-            may_measure=lambda: self._node.may_measure,
             read_gpus=lambda names: [gpu for name, gpu in self._node.health.detection.gpus.items() if name in names],
             bundles=bundles,
             failover=SetupFailover(node_id, client),
@@ -435,7 +434,6 @@ class Worker:
             )
             self._claiming = [
                 group.create_task(self._node.watch_gpus(self._slots.leave_gpu), name="gpus"),
-                group.create_task(self._node.announce_games(), name="games"),
                 group.create_task(prefetching, name="prefetch"),
                 group.create_task(self._services.windows.prefetch(self._node.poll_s), name="prefetch-games"),
                 group.create_task(self._claims.run(), name="claim"),

@@ -1,4 +1,4 @@
-"""The real clients, commands and workers of earlier releases work with today's voters."""
+"""The real clients, commands and workers of the last release work with today's voters."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from chaos.live.builds import LAST_RELEASE, NO_HISTORY, has_history, release_code
 from ringraft.state.model import COMMAND_VERSION
 from tests import forking
-from tests.compat.releases import RELEASES, sampled_since, since
+from tests.compat.releases import RELEASES
 from tests.integration.cluster import Process
 from tests.integration.loops import SECRET, SECURED, Loops
 from tests.waiting import HANG_S, eventually
@@ -46,12 +46,12 @@ class WithOldPrograms(Loops):
         super().__init__(directory, "--set", "http.request_timeout_s=30", voters=voters, environment=SECURED)
         self.headers = {"Authorization": f"Bearer {SECRET}"}
 
-    def build(self, release):
-        path = self.directory / release
-        return path if path.exists() else release_code(RELEASES[release].commit, path)
+    def build(self):
+        path = self.directory / LAST
+        return path if path.exists() else release_code(RELEASES[LAST].commit, path)
 
-    def python(self, release, *words, code=0):
-        build = self.build(release)
+    def python(self, *words, code=0):
+        build = self.build()
         given = {"PYTHONPATH": str(build), "RINGRAFT_ADDR": self.nodes["n1"].url, "RINGRAFT_TOKEN": SECRET}
         environment = forking.clean_environment() | given | {"COLUMNS": "200"}
         command = [sys.executable, *map(str, words)]
@@ -61,14 +61,14 @@ class WithOldPrograms(Loops):
         assert done.returncode == code and "Traceback" not in done.stderr, (words, done.stdout, done.stderr)
         return done
 
-    def cli(self, *words, release=LAST, code=0):
-        return self.python(release, "-m", "ringraft", *words, code=code)
+    def cli(self, *words, code=0):
+        return self.python("-m", "ringraft", *words, code=code)
 
     def todays_cli(self, *words):
         return super().cli(*map(str, words))
 
     def join_old_worker(self):
-        token, build = self.post("n1", "/admin/tokens", {"role": "join"}).ok()["token"], self.build(LAST)
+        token, build = self.post("n1", "/admin/tokens", {"role": "join"}).ok()["token"], self.build()
         words = ["--config", os.devnull, "--join-token", token, "--data-dir", str(self.directory / "w1")]
         for setting in ("allow_code=true", "slots=2", f"executors={json.dumps(ECHO)}"):
             words += ["--set", f"worker.{setting}"]
@@ -120,22 +120,21 @@ def test_the_last_release_runs_a_command_and_downloads_its_output(cluster, tmp_p
 
 
 def test_the_last_releases_client_adds_waits_lists_and_transfers(cluster, tmp_path):
-    version, *found = json.loads(cluster.python(LAST, "-c", CLIENT, tmp_path, HANG_S).stdout)
+    version, *found = json.loads(cluster.python("-c", CLIENT, tmp_path, HANG_S).stdout)
     assert version.startswith(LAST)
     assert found == [{"number": 7}, ["COMPLETED"], "some weights"]
 
 
-@pytest.mark.parametrize("release", sampled_since("0.1.0"))
-def test_every_release_saves_a_backup_that_todays_restores_whole(cluster, loop, release, tmp_path):
+def test_the_last_release_saves_a_backup_that_todays_restores_whole(cluster, loop, tmp_path):
     path = tmp_path / "daily.backup"
-    files = ("--files", tmp_path / "files") if release in since("0.3.0") else ()
+    files = ("--files", tmp_path / "files")
     cluster.catch_up()
     ratings = cluster.get("n1", "/elo/history?config=ever_2p").ok()["items"]
-    saved = json.loads(cluster.cli("backup", "create", path, *files, "--json", release=release).stdout)
+    saved = json.loads(cluster.cli("backup", "create", path, *files, "--json").stdout)
     with closing(WithOldPrograms(tmp_path / "copy", voters=1)) as copy:
         place = ("--data-dir", copy.directory / "n1", "--node-id", "n1", "--peers", copy.peers)
-        refusal = f"has command version {COMMAND_VERSION}" if release in since("0.5.0") else "archived item"
-        assert refusal in cluster.cli("backup", "restore", path, *place, release=release, code=1).stderr
+        refusal = f"has command version {COMMAND_VERSION}"
+        assert refusal in cluster.cli("backup", "restore", path, *place, code=1).stderr
         assert not (copy.directory / "n1").exists(), "the wrapper's own state must never start a cluster"
 
         # With --files, this fails if the old release has left out a file that the real state needs.
@@ -144,5 +143,4 @@ def test_every_release_saves_a_backup_that_todays_restores_whole(cluster, loop, 
         for name in ("bytes", "index", "state_digest", "items", "archived"):
             assert found[name] == saved[name], name
         assert ratings and copy.start().get("n1", "/elo/history?config=ever_2p").ok()["items"] == ratings
-        if files:
-            assert copy.get("n1", f"/data/file/{loop['best']}").raw.startswith(b"good")
+        assert copy.get("n1", f"/data/file/{loop['best']}").raw.startswith(b"good")

@@ -115,8 +115,7 @@ class FakeCluster:
             raise Unreachable("nobody there", "not_applied")
         match path:
             case "/nodes/register":
-                known = {"knows_games": True, "knows_resources": True}
-                return {"status": "registered", "freed": 0, **(known if "games" in body else {})}
+                return {"status": "registered", "freed": 0, "allow_secrets": body.get("allow_secrets", [])}
             case "/work/claim":
                 return await self._claim(body, options.get("key"))
             case "/work/complete_batch":

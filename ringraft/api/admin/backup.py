@@ -32,8 +32,6 @@ log = logging.getLogger(__name__)
 CONTENT_TYPE = "application/octet-stream"
 STALL_S = 30.0
 """A client that stops reading a backup for this long is disconnected, because the backup's snapshot holds memory."""
-UNNAMED_VERSION = 8
-"""Clients up to 0.4.0 name no version. While voters of 0.4.0 remain, that release must be able to restore a backup."""
 
 
 async def backup(call: Call) -> Reply | web.StreamResponse:
@@ -105,7 +103,7 @@ def _frames(call: Call) -> AsyncGenerator[bytes, None]:
     archive = node.archive if call.query.get("archive", True) else None
     backups = Backups(lambda: node.replica.machine, archive, node.identity.cluster_id or "", call.service.node_id)
     version = node.replica.machine.tables.version
-    if version <= (parse_index(call.request.headers.get(VERSION_HEADER)) or UNNAMED_VERSION):
+    if version <= (parse_index(call.request.headers.get(VERSION_HEADER)) or version):
         return backups.frames()
     return wrapped(backups.frames(), version, lambda: _files(node.replica.machine.tables, archive))
 

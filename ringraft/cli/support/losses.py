@@ -27,7 +27,6 @@ Record = Mapping[str, Any]
 
 
 def _author_text(record: Record) -> str:
-    """Voters before 0.9 name no author."""
     return f", by {record['author']}" if record.get("author") else ""
 
 

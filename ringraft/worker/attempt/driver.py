@@ -138,8 +138,6 @@ class Services:
     gpus: Gpus
     blame_gpus: Callable[[Sequence[str], Callable[[], None]], Awaitable[str | None]]
     """See ``Registration.blame_gpus``."""
-    may_measure: Callable[[], bool]
-    """See ``Registration.may_measure``."""
     read_gpus: Callable[[Sequence[str]], list[Gpu]]
     """Returns the latest readings of the GPUs with these ids, without asking the driver."""
     bundles: Bundles
@@ -682,9 +680,7 @@ class Attempt:
         roots = [process.context.scratch, context.checkpoint_dir, *([context.output] if context.collects else [])]
         roots += [] if self._trainer_state is None else [self._trainer_state.directory]
         events = EventFiles(roots, context.uid, self._spawned_wall_s)
-        meter = None
-        if self._services.may_measure():
-            meter = Meter(lambda: process.pid, lambda: self._services.read_gpus(self._gpus or ()))
+        meter = Meter(lambda: process.pid, lambda: self._services.read_gpus(self._gpus or ()))
         metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._redactor, events, meter)
         self._capture.follow_metrics(metrics, self._log.note)
         checkpoints.start(lambda: process.pid, self._services.checkpoint_s)

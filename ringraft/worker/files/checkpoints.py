@@ -350,24 +350,13 @@ class Checkpoints:
                 body["progress"] = progress
         try:
             if body:
-                await self._post_last(body)
+                await self._post(body)
         except ClientError as error:
             logger.warning(
                 "cannot store an item's final progress action=progress_lost work_id=%s error=%s",
                 self._item["work_id"],
                 error,
             )
-
-    async def _post_last(self, body: dict[str, Any]) -> None:
-        try:
-            await self._post(body)
-        except ApiError as error:
-            if "progress" not in body or not (error.status == 404 or error.code == "upgrading"):
-                raise
-            # Voters of the previous release take progress only with a renewal.
-            leases = [self._lease | {"progress": body["progress"]}]
-            renewal = {"node_id": self._item["lease"]["node_id"], "leases": leases}
-            await self._cluster.post("/work/renew", renewal, deadline_s=REQUEST_S)
 
     async def _save_unless_torn(self, fatal_signal: int | None, ended_ns: int) -> None:
         tree = await asyncio.to_thread(self._scan)
@@ -423,12 +412,7 @@ class Checkpoints:
         if is_periodic:
             # No later attempt repeats the steps before this checkpoint. The last save cannot afford the wait.
             await self._flush_metrics()
-        try:
-            await self._post({"checkpoint": saved | self._circumstances(tree), **output})
-        except ApiError as error:
-            if error.code != "unknown_field" or output:
-                raise
-            await self._post({"checkpoint": saved})  # To a voter of the previous release.
+        await self._post({"checkpoint": saved | self._circumstances(tree), **output})
         self._recorded, self._recorded_output = tree, self._output_files
         self._has_checkpoint = self._is_packed_recorded = True
         self._restored_state, self._has_skipped_newest = {}, False

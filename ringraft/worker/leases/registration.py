@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import ringraft
 from ringraft.base.clock import Clock
-from ringraft.client import ApiError, ClientError
+from ringraft.client import ClientError
 from ringraft.reach.backoff import jittered_s
 from ringraft.worker.executors import Executors
 from ringraft.worker.machine import resources
@@ -27,7 +27,6 @@ REREGISTER_AFTER_S: Final = 40.0
 """After this long without contact the cluster may have removed this node. It is twice the long poll of a claim."""
 REREGISTER_AFTER_PACES: Final = 2
 """The same in a large cluster, in its intervals. A busy worker renews its leases only once in each."""
-ANNOUNCE_S: Final = 10.0
 WITHDRAW_S: Final = 10.0
 """How long a failed item waits for the cluster to learn that its GPU is withdrawn."""
 
@@ -62,11 +61,8 @@ class Registration:
     capabilities: dict[str, Any] = field(default_factory=dict)
     is_due: bool = False
     """Whether to register again before the next claim."""
-    may_measure: bool = False
-    """Whether every voter takes samples of resources. Such voters also know games."""
     _last_asked_s: float = 0.0
     """When the newest request that was answered was sent. The cluster has heard of this node since."""
-    _is_partly_known: bool = False
     _registered: Detection | None = None
     """The GPUs that the cluster knows of. None if a registration was cut short."""
     _register_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -106,35 +102,17 @@ class Registration:
         logger.info("the worker has registered action=registered incarnation=%d freed=%s", incarnation, freed)
 
     async def _send_registration(self, body: dict[str, Any]) -> Any:
-        """Register, with the games, slots and price as far as the cluster supports them. Raises ClientError."""
-        offer = {"games": self.executors.games(), "allow_code": bool(self.executors.bundled)}
+        """Register with the games, slots and price. Raises ClientError."""
+        offer = {"games": self.executors.games(), "allow_code": bool(self.executors.bundled), "slots": self.slots}
         if self.executors.secrets:
             offer["secrets"] = list(self.executors.secrets)
-        forms = [{**offer, **self.price, "slots": self.slots}, offer, {}]
         if self.allow_secrets:
-            forms.insert(0, {**forms[0], "allow_secrets": list(self.allow_secrets)})
-        for more in forms:
-            try:
-                answer = await self.cluster.post("/nodes/register", body | more)
-                break
-            except ApiError as error:
-                if error.code != "unknown_field" or not more:
-                    raise
-        known = answer if isinstance(answer, dict) else {}
-        self.may_measure = bool(known.get("knows_resources"))
-        self._is_partly_known = not self.may_measure or bool(self.price and not known.get("knows_price"))
-        if self.allow_secrets and "allow_secrets" not in known:
-            self._is_partly_known = True
-        elif refused := [name for name in self.allow_secrets if name not in known["allow_secrets"]]:
+            offer["allow_secrets"] = list(self.allow_secrets)
+        answer = await self.cluster.post("/nodes/register", {**body, **offer, **self.price})
+        if refused := [name for name in self.allow_secrets if name not in answer["allow_secrets"]]:
             message = "worker.allow_secrets needs a trusted token, or a pool that lists %s action=secrets_refused"
             logger.warning(message, ", ".join(refused))
         return answer
-
-    async def announce_games(self) -> None:
-        """Register again until the voters take this worker's games, price and samples, once all are upgraded."""
-        while self._is_partly_known:
-            await asyncio.sleep(ANNOUNCE_S)
-            await self.register()
 
     async def is_healthy(self) -> bool:
         """Run the health checks, and register again if the GPUs have changed."""

@@ -6,7 +6,7 @@ from ringraft.api.files.check import FILE_CHECK
 from ringraft.duties.disk_space import SAMPLES_MIN
 from ringraft.duties.file_references import lacking, referenced
 from ringraft.state import commands as ops
-from ringraft.state.model import Limits, NewItem
+from ringraft.state.model import COMMAND_VERSION, Limits, NewItem
 from tests.api.files.keeping import DAY_S, HEX, MIB, VOTERS, Cluster, name_of
 from tests.wording import Naming
 
@@ -233,7 +233,7 @@ async def test_models_that_were_promoted_before_the_upgrade_are_kept_as_far_as_t
     ages = dict.fromkeys((0, 1, 2, 3, "other"), 31 * DAY_S)
     assert await cluster.expiring(ages) == set(), "nothing is deleted during the upgrade"
     for name in VOTERS:
-        cluster.do(ops.AnnounceVoter(name, f"d-{name}", 2, 7, f"{name}:1"))
+        cluster.do(ops.AnnounceVoter(name, f"d-{name}", 2, COMMAND_VERSION, f"{name}:1"))
     assert await cluster.expiring(ages) == set(), "nor before the archive has been read"
     await cluster.files.run()
     assert await cluster.expiring(ages) == {"other"}

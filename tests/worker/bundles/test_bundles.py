@@ -12,7 +12,6 @@ import pytest
 from ringraft.base.bundle import pack
 from ringraft.base.endings import SETUP_FAILED
 from ringraft.base.setup_wait import SetupWait, setup_wait_in
-from ringraft.client import ApiError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.training.controller.failures import FIRST_WAIT_MS
@@ -302,64 +301,3 @@ async def test_only_a_setup_gets_the_workers_proxies_and_package_indexes(start, 
     cluster.add("a", "stage", {"script": "cat seen; echo $https_proxy $PIP_INDEX_URL"}, game=game)
     await start()
     assert await printed(cluster, "a") == ["proxy", "index"]
-
-
-async def test_worker_keeps_its_games_when_the_voters_cannot_take_its_price_yet(make, cluster, monkeypatch):
-    monkeypatch.setattr("ringraft.worker.leases.registration.ANNOUNCE_S", 0.01)
-    post, sent = cluster.post, []
-    answers = [
-        ApiError(422, {"code": "unknown_field"}),
-        {"knows_games": True},
-        {"knows_games": True, "knows_price": True, "knows_resources": True},
-    ]
-
-    async def upgrading(path, body=None, **options):
-        if path != "/nodes/register":
-            return await post(path, body, **options)
-        sent.append(("games" in body, body.get("cost_per_hour"), body.get("slots")))
-        if isinstance(answer := answers.pop(0), ApiError):
-            raise answer
-        return answer
-
-    monkeypatch.setattr(cluster, "post", upgrading)
-    await make(Config(slots=3), cost_per_hour=0.4).start()
-    await until(lambda: not answers)
-    assert sent == [(True, 0.4, 3), (True, None, None), (True, 0.4, 3)]
-
-
-async def test_worker_measures_no_program_until_every_voter_takes_samples(start, cluster, monkeypatch):
-    monkeypatch.setattr("ringraft.worker.leases.registration.ANNOUNCE_S", 0.01)
-    post, answer, registrations = cluster.post, {"knows_games": True}, []
-
-    async def upgrading(path, body=None, **options):
-        if path != "/nodes/register":
-            return await post(path, body, **options)
-        registrations.append(body)
-        return answer
-
-    monkeypatch.setattr(cluster, "post", upgrading)
-    may_measure = (await start())._services.may_measure
-    await until(lambda: len(registrations) > 1)
-    assert not may_measure()
-    answer["knows_resources"] = True
-    await until(may_measure)
-
-
-async def test_worker_registers_its_games_once_the_voters_support_games(start, cluster, monkeypatch):
-    monkeypatch.setattr("ringraft.worker.leases.registration.ANNOUNCE_S", 0.01)
-    post, named = cluster.post, []
-    # The answers of an old voter, of an upgraded one in a mixed cluster, and of a fully upgraded cluster.
-    answers = [*[ApiError(422, {"code": "unknown_field"})] * 2, {}, {"knows_games": True, "knows_resources": True}]
-
-    async def upgrading(path, body=None, **options):
-        if path == "/nodes/register" and "games" in body:
-            named.append(body["allow_code"])
-            if isinstance(answer := answers.pop(0), ApiError):
-                raise answer
-            return answer
-        return await post(path, body, **options)
-
-    monkeypatch.setattr(cluster, "post", upgrading)
-    await start()
-    await until(lambda: not answers and "/work/claim" in cluster.paths())
-    assert named == [True] * 4 and cluster.paths().count("/nodes/register") == 1
