@@ -159,7 +159,7 @@ async def test_commands_say_what_they_can_if_the_leader_has_no_list(cluster, cli
     cluster.is_connected = False
     found = (await problems_of(client, await client.get("/status")))["items"]
     assert [one["kind"] for one in found] == ["voter_down", "files_missing", "list_incomplete"]
-    assert found[-1]["fix"] == "finish the upgrade of the voters"
+    assert found[-1]["fix"] == "try again"
 
 
 async def test_a_failed_loop_is_an_error_then_a_warning_and_goes_when_another_follows_it(cluster):
