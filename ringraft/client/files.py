@@ -67,6 +67,14 @@ class Files(_Deleting):
         """Mark a file as the user's own, which stays until it is unpinned."""
         await self._write("/data/uploads", {"sha256": sha256}, None, deadline_s=PROBE_S)
 
+    async def keep_upload(self, sha256: str) -> str:
+        """``note_upload``, which returns a warning if it fails. An upload itself needs no leader and no submitter."""
+        try:
+            await self.note_upload(sha256)
+        except ClientError as error:
+            return f"the file is stored, but expires when it is unused, unless you pin it: {error}"
+        return ""
+
     async def status(self) -> files.SyncStatus:
         """The state of replication, and each node's free space."""
         return await self._get("/sync/status")

@@ -14,6 +14,7 @@ from ringraft.base.rows import Commas
 from ringraft.client import artifacts, batches, comparison, output, reruns, runs, transfer
 from ringraft.client.cluster import Client
 from ringraft.client.errors import TransferError
+from ringraft.client.files import Files
 from ringraft.client.items import LONG_POLL_S, Items
 from ringraft.client.nodes import Nodes
 from ringraft.client.outages import outlasting_outages
@@ -165,9 +166,13 @@ class Queue:
     async def put_file(self, path: str | Path, *, progress: Progress | None = None) -> str:
         """Upload a file and return its SHA-256 once other nodes have copies. An interrupted upload resumes.
 
-        ``progress`` is called with the bytes done and the total. Also raises TransferError and OSError.
+        The file stays until it is unpinned. ``progress`` is called with the bytes done and the total. Also raises
+        TransferError and OSError.
         """
-        return await transfer.put_file(self.client, Path(path), progress)
+        sha256 = await transfer.put_file(self.client, Path(path), progress)
+        if warning := await Files(self.client).keep_upload(sha256):
+            logger.warning("%s", warning)
+        return sha256
 
     async def get_file(self, sha256: str, to: str | Path, *, progress: Progress | None = None) -> Path:
         """Download a file from whichever node has it, verify it and return its path. A broken download resumes.

@@ -23,6 +23,7 @@ from ringraft.cli.support.output import count_bar, echo_err, log_text
 from ringraft.client import ApiError, Client, ClientError, Queue
 from ringraft.client.lock import Lock
 from ringraft.client.pools import Pools
+from ringraft.client.transfer import put_file
 from ringraft.games import manifest
 from ringraft.pools.document import dollars, order_of, pool_of
 from ringraft.pools.images import image_warnings
@@ -129,7 +130,7 @@ class Trial:
         worker = {name: self._pool.setting(name) for name in ("slots", "pass_environment")}
         return {
             "step": pool_trial.GAME,
-            "file": await self._queue.put_file(archive),
+            "file": await put_file(self._client, archive),
             "games": game.games,
             "params": dict(game.params),
             "play_s": game.play_s,
@@ -213,7 +214,7 @@ class Trial:
         with self._doing("file"):
             content = secrets.token_bytes(FILE_MIB << 20)
             await asyncio.to_thread((scratch / "sent").write_bytes, content)
-            work_id = await self._add({"step": pool_trial.FILE, "file": await self._queue.put_file(scratch / "sent")})
+            work_id = await self._add({"step": pool_trial.FILE, "file": await put_file(self._client, scratch / "sent")})
             await self._result(work_id)
             paths = await self._queue.download(work_id, scratch / "received")
             if [await asyncio.to_thread(path.read_bytes) for path in paths] != [content[::-1]]:

@@ -15,7 +15,6 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, plural, printed, render, transfer_bar
 from ringraft.cli.support.reasons import warn
-from ringraft.client import ClientError
 from ringraft.client.files import Files
 
 if TYPE_CHECKING:
@@ -45,22 +44,19 @@ async def put(target: Target, file: Path) -> None:
     Examples:
       ringraft data put model.pt
     """
-    from ringraft.client import Queue
+    from ringraft.client.transfer import put_file
 
     require_path(file)
     with local_files():
-        sha256 = await Queue(target.client).put_file(file)
+        sha256 = await put_file(target.client, file)
         described = _described(sha256, file)
     await note_upload(target.client, sha256)
     render(described, printed(sha256))
 
 
 async def note_upload(client: Client, sha256: str) -> None:
-    """An upload needs no leader and takes a worker's token too, so the lack of this mark does not fail it."""
-    try:
-        await Files(client).note_upload(sha256)
-    except ClientError as error:
-        warn([f"the file is stored, but expires when it is unused, unless you pin it: {error}"])
+    if warning := await Files(client).keep_upload(sha256):
+        warn([warning])
 
 
 @click.command()

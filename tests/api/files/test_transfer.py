@@ -59,6 +59,11 @@ async def test_an_upload_resumes_and_is_on_every_node_under_its_newest_name(queu
     assert {node.files.store.name(SHA256).text for node in nodes.values()} == {"net.pt"}
 
 
+async def test_an_upload_from_python_is_kept(queue, file):
+    await queue.put_file(file)
+    assert [row["sha256"] for row in (await queue.client.get("/data/pins?uploads=true"))["items"]] == [SHA256]
+
+
 async def test_an_upload_recovers_from_a_damaged_part(queue, nodes, file):
     await nodes["n1"].files.append(SHA256, 0, len(DATA), b"wrong")
     queue.client.timeout_s = 30
