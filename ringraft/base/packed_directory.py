@@ -9,11 +9,12 @@ from __future__ import annotations
 import os
 import shutil
 import tarfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from ringraft.base import mac_files
+from ringraft.base.credential_files import is_credential
 
 SUFFIX: Final = ".tar"
 ENTRIES_MAX: Final = 100_000
@@ -27,7 +28,12 @@ class BadDirectory(Exception):
 
 
 def pack(
-    directory: Path, name: str, target: Path, opened: Callable[[Path], BinaryIO] = lambda path: path.open("rb")
+    directory: Path,
+    name: str,
+    target: Path,
+    opened: Callable[[Path], BinaryIO] = lambda path: path.open("rb"),
+    *,
+    left_out: Collection[Path] = (),
 ) -> int:
     """Write ``directory`` to the new archive ``target`` as ``name``, and return its number of files.
 
@@ -35,7 +41,7 @@ def pack(
     """
     files = 0
     with tarfile.open(target, "x", format=tarfile.PAX_FORMAT, pax_headers=_MARK, encoding="utf-8") as tar:
-        for inside, path in _entries(directory, name):
+        for inside, path in _entries(directory, name, left_out):
             member = tarfile.TarInfo(inside)
             if path.is_dir():
                 member.type, member.mode = tarfile.DIRTYPE, 0o755
@@ -47,14 +53,23 @@ def pack(
                 tar.addfile(member, file)
             files += 1
     if not files:
+        if left_out:
+            raise BadDirectory("it holds only credentials; give a program its keys with ringraft secret set NAME")
         raise BadDirectory("it holds no file; write the files into it")
     return files
 
 
-def packed_size(directory: Path, name: str) -> int:
+def credentials_in(directory: Path) -> frozenset[Path]:
+    """Return the files that an upload of ``directory`` leaves out. Raises BadDirectory, OSError."""
+    whole = directory.resolve()  # Its own name counts, as with ``.aws``.
+    entries = _entries(directory, whole.name, ())
+    return frozenset(path for inside, path in entries if is_credential(whole.parent, inside))
+
+
+def packed_size(directory: Path, name: str, left_out: Collection[Path] = ()) -> int:
     """Return the size of the archive that ``pack`` would write, without reading. Raises BadDirectory, OSError."""
     size_bytes = len(_START) + 2 * tarfile.BLOCKSIZE
-    for inside, path in _entries(directory, name):
+    for inside, path in _entries(directory, name, left_out):
         member = tarfile.TarInfo(inside)
         if path.is_dir():
             member.type = tarfile.DIRTYPE
@@ -68,12 +83,13 @@ def _round_up(size_bytes: int, unit_bytes: int) -> int:
     return size_bytes + -size_bytes % unit_bytes
 
 
-def _entries(directory: Path, name: str) -> Iterator[tuple[str, Path]]:
+def _entries(directory: Path, name: str, left_out: Collection[Path]) -> Iterator[tuple[str, Path]]:
     """Yield each entry's name in the archive and its path, within the limits."""
     for count, (inside, path) in enumerate(_walk(directory, name)):
         if count > ENTRIES_MAX or inside.count("/") > DEPTH_MAX:
             raise BadDirectory(f"it has more than {ENTRIES_MAX} files or {DEPTH_MAX} levels; pack them into one file")
-        yield inside, path
+        if path not in left_out:
+            yield inside, path
 
 
 def _walk(directory: Path, name: str) -> Iterator[tuple[str, Path]]:

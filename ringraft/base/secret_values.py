@@ -1,9 +1,9 @@
-"""Checks the name and value of a secret, and warns of credentials that are about to be sent in the open."""
+"""Checks the name and value of a secret, and refuses a credential that is about to be sent in the open."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -13,17 +13,11 @@ from ringraft.base.secret_text import is_unfinished_pem
 BYTES_MAX: Final = 64 << 10
 VALUE_CHARS_MIN: Final = 8
 """A shorter value of a variable such as ``SORT_KEY`` is taken for a setting."""
-FILES_SHOWN: Final = 5
 
 _VARIABLE: Final = re.compile(r"(^|_)(API_?KEY|KEY|TOKEN|SECRET)$|PASS(WORD|WD)$", re.IGNORECASE)
 _SETTING: Final = re.compile(r"[a-z]+([_/][a-z]+)+|[<{].*[>}]")
 """Such as ``val_loss`` or ``<|endoftext|>``."""
 _VALUE: Final = re.compile(r"://[^/\s:@]*:[^/\s@]+@|PRIVATE KEY-----|\b(hf_|ghp_|github_pat_|sk-|AKIA|rrt_)[\w-]{16}")
-_FILE: Final = re.compile(
-    r".*\.env(\.(?!example|sample|template)\w+)?|[._]netrc|\.pypirc|\.git-credentials|id_(rsa|ecdsa|ed25519)"
-    r"|credentials|(credentials|kaggle|secrets?|service[-_]account)\.(json|ya?ml|toml)|.*\.(key|token|p12)|.*key\.pem",
-    re.IGNORECASE,
-)
 _RESERVED_NAME: Final = re.compile(
     r"RINGRAFT_.*|PATH|HOME|USER|LOGNAME|PWD|TMPDIR|TZ|LANG|LC_ALL|SHELL|SHELLOPTS|IFS|ENV|BASH_ENV"
     r"|LD_(PRELOAD|LIBRARY_PATH|AUDIT|DEBUG)|GCONV_PATH|GLIBC_TUNABLES"
@@ -63,16 +57,6 @@ def parse(data: bytes) -> str:
     return value
 
 
-def variable_warnings(variables: Mapping[str, str], source: str = "--env") -> list[str]:
-    """Return a warning for each variable that looks like a credential."""
-    return [
-        f"{source} {name} looks like a credential, and every reader and worker of the cluster can see it; "
-        f"if it is one, revoke it, and store a new one with: ringraft secret set {name}"
-        for name, value in variables.items()
-        if _looks_secret(name, value)
-    ]
-
-
 def refuse_credentials(variables: Mapping[str, str]) -> None:
     """Raise ValueError, without the value, if a variable looks like a credential."""
     for name, value in variables.items():
@@ -88,17 +72,3 @@ def _looks_secret(name: str, value: str) -> bool:
     if _VALUE.search(value):
         return True
     return bool(_VARIABLE.search(name)) and len(value) >= VALUE_CHARS_MIN and not _SETTING.fullmatch(value)
-
-
-def file_warnings(paths: Iterable[str], fix: str) -> list[str]:
-    """Return one warning if any of the uploaded files is named like one with credentials."""
-    suspects = [path for path in paths if _FILE.fullmatch(path.rpartition("/")[2])]
-    if not suspects:
-        return []
-    names = ", ".join(suspects[:FILES_SHOWN])
-    if len(suspects) > FILES_SHOWN:
-        names += f" and {len(suspects) - FILES_SHOWN} more"
-    return [
-        f"{names} may hold a credential, and every reader and worker of the cluster can read uploaded files; "
-        f"{fix}, and use ringraft secret set"
-    ]

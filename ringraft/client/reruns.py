@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.base import run_config, secret_values
+from ringraft.base import run_config
 from ringraft.base.schema import ID_CHARS_MAX
 from ringraft.client import runs
 from ringraft.client.artifacts import group_items
@@ -243,7 +243,6 @@ async def _configs(
     warnings = (
         runs.placeholder_warnings(run_config.used_placeholders(commands[0]), commands[0]) if changes.command else []
     )
-    warnings += secret_values.variable_warnings({name: commands[0]["env"][name] for name in changes.env})
     # A setup needs a bundle, which is empty without a working directory.
     bundled = [config for config in commands if changes.workdir or ("setup" in config and "bundle" not in config)]
     submission = runs.Submission(bundled or [{}], changes.workdir, inputs, warnings)
@@ -262,8 +261,9 @@ def _config(item: Item, changes: Changes, inputs: Mapping[str, Path]) -> dict[st
     if not _is_command(item):
         return {**old, **changes.values}
     setup = changes.setup or old.get("setup")
-    env, secrets = {**old.get("env", {}), **changes.env}, [*old.get("secrets", ()), *changes.secrets]
-    config = {**old, **runs.common_config(changes.command or old["command"], setup, env, secrets)}
+    command, variables = runs.new_variables(changes.command, changes.env)
+    env, secrets = {**old.get("env", {}), **variables}, [*old.get("secrets", ()), *changes.secrets]
+    config = {**old, **runs.common_config(command or old["command"], setup, env, secrets)}
     if changes.setup_files or (changes.workdir is not None and "setup_files" in old):
         config["setup_files"] = runs.setup_files_in(changes.setup_files or old["setup_files"], setup, changes.workdir)
     for kind, names in runs.input_kinds(inputs).items():

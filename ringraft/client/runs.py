@@ -45,6 +45,8 @@ SUBMIT_STEP: Final = "items"
 _RANGE: Final = re.compile(r"([0-9]{1,15})(?:-([0-9]{1,15})(?::([1-9][0-9]{0,14}))?)?")
 _NAME: Final = re.compile(r"[^\W\d][\w./-]*")
 """What looks like a column's name between braces, unlike JSON, a shell's list or a pattern's count."""
+_ASSIGNMENT: Final = re.compile(r"([A-Za-z_][A-Za-z0-9_]*)=(.*)", re.DOTALL)
+_GPU_VARIABLES: Final = ("CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
 _SCRIPT: Final = re.compile(r"[\w.][\w./-]*\.(py|sh|R|jl|js|lua|pl|rb)")
 
 StepProgress = Callable[[str, int, int], None]
@@ -77,6 +79,7 @@ class Submission:
             )
         if array is not None and each is not None:
             raise ValueError("--array and --each cannot be used together; each row already has an {index}")
+        command, env = new_variables(command, env)
         common = common_config(command, setup, env, secret_names)
         found = cls([common], None if workdir is None else Path(workdir), inputs_by_name(inputs))
         listed = input_kinds(found.inputs) | {"setup_files": setup_files_in(setup_files, setup, found.workdir)}
@@ -92,7 +95,6 @@ class Submission:
             found.configs = _configs_of_rows(common, rows, used, found.inputs)
             found.warnings += rows.warnings
         found.warnings += placeholder_warnings(used, found.configs[0]) + found._file_warnings(common["command"])
-        found.warnings += secret_values.variable_warnings(common.get("env", {}))
         if not setup:  # A setup may fetch the script.
             found.warnings += found._script_warnings(common["command"])
         return found
@@ -127,6 +129,21 @@ def _is_file(path: Path) -> bool:
         return path.is_file()
     except OSError:  # An argument may be too long to be a file's name.
         return False
+
+
+def new_variables(command: Sequence[str], env: Mapping[str, Any]) -> tuple[list[str], dict[str, str]]:
+    """Move the ``NAME=value`` words before a program into its variables, as a shell does. Raises ValueError."""
+    words, variables = list(map(as_argument, command)), {name: as_argument(value) for name, value in env.items()}
+    while len(words) > 1 and (assignment := _ASSIGNMENT.fullmatch(words[0])):
+        variables[assignment[1]] = assignment[2]
+        del words[0]
+    if words and (assignment := _ASSIGNMENT.fullmatch(words[0])):
+        raise ValueError(f"name the command to run after {assignment[1]}=…, unquoted, as in: SEED=3 python3 train.py")
+    secret_values.refuse_credentials(variables)
+    for name in _GPU_VARIABLES:
+        if variables.get(name, "") not in ("", "-1"):
+            raise ValueError(f"{name} could choose another job's GPU; leave it to the worker, and give --gpus COUNT")
+    return words, variables
 
 
 def common_config(
@@ -371,8 +388,7 @@ async def upload(client: Client, submission: Submission, report: StepProgress) -
     Return their hashes as the config fields ``bundle`` and ``inputs``.
     """
     uploads = await _check_inputs(client, submission.inputs)
-    paths = _input_paths(submission.inputs)
-    submission.warnings += await asyncio.to_thread(secret_values.file_warnings, paths, "leave it out of --input")
+    submission.warnings += (warning for measured in uploads.values() for warning in measured.warnings())
     files: dict[str, Any] = {}
     if submission.workdir is not None or "setup" in submission.configs[0]:
         with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
@@ -393,14 +409,6 @@ async def upload(client: Client, submission: Submission, report: StepProgress) -
         with _input_errors(measured.path):
             files.setdefault("inputs", {})[name] = await measured.put(client, partial(report, f"input {name}"))
     return files
-
-
-def _input_paths(inputs: Mapping[str, Path]) -> Iterator[str]:
-    for name, path in inputs.items():
-        if path.is_file():
-            yield name
-        for directory, _, files in os.walk(path):
-            yield from (f"{directory}/{file}" for file in files)
 
 
 async def _check_inputs(client: Client, inputs: Mapping[str, Path]) -> dict[str, Upload]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import fcntl
 import hashlib
 import io
@@ -18,7 +19,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 from urllib.parse import urlencode
 
-from ringraft.base import packed_directory
+from ringraft.base import credential_files, git_lfs, packed_directory
 from ringraft.base.filenames import HEADER, FileName, name_header, safe_name
 from ringraft.base.scratch import scratch_directory
 from ringraft.client import presigned
@@ -117,19 +118,26 @@ def hash_file(file: BinaryIO, on_read: Callable[[int], None] | None = None) -> s
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """A file, or a directory that is stored as one archive. Its size is known before any of it is read."""
+    """A file, or a directory that is stored as one archive. Its size is known before it is packed."""
 
     path: Path
     size_bytes: int
     directory_name: str | None
     """A directory's name inside its archive. None for a file."""
+    credentials: frozenset[Path] = frozenset()
+    """A directory's files that are left out."""
 
     @classmethod
     def measure(cls, path: Path, name: str) -> Upload:
         """Raises BadDirectory, OSError. Does blocking file I/O."""
         if path.is_dir():
-            return cls(path, packed_directory.packed_size(path, name), name)
+            credentials = packed_directory.credentials_in(path)
+            return cls(path, packed_directory.packed_size(path, name, credentials), name, credentials)
         return cls(path, path.stat().st_size, None)
+
+    def warnings(self) -> list[str]:
+        """Name the files that are left out."""
+        return credential_files.left_out(sorted(map(str, self.credentials)))
 
     async def put(self, client: Client, progress: Progress | None = None) -> str:
         """Like ``put_file``, and also raises BadDirectory. Call ``check_sizes`` first, or packing may be in vain."""
@@ -139,7 +147,12 @@ class Upload:
             archive = scratch / safe_name(name + packed_directory.SUFFIX)
             with client.waits.reading(f"packing {self.path}", self.size_bytes) as on_read:
                 await asyncio.to_thread(
-                    packed_directory.pack, self.path, name, archive, lambda path: _CountedFile(path, on_read)
+                    packed_directory.pack,
+                    self.path,
+                    name,
+                    archive,
+                    lambda path: _CountedFile(path, on_read),
+                    left_out=self.credentials,
                 )
             return await put_file(client, archive, progress, label=str(self.path))
 
@@ -148,6 +161,7 @@ class _CountedFile(io.BufferedReader):
     """An open file that tells ``on_read`` the size of each chunk."""
 
     def __init__(self, path: Path, on_read: Callable[[int], None]) -> None:
+        git_lfs.refuse_pointer(path)
         super().__init__(io.FileIO(os.fspath(path)))
         self._on_read = on_read
 
@@ -160,16 +174,31 @@ class _CountedFile(io.BufferedReader):
 async def put_file(client: Client, path: Path, progress: Progress | None = None, *, label: str = "") -> str:
     """Upload a file to the object store, or else to one node that replicates it. Returns its SHA-256.
 
-    ``label`` stands for a temporary file's path in what the user reads.
+    ``label`` stands for a temporary file's path in what the user reads. Any other file is the user's own, and is
+    refused with OSError if it is a credential or a Git LFS pointer.
     """
-    label = label or str(path)
     with await asyncio.to_thread(_open_regular, path) as file:
+        if not label:
+            await asyncio.to_thread(_check_users_file, path)
+        label = label or str(path)
         status = await presigned.store_status(client)
         await check_size(client, status, label, os.fstat(file.fileno()).st_size, "make it smaller")
         if status.get("store") is not None:
             with contextlib.suppress(presigned.NoStore, presigned.Interrupted):
                 return await _put_in_store(client, path, file, label, progress)
         return await _put_on_node(client, path, file, label, progress)
+
+
+def _check_users_file(path: Path) -> None:
+    """Raise OSError for a file that must not be uploaded."""
+    git_lfs.refuse_pointer(path)
+    real = path.resolve()
+    if credential_files.is_credential(real.parent.parent, str(real.relative_to(real.parent.parent))):
+        cause = (
+            "is a credential, and every reader and worker could fetch it; give a program its keys with "
+            "ringraft secret set NAME --from-file FILE, or rename a file that is no credential"
+        )
+        raise OSError(errno.EPERM, cause, os.fspath(path))
 
 
 @contextlib.contextmanager

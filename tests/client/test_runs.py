@@ -36,6 +36,11 @@ def test_an_array_has_the_indexes_of_its_ranges(array, indexes):
         ({"env": {"A B": "1"}}, "env: 'A B' is not a variable name"),
         ({"env": {"RINGRAFT_TOKEN": "1"}}, "RINGRAFT_"),
         ({"env": {"K": "1"}, "secrets": ["K"]}, "both a variable and a secret"),
+        ({"env": {"WANDB_API_KEY": "0f3a9c1d77"}}, "secret set WANDB_API_KEY"),
+        ({"command": ["WANDB_API_KEY=0f3a9c1d77", "prog"]}, "secret set WANDB_API_KEY"),
+        ({"command": ["CUDA_VISIBLE_DEVICES=0", "prog"]}, "--gpus"),
+        ({"command": ["A=1", "SEED=3"]}, "name the command to run after SEED"),
+        ({"command": ["SEED=3 python train.py"]}, "unquoted"),
         ({"workdir": "/no/such"}, "not a directory"),
         ({"inputs": ["/dev/null"]}, "is not a file or a directory"),
         ({"setup_files": ["uv.lock"]}, "needs --setup and --workdir"),
@@ -47,6 +52,13 @@ def test_an_array_has_the_indexes_of_its_ranges(array, indexes):
 def test_a_wrong_argument_is_refused_without_a_request(options, cause):
     with SyncQueue(["127.0.0.1:1"]) as queue, pytest.raises(ValueError, match=cause):
         queue.run(**{"command": ["prog"]} | options)
+
+
+def test_assignments_before_the_program_are_variables_as_in_a_shell():
+    command = ["SEED=3", "FLAGS=-a b=c", "CUDA_VISIBLE_DEVICES=", "python", "lr=0.1"]
+    [config] = Submission.of(command, None, None, (), {"SEED": 1, "A": 2}, (), None, None).configs
+    assert config["command"] == ["python", "lr=0.1"]
+    assert config["env"] == {"SEED": "3", "A": "2", "FLAGS": "-a b=c", "CUDA_VISIBLE_DEVICES": ""}
 
 
 def test_two_inputs_of_one_name_are_refused(tmp_path):

@@ -494,6 +494,19 @@ def test_a_setup_that_changes_other_files_is_not_reused(queue, tmp_path):
         queue.run(["true"], **options)
 
 
+def test_variables_reach_the_program_and_credentials_do_not(cluster, queue, tmp_path):
+    job = write(tmp_path / "job", {".env": "LR=0.1\nSEED=1\n", "data/vast.key": "made up", "data/a": ""})
+    script = 'echo "{\\"seen\\": \\"$SEED $LR $(echo $(find .env data -type f))\\"}"'
+    words = ("--workdir", job, "--input", job / "data", "--env-file", job / ".env", "--wait", "--json")
+    done = cluster.cli("run", *words, "--", "SEED=3", "sh", "-c", script)
+    [item] = json.loads(done.stdout)["items"]
+    assert item["result"] == {"seen": "3 0.1 data/a"}
+    assert ".env, data/vast.key" in done.stderr and f"{job}/data/vast.key" in done.stderr
+    again = cluster.cli("work", "rerun", item["work_id"], "--json", "--", "SEED=4", "true")
+    [row] = json.loads(again.stdout)["items"]
+    assert cluster.get("n1", f"/work/item/{row['work_id']}").ok()["config"]["env"] == {"LR": "0.1", "SEED": "4"}
+
+
 def test_an_input_may_be_a_directory(queue, tmp_path):
     data = write(tmp_path / "données 1", {".gitignore": "*", "a/b.json": '{"found": true}'})
     assert ran(queue, ["cat", "données 1/a/b.json"], inputs=[f"{data}/"]).result == {"found": True}

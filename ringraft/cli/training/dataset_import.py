@@ -14,10 +14,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
+from ringraft.base import credential_files
 from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Checker, Field, Integer, Nullable, Object, String
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import plural
+from ringraft.cli.support.reasons import warn
 from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, TRANSFERS_MAX, manifest_in
 from ringraft.cli.training.model_files import measure_model, put_model
 from ringraft.client import Client
@@ -136,7 +138,12 @@ def _plain(paths: Sequence[Path], games: int | None, rows: int) -> Source:
     """Make an item of each file that can hold games, with an equal share of the games and rows."""
     files: dict[str, Path] = {}
     for given in paths:
-        if not (found := list(_walk(given))):
+        found = list(_walk(given))
+        if given.is_dir():
+            credentials = {one for one in found if credential_files.is_credential(given, str(one.relative_to(given)))}
+            warn(credential_files.left_out(sorted(map(str, credentials))))
+            found = [one for one in found if one not in credentials]
+        if not found:
             raise _usage(f"{given} holds no file; give the directory of the files of games")
         files |= {os.path.realpath(path): path for path in found}
     if not files and (games or rows):
@@ -339,6 +346,9 @@ class _PackingStore(Store):
 async def _put_state(client: Client, directory: Path) -> dict[str, Any]:
     """Pack a directory like a checkpoint, and upload its files."""
     real, tree = await asyncio.to_thread(lambda: (directory.resolve(), _scan_state(directory)))
+    credentials = await asyncio.to_thread(lambda: {name for name in tree if credential_files.is_credential(real, name)})
+    warn(credential_files.left_out(sorted(str(directory / name) for name in credentials)))
+    tree = {name: entry for name, entry in tree.items() if name not in credentials}
     with tempfile.TemporaryDirectory(prefix="ringraft-state-") as scratch:
         try:
             with client.waits.reading(f"packing {directory}", sum(entry.size for entry in tree.values())) as on_read:

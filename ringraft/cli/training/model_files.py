@@ -13,6 +13,7 @@ from ringraft.base import packed_directory
 from ringraft.base.filenames import safe_name
 from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.reasons import warn
 from ringraft.client import Client
 from ringraft.client.file_limit import check_sizes
 from ringraft.client.transfer import Upload, get_file
@@ -21,6 +22,7 @@ from ringraft.client.transfer import Upload, get_file
 async def put_model(client: Client, path: Path) -> str:
     """Upload a model, and return its SHA-256. Raises CommandFailed, ClientError, OSError."""
     model = await asyncio.to_thread(measure_model, path)
+    warn(model.warnings())
     if model.directory_name is not None:
         await check_sizes(client, {str(path): model.size_bytes}, "remove the files that playing does not need")
     with _directory_errors(path):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,6 +18,7 @@ from ringraft.cli.support.tables import print_table
 from ringraft.cli.work.compare import full_id
 from ringraft.cli.work.scheduling import with_scheduling
 from ringraft.cli.work.submitting import adding_bar, local_errors, name_value_pairs, program_options
+from ringraft.cli.work.variables import read_variables
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -52,6 +54,7 @@ async def rerun(
     resume: bool,
     values: tuple[str, ...],
     env: tuple[str, ...],
+    env_files: tuple[Path, ...],
     fields: dict[str, Any],
     **program: Any,
 ) -> None:
@@ -74,7 +77,8 @@ async def rerun(
     earlier = await _chosen(target.client, work_ids, fields.pop("group", None))
     are_commands = all(item["work_type"] == RUN_TYPE for item in earlier)
     new_values = name_value_pairs("--set", values) if are_commands else dict(items.parse_pairs(values))
-    changes = reruns.Changes(env=name_value_pairs("--env", env), values=new_values, fields=fields, **program)
+    variables = read_variables(env, env_files, program["secrets"])
+    changes = reruns.Changes(env=variables, values=new_values, fields=fields, **program)
     with local_errors(), adding_bar() as progress:
         added, warnings = await reruns.rerun(target.client, earlier, changes, resume=resume, progress=progress)
     warn(warnings)

@@ -36,7 +36,8 @@ from ringraft.cli.work import from_file
 from ringraft.cli.work.compare import print_if_comparable
 from ringraft.cli.work.output import announce_attempt
 from ringraft.cli.work.scheduling import with_scheduling
-from ringraft.cli.work.submitting import adding_bar, local_errors, name_value_pairs, program_options
+from ringraft.cli.work.submitting import adding_bar, local_errors, program_options
+from ringraft.cli.work.variables import read_variables
 from ringraft.client.outages import outlasting_outages
 
 if TYPE_CHECKING:
@@ -129,9 +130,15 @@ def _warn_of_not_kept(found: Sequence[items.Item]) -> None:
 
 
 async def _submit(
-    queue: Queue, env: tuple[str, ...], each: str | None, commas: Any, fields: dict[str, Any], **program: Any
+    queue: Queue,
+    env: tuple[str, ...],
+    env_files: tuple[Path, ...],
+    each: str | None,
+    commas: Any,
+    fields: dict[str, Any],
+    **program: Any,
 ) -> Job:
-    variables = name_value_pairs("--env", env)
+    variables = read_variables(env, env_files, program["secrets"])
     rows = None if each is None else from_file.read(each, commas)
     with local_errors(), adding_bar() as progress:
         try:

@@ -34,7 +34,20 @@ program_options = options(
             metavar="FILE",
             help="Put a file or a directory into the working directory. Repeatable.",
         ),
-        click.option("--env", multiple=True, metavar="NAME=VALUE", help="Set an environment variable. Repeatable."),
+        click.option(
+            "--env",
+            multiple=True,
+            metavar="NAME[=VALUE]",
+            help="Set an environment variable. Without a value, pass yours on. Repeatable.",
+        ),
+        click.option(
+            "--env-file",
+            "env_files",
+            multiple=True,
+            type=click.Path(path_type=Path),
+            metavar="FILE",
+            help="Set the variables of a file with NAME=VALUE lines. Repeatable.",
+        ),
         click.option(
             "--secret",
             "secrets",
@@ -64,8 +77,7 @@ def name_value_pairs(option: str, words: Sequence[str]) -> dict[str, str]:
         name, equals, value = word.partition("=")
         values[name] = value
         if not equals:
-            advice = ", or use --secret for a credential" if option == "--env" else ""
-            raise click.UsageError(f"{option} {word!r}: write it as NAME=VALUE{advice}")
+            raise click.UsageError(f"{option} {word!r}: write it as NAME=VALUE")
     return values
 
 
