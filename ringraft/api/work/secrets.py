@@ -66,7 +66,7 @@ async def set_secret(call: Call) -> SecretChanged:
     changed: SecretChanged = await commit(call, command, SET_VERB)
     tables, warnings = call.node.replica.machine.tables, []
     if call.service.credentials.is_open:
-        warnings.append(f"this cluster has no authentication, so every user of its machine can read {name}")
+        warnings.append(f"without a cluster secret, whoever has the data directory or a backup can read {name}")
     if not _pools_allowing(tables, name) and not _workers_allowing(tables, name):
         warnings.append(
             f"no machine may get {name} yet; write worker: {{allow_secrets: [{name}]}} "
