@@ -32,11 +32,11 @@ FAILURES_MAX: Final = 100_000
 """One query counts at most this many failures, the newest."""
 
 VARIABLE: Final = re.compile(
-    r"(?P<cause>(?:exit code|signal|status) \d+)"
+    r"(?P<cause>(?:exit code|signal|status) \d+|\b(?:http ?(?:error|status)?|status[ _]code)[:= ]+\d{3}\b)"
     r"|/tmp/[^\s/'\"]+|0x[0-9a-f]+|\b(?=[a-f]*\d)[0-9a-f]{8,}\b"
     r"|(?:(?<!\w)-)?\d+(?:[.,]\d+)*(?:e[-+]?\d+)?(?: ?(?:[kmgt]i?b|bytes)\b)?"
 )
-"""The parts of an error that vary between occurrences. Exit codes and signals tell causes apart, so they stay."""
+"""The parts of an error that vary between occurrences. Exit codes, signals and HTTP statuses tell causes apart."""
 
 
 def signature(error: str, *ids: str | None) -> str:
@@ -104,6 +104,15 @@ def failure_groups(connection: sqlite3.Connection, since_wall_ms: int) -> list[F
     return sorted(groups.values(), key=lambda group: -group.count)
 
 
+def keys_with_error(connection: sqlite3.Connection, signature: str, since_wall_ms: int) -> list[str]:
+    """The ids of one group's items in lower case, the first to fail first."""
+    sql = (
+        "SELECT key FROM failure CROSS JOIN item USING (key) "
+        "WHERE signature = ? AND at_wall_ms >= ? AND state = 'FAILED' ORDER BY at_wall_ms"
+    )
+    return [key for (key,) in connection.execute(sql, (signature, since_wall_ms))]
+
+
 def failure_report(connection: sqlite3.Connection, since_wall_ms: int, limit: int) -> work.Failures:
     """The largest groups, as the API shows them."""
     groups = failure_groups(connection, since_wall_ms)
@@ -122,4 +131,7 @@ def failure_report(connection: sqlite3.Connection, since_wall_ms: int, limit: in
                 "groups": dict(group.groups.most_common(NAMES_MAX)),
             }
         )
-    return {"items": rows, "errors": len(groups), "failed": sum(group.count for group in groups)}
+    failed = sum(group.count for group in groups)
+    sql = "SELECT COUNT(*) FROM (SELECT 1 FROM failure WHERE at_wall_ms >= ? LIMIT ?)"
+    (ever_failed,) = connection.execute(sql, (since_wall_ms, FAILURES_MAX)).fetchone()
+    return {"items": rows, "errors": len(groups), "failed": failed, "retried": ever_failed - failed}

@@ -453,6 +453,15 @@ class Failures(TypedDict):
     items: list[FailureGroup]
     errors: int
     failed: int
+    retried: int
+
+
+class Retryable(TypedDict):
+    work_ids: list[str]
+    replaced: int
+    """The items that are left out, because a rerun has replaced them."""
+    unlisted: int
+    """Those beyond the limit."""
 
 
 class ExecChanged(TypedDict):

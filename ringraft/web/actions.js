@@ -38,6 +38,8 @@ export function confirm(title, text, verb, details = null) {
       ),
     );
     dialog.oncancel = () => resolve(false);
+    // The question is about the page that asked it.
+    window.onhashchange = answer(false);
     dialog.showModal();
   });
 }

@@ -3,6 +3,7 @@
 const TOKEN_KEY = "ringraft.token";
 const TIMEOUT_MS = 20_000;
 const CLOCK_TOLERANCE_MS = 1500;
+const GATEWAY_ERRORS = [502, 503, 504];
 
 let clockOffsetMs = 0;
 
@@ -40,8 +41,11 @@ export async function request(path, options = {}) {
   const response = await fetch(path, { ...options, headers, cache: "no-store" }).catch(noAnswer);
   const dateMs = Date.parse(response.headers.get("Date"));
   if (Math.abs(dateMs - now()) > CLOCK_TOLERANCE_MS) clockOffsetMs = dateMs + 500 - Date.now();
-  if (!response.ok) throw new ApiError(response.status, await response.json().catch(() => ({})));
-  return response;
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => ({}));
+  // Every error of a node has a code. A proxy answers without one if it reaches no node.
+  const isOfProxy = !problem.code && GATEWAY_ERRORS.includes(response.status);
+  throw isOfProxy ? new ApiError(0, { detail: "No node of the cluster answers" }) : new ApiError(response.status, problem);
 }
 
 function noAnswer() {

@@ -78,9 +78,11 @@ async function refresh() {
   try {
     session.user ??= await get("whoami");
     session.clusterId ??= (await optional(get("status")))?.cluster_id ?? null;
-    const [health, data] = await Promise.all([get("health"), currentPage().page.load(asked)]);
+    const loadHealth = async () => {
+      session.health = await get("health");
+    };
+    const [data] = await Promise.all([currentPage().page.load(asked), loadHealth()]);
     if (number !== loadNumber) return;
-    session.health = health;
     [loaded, failure, failuresInRow] = [{ data, address: asked, atMs: now() }, null, 0];
     if (otherVoters === null) findOtherVoters();
   } catch (error) {
@@ -111,6 +113,7 @@ function healthBadge() {
   if (failure?.status === 0) return badge("Disconnected", "red");
   if (session.health === null || needsToken()) return null;
   if (session.health.leader_id === null) return badge("No leader", "red");
+  if (failure) return badge("Not up to date", "amber");
   return session.health.status === "ok" ? badge("Live", "green") : badge("Degraded", "amber");
 }
 
@@ -157,7 +160,7 @@ function failureNotice() {
     ]);
     return notice(
       "red",
-      h("strong", "This node does not answer. "),
+      h("strong", `${failure.message}. `),
       age,
       "Check that it runs and that you can reach it",
       links.length ? [", or open the dashboard of another voter:", links, ". "] : ". ",

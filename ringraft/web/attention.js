@@ -1,7 +1,7 @@
 // Words what needs an operator's attention, each as { color, text, href }. The leader decides what that is.
 
 import { href } from "./address.js";
-import { ago } from "./format.js";
+import { ago, localTimes } from "./format.js";
 
 const COLORS = { error: "red", warning: "amber", info: "gray" };
 const STOPPED = "There is no leader. No item can be added or finished until a majority of the voters is back.";
@@ -14,7 +14,7 @@ export function problems(health, listed) {
   if (health.leader_id === null) return clusterProblems(health);
   if (listed === null) return [problem("amber", UNLISTED, href("cluster"))];
   return listed.items.map(({ severity, cause, fix, since, page }) =>
-    problem(COLORS[severity] ?? "amber", `${cause}; ${fix} (began ${ago(since)})`, `#/${page}`),
+    problem(COLORS[severity] ?? "amber", `${localTimes(cause)}; ${fix} (began ${ago(since)})`, `#/${page}`),
   );
 }
 
@@ -29,7 +29,7 @@ export function clusterProblems(health) {
 
 /** A row of a machine's `out_of_service` as a sentence. */
 export const serviceText = ({ node_id: id, is_on_trial: isOnTrial, reason }) =>
-  `${id} is ${isOnTrial ? "on trial" : "out of service"}: ${reason}`;
+  `${id} is ${isOnTrial ? "on trial" : "out of service"}: ${localTimes(reason)}`;
 
 /** A problem of `/sync/status` as a sentence. */
 export const fileProblemText = ({ detail, fix }) => `${detail[0].toUpperCase()}${detail.slice(1)}; ${fix}.`;

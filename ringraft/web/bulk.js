@@ -1,37 +1,23 @@
-// Cancels or retries several rows of /work/search.
+// Cancels or retries several rows of /work/search, or the items of one error.
 
 import { confirm, toast, write } from "./actions.js";
 import { get } from "./api.js";
 import { h } from "./dom.js";
-import { count, plural, sum } from "./format.js";
+import { capitalize, count, plural, someOf, sum } from "./format.js";
 import { session } from "./session.js";
 import { isFinal } from "./widgets.js";
 
-const PARALLEL_REQUESTS = 4;
+const IDS_SHOWN = 8;
 const PAGE_ITEMS = 1000;
-const VERBS = {
-  cancel: {
-    name: "Cancel",
-    past: "Cancelled",
-    appliesTo: (state) => !isFinal(state),
-    effect: "Running programs are stopped.",
-    inGroups: "every unfinished item",
-  },
-  retry: {
-    name: "Retry",
-    past: "Retried",
-    appliesTo: (state) => ["FAILED", "CANCELLED"].includes(state),
-    effect: "They go back to the queue with new attempts.",
-    inGroups: "every failed or cancelled item",
-  },
-};
+const APPLIES_TO = { cancel: (state) => !isFinal(state), retry: (state) => ["FAILED", "CANCELLED"].includes(state) };
+const PAST = { cancel: "Cancelled", retry: "Retried" };
 
 const statesOf = (row) => (row.kind === "group" ? row.by_state : { [row.state]: 1 });
 
 /** The number of the rows' items that `verb` can change. */
 export function affected(verb, rows) {
   const counts = rows.flatMap((row) => Object.entries(statesOf(row)));
-  return sum(counts.filter(([state]) => VERBS[verb].appliesTo(state)).map(([, items]) => items));
+  return sum(counts.filter(([state]) => APPLIES_TO[verb](state)).map(([, items]) => items));
 }
 
 /** Reads the unfinished items of the rows, also those of a group that the filters hide. Throws ApiError. */
@@ -53,60 +39,77 @@ async function unfinishedItems(rows) {
   return items.filter((item) => !isFinal(item.state));
 }
 
-/** Lists whose items go, and asks. Throws ApiError, and an Error if an item was submitted before the answer. */
-async function confirmCancel(rows, text) {
+/** Lists whose items go, and asks. Resolves to the writes, or null. Throws if an item was added before the answer. */
+async function confirmCancel(rows) {
+  const groups = rows.filter((row) => row.kind === "group");
+  const inGroups = groups.length > 0 ? " In a group, this affects every unfinished item, whatever the filters." : "";
   const listed = await unfinishedItems(rows);
   const counts = new Map();
   for (const { author = "admin" } of listed) counts.set(author, (counts.get(author) ?? 0) + 1);
   const owners = [...counts].map(([author, items]) => h("li", `${plural(items, "unfinished item")} by ${author}`));
   const action = `Cancel ${plural(listed.length, "item")}`;
-  if (!(await confirm(`${action}?`, text, action, h("ul", owners)))) return false;
+  if (!(await confirm(`${action}?`, `Running programs are stopped.${inGroups}`, action, h("ul", owners)))) return null;
   const ids = new Set(listed.map((item) => item.work_id));
-  const current = await unfinishedItems(rows.filter((row) => row.kind === "group"));
+  const current = await unfinishedItems(groups);
   // A plan or a campaign adds items all the time. They go on with the work that was listed.
   const added = current.find((item) => !ids.has(item.work_id) && !item.parent && !item.campaign);
   if (added) throw new Error(`${added.work_id} was added since the question. Try again.`);
-  return true;
+  return rows.map((row) => (row.kind === "group" ? { group: row.group } : { work_id: row.work_id }));
 }
 
-/** Asks for confirmation, then applies `verb` to each row. Resolves to whether the user agreed. */
-export async function applyToRows(verb, selected) {
-  const { name, past, effect, inGroups } = VERBS[verb];
-  const rows = selected.filter((row) => affected(verb, [row]) > 0);
-  const groups = rows.some((row) => row.kind === "group")
-    ? ` In a group, this affects ${inGroups}, whatever the filters.`
-    : "";
-  const items = plural(affected(verb, rows), "item");
-  const text = effect + groups;
-  const answer = verb === "cancel" ? confirmCancel(rows, text) : confirm(`${name} ${items}?`, text, `${name} ${items}`);
-  try {
-    if (!(await answer)) return false;
-  } catch (error) {
-    toast(`${name}: not done. ${error.message}`, { isError: true });
-    return false;
+/** A row is an item, a group, or { kind: "error", query }. The server says which items the last two stand for. */
+async function retryableIn(row) {
+  if (row.kind === "item") return { work_ids: [row.work_id], replaced: 0, unlisted: 0 };
+  return get("work/retryable", row.query ?? { group: row.group });
+}
+
+/** Names the items, and asks. Resolves to the writes that retry exactly those, or null. */
+async function confirmRetry(rows) {
+  const found = [];
+  for (const row of rows) found.push(await retryableIn(row));
+  const ids = found.flatMap((one) => one.work_ids);
+  const [replaced, unlisted] = ["replaced", "unlisted"].map((name) => sum(found.map((one) => one[name])));
+  const notes = [
+    replaced > 0 && `Left out: ${plural(replaced, "item")} that a rerun has replaced.`,
+    unlisted > 0 && `Retry again for the other ${count(unlisted)}.`,
+  ].filter(Boolean);
+  if (ids.length === 0) throw new Error(["No item is left to retry.", ...notes].join(" "));
+  const action = `Retry ${plural(ids.length, "item")}`;
+  const text = ["They go back to the queue with new attempts.", ...notes].join(" ");
+  if (!(await confirm(`${action}?`, text, action, h("p", someOf(ids, IDS_SHOWN))))) return null;
+  const writes = [];
+  for (const [index, row] of rows.entries()) {
+    const { work_ids: confirmed } = found[index];
+    const now = row.kind === "group" && (await retryableIn(row));
+    const isWhole = now && now.replaced + now.unlisted === 0 && now.work_ids.join() === confirmed.join();
+    writes.push(...(isWhole ? [{ group: row.group }] : confirmed.map((id) => ({ work_id: id }))));
   }
-  const total = rows.length;
+  return writes;
+}
+
+/** Asks for confirmation, then applies `verb` to the rows. Resolves to whether the user agreed. */
+export async function applyToRows(verb, selected) {
+  const name = capitalize(verb);
+  const rows = selected.filter((row) => row.kind === "error" || affected(verb, [row]) > 0);
+  const writes = await (verb === "cancel" ? confirmCancel(rows) : confirmRetry(rows)).catch((error) => {
+    toast(`${name}: not done. ${error.message}`, { isError: true });
+    return null;
+  });
+  if (writes === null) return false;
   const errors = [];
   let changed = 0;
-  const work = async () => {
-    for (let row = rows.shift(); row; row = rows.shift()) {
-      toast(`${name}: ${count(total - rows.length)} of ${count(total)}…`);
-      try {
-        const done = await applyToRow(verb, row);
-        changed += done;
-      } catch (error) {
-        errors.push(`${row.work_id ?? row.group}: ${error.message}`);
-        if (error.status === 0 || [401, 403, 503].includes(error.status)) rows.length = 0;
-      }
+  // One at a time, because an item that is retried before its dependency is cancelled again.
+  for (const [index, body] of writes.entries()) {
+    toast(`${name}: ${count(index + 1)} of ${count(writes.length)}…`);
+    try {
+      changed += (await write(`work/${verb}`, body)).count;
+    } catch (error) {
+      errors.push(`${body.work_id ?? body.group}: ${error.message}`);
+      if ([0, 401, 403, 503].includes(error.status)) break;
     }
-  };
-  await Promise.all(Array.from({ length: PARALLEL_REQUESTS }, work));
+  }
   const trouble = errors.length ? ` The others are unchanged or unknown. ${errors[0]}` : "";
-  toast(`${past} ${plural(changed, "item")}.${trouble}`, { isError: errors.length > 0 });
+  toast(`${PAST[verb]} ${plural(changed, "item")}.${trouble}`, { isError: errors.length > 0 });
   session.refresh();
   return true;
-}
-
-async function applyToRow(verb, row) {
-  return (await write(`work/${verb}`, row.kind === "group" ? { group: row.group } : { work_id: row.work_id })).count;
 }

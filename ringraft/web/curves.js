@@ -94,7 +94,7 @@ export function statCards(progress, marks) {
   const played = (progress.stats ?? []).map(({ generation, means }) => ({ generation, values: means }));
   const trained = progress.models.map(({ generation, train_stats: values = {} }) => ({ generation, values }));
   return [
-    ...curveCards(progress, played, { kind: "stat", color: "cyan", marks }),
+    ...curveCards(progress, played, { kind: "stat", color: "cyan", marks, source: "self-play" }),
     ...curveCards(progress, trained, { kind: "train-stat", color: "violet", marks, source: "training" }),
   ];
 }

@@ -26,7 +26,9 @@ export function render(parent, ...children) {
     rendered.set(parent, { nodes: new Map(), props: {} });
   }
   const state = rendered.get(parent);
-  const wanted = new Map(withKeys(children, ""));
+  const wanted = new Map();
+  // Keys often come from users' names, so siblings may share one.
+  for (const [key, child] of withKeys(children, "")) wanted.set(wanted.has(key) ? `${key}#${wanted.size}` : key, child);
   for (const [key, node] of state.nodes) {
     if (wanted.has(key)) continue;
     node.remove();

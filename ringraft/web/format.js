@@ -113,6 +113,9 @@ export function ago(time) {
   return seconds < 0 ? `in ${duration(-seconds)}` : `${duration(seconds)} ago`;
 }
 
+/** A sentence of the server, with its times in the browser's time zone. */
+export const localTimes = (text) => text.replace(/\b\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => dateTime(time));
+
 /** Formats a time in the browser's time zone. Today's times have no date. */
 export function dateTime(time) {
   const date = new Date(time);

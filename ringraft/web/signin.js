@@ -19,18 +19,22 @@ function submit(event) {
   field.value = "";
 }
 
+/** Why the credential was refused; null if none was sent. */
+function refusalOf({ status, code, message }) {
+  if (status === 403) return `This request is not allowed: ${message}.`;
+  if (code === "proxy_token_refused") return message;
+  return token() && "The cluster does not know this token. It may be mistyped, expired or revoked.";
+}
+
 /** The sign-in form. `error` is the node's response: 401, or 403 for a token without read access. */
 export function signInForm(error) {
-  const refusal =
-    error.status === 403
-      ? `This request is not allowed: ${error.message}.`
-      : "The cluster does not know this token. It may be mistyped, expired or revoked.";
+  const refusal = refusalOf(error);
   const rule = { pattern: " *[!-~]+ *", title: "A token has no spaces, and only ASCII characters." };
   return h(
     "form.card.sign-in",
     { id: "sign-in", onsubmit: submit },
     h("h1", "Sign in"),
-    (token() || error.status === 403) && notice("red", refusal),
+    refusal && notice("red", refusal),
     h("p", "This cluster needs a token. An administrator creates one with"),
     command("ringraft token create reader"),
     h("p.muted", "A reader can look. A submitter can also cancel and retry work. An admin can also drain machines."),

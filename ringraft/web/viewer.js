@@ -56,18 +56,20 @@ export async function loadViewerFile(sha256) {
 
 /**
  * @param {ViewerFile} file
- * @param {Record<string, string>} params `game` chooses one of the file's games, from 1
+ * @param {Record<string, string>} params `game` chooses one of the file's games, from 1, and `move` one of its moves
  * @param {{ picker?: unknown, candidate?: Candidate }} [options] a control that chooses the file, and who its candidate is
  */
 export function viewerCard({ sha256, games, fault }, params, { picker, candidate } = {}) {
   const chosen = games[Number(params.game) - 1] ?? games[0];
-  const links = games.map((game, index) => [`Game ${index + 1}`, hrefWith({ game: index + 1 }), game === chosen]);
+  const links = games.map((game, index) => [`Game ${index + 1}`, hrefWith({ game: index + 1, move: null }), game === chosen]);
+  const move = /^\d+$/.test(params.move) ? Number(params.move) : Infinity;
+  const spec = { ...chosen, candidate, move, sha256 };
   return card(
     "Games",
     { id: "viewer", aside: picker },
     fault && notice("amber", `Some games cannot be shown: ${fault}`),
     chosen
-      ? h("game-viewer", { key: `${sha256} ${games.indexOf(chosen)}`, spec: { ...chosen, candidate } })
+      ? h("game-viewer", { key: `${sha256} ${games.indexOf(chosen)} ${move}`, tabindex: -1, spec })
       : empty("No games in this file", "Check the game with ", h("code", "ringraft game check DIR"), "."),
     games.length > 1 && h("div", choices("segments", "Games of this file", links)),
   );
@@ -85,15 +87,15 @@ function findSeat({ fileName }, players) {
 }
 
 class GameViewer extends HTMLElement {
-  /** @type {Game & { candidate?: Candidate }} */
+  /** @type {Game & { candidate?: Candidate, sha256?: string }} */
   #game = { players: [], result: "", moves: [] };
-  /** The move that is shown. A game opens at its end. */
-  #at = Infinity;
+  /** @type {number | null} the move that is shown */
+  #at = null;
 
-  /** @param {Game} game */
+  /** @param {Game & { move: number }} game it opens at `move` */
   set spec(game) {
     this.#game = game;
-    this.#goTo(this.#at);
+    this.#goTo(this.#at ?? game.move);
   }
 
   connectedCallback() {
@@ -107,7 +109,11 @@ class GameViewer extends HTMLElement {
   /** @param {KeyboardEvent} event */
   #onKey = (event) => {
     const step = STEPS.get(event.key);
-    if (step === undefined || event.altKey || event.ctrlKey || event.metaKey) return;
+    if (step === undefined || event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey) return;
+    const target = /** @type {Element} */ (event.target);
+    // Outside the viewer, the other keys scroll the page, and a control needs its arrows.
+    const isFreeArrow = Math.abs(step) === 1 && target.matches("body, main, main a, main button");
+    if (!isFreeArrow && !this.contains(target)) return;
     event.preventDefault();
     this.#goTo(this.#at + step);
   };
@@ -126,12 +132,13 @@ class GameViewer extends HTMLElement {
         "div.stack",
         facts(
           ["Move", h("b", { id: "move", role: "status" }, `${at} of ${moves.length - 1}`, move && `: ${move}`)],
+          ["Link", h("a", { id: "move-link", href: hrefWith({ file: this.#game.sha256, move: at }) }, "To this move")],
           ["Players", players.map((_, seat) => this.#player(seat))],
           ["Result", result],
           this.#hasValues() && ["Value", `${number(value)} for the first player`],
         ),
         this.#hasValues() && this.#valueChart(),
-        h("small.wide", "The keys ← → Home End step through the game."),
+        h("small.wide", "The keys ← and → step through the game."),
       ),
     );
     // render() does not set the value of an input that has the focus.

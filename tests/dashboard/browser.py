@@ -175,7 +175,7 @@ class Page:
         await self.send("Input.insertText", text=text)
 
     async def press(self, key: str) -> None:
-        codes = {"Tab": 9, "Enter": 13, "Escape": 27, "ArrowLeft": 37, "/": 191}
+        codes = {"Tab": 9, "Enter": 13, "Escape": 27, "Home": 36, "ArrowLeft": 37, "/": 191}
         pressed: Mapping[str, Any] = {"key": key, "code": key, "windowsVirtualKeyCode": codes[key]}
         more = {"text": "\r"} if key == "Enter" else {}
         await self.send("Input.dispatchKeyEvent", type="keyDown", **pressed, **more)

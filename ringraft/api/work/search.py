@@ -57,7 +57,7 @@ async def _search(call: Call) -> Found:
         group=asked.get("group"),
         node_id=asked.get("node_id"),
         signature=asked.get("error"),
-        since_wall_ms=_since(call),
+        since_wall_ms=since_of(call),
         folds_groups=asked.get("fold", False),
     )
     search, offset, limit = Search(query), int(asked.get("cursor", 0)), asked.get("limit", PAGE_DEFAULT)
@@ -76,7 +76,7 @@ async def _search(call: Call) -> Found:
     }
 
 
-def _since(call: Call) -> int | None:
+def since_of(call: Call) -> int | None:
     return call.node.clock.wall_ms() - 1000 * call.query["span_s"] if "span_s" in call.query else None
 
 
@@ -135,7 +135,7 @@ def _group_row(group: Group) -> FoundRow:
 
 
 async def failures(call: Call) -> Failures:
-    since_wall_ms, limit = _since(call) or 0, call.query.get("limit", PAGE_DEFAULT)
+    since_wall_ms, limit = since_of(call) or 0, call.query.get("limit", PAGE_DEFAULT)
     await call.node.replica.wait_archived()
     found: Failures = await call.node.archive.read(lambda connection: failure_report(connection, since_wall_ms, limit))
     return found
@@ -168,9 +168,10 @@ def routes() -> list[Route]:
               answers=[Answer(200, "A page of rows.", Found)], query=SEARCH_QUERY, problems=("rate_limited",),
               consistency=Consistency.STALE),
         Route("GET", "/work/failures", failures, (Role.READER,), "List failed items, grouped by error", "work",
-              doc="Errors that differ only in numbers, hashes or ids are one group; exit codes are kept apart. "
-                  "`error` and `work_id` are those of the group's newest item. `errors` is the number of groups and "
-                  f"`failed` the number of items, of which the newest {FAILURES_MAX:,} are counted.",
+              doc="Errors that differ only in numbers, hashes or ids are one group; exit codes and HTTP statuses "
+                  "are kept apart. `error` and `work_id` are those of the group's newest item. `errors` is the number "
+                  f"of groups and `failed` the number of items, of which the newest {FAILURES_MAX:,} are counted. "
+                  "`retried` counts the items that failed in that time, and were retried.",
               answers=[Answer(200, "The largest groups.", Failures)],
               query={"span_s": SPAN, "limit": PAGING["limit"]}, problems=("rate_limited",),
               consistency=Consistency.STALE),

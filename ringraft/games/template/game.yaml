@@ -31,7 +31,8 @@ train:
 # The candidate has each seat in turn, and the opponent all others. Count games without a result as "void": 1.
 # {seed} must change the games. An optional "distinct": 4 says how many differed, so that repeats are not counted.
 match:
-  command: [python3, nim.py, match, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}"]
+  command: [python3, nim.py, match, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}",
+            --out, "{out}"]
 agents: [random, greedy, perfect]
 
 # Optional, for "ringraft cmaes": prints {"fitness": 0.5} for {weights}, a JSON array.

@@ -109,7 +109,12 @@ def train(args: argparse.Namespace) -> None:
 
 
 def match(args: argparse.Namespace) -> None:
-    print(json.dumps(play_match(load_player(args.candidate), load_player(args.opponent), args.games, args.seed)))
+    candidate, opponent = load_player(args.candidate), load_player(args.opponent)
+    if args.out:
+        rng = random.Random(args.seed)
+        shown = for_viewer(play([candidate, opponent], opening(rng), rng), candidate)
+        Path(args.out, "games.viewer.jsonl").write_text(json.dumps(shown | {"players": ["Candidate", "Opponent"]}))
+    print(json.dumps(play_match(candidate, opponent, args.games, args.seed)))
 
 
 def tune(args: argparse.Namespace) -> None:
@@ -136,6 +141,7 @@ def main() -> None:
     parsers[train].add_argument("--state", type=Path, help="a directory to continue from, and to save to")
     parsers[train].add_argument("--sweeps", type=int, default=6)
     parsers[train].add_argument("files", type=Path, nargs="+")
+    parsers[match].add_argument("--out", help="a directory for a game that the dashboard shows")
     parsers[match].add_argument("candidate")
     parsers[match].add_argument("opponent")
     parsers[tune].add_argument("weights", help="a JSON array")

@@ -1,6 +1,6 @@
 // Failures: failed items, grouped by error.
 
-import { roleButton, toast } from "../actions.js";
+import { roleButton } from "../actions.js";
 import { href } from "../address.js";
 import { get } from "../api.js";
 import { applyToRows } from "../bulk.js";
@@ -22,13 +22,21 @@ import {
 } from "../widgets.js";
 
 const ERRORS_MAX = 50;
-const RETRY_MAX = 1000;
 
 export const title = () => "Failures";
 
 export const load = ({ params }) => get("work/failures", { span_s: SPANS_S[spanOf(params)], limit: ERRORS_MAX });
 
-export function view({ items, errors, failed }, { params }) {
+/** What to add to a count of failed items, which leaves out those that were retried. */
+export const retriedText = ({ failed, retried }) =>
+  retried > 0 ? ` ${plural(retried, failed ? "more item" : "item")} failed and ${retried > 1 ? "were" : "was"} retried.` : "";
+
+/** The sentence for a time without failed items. */
+export const noneText = (failures, period) =>
+  failures.retried > 0 ? `${retriedText(failures).slice(1, -1)} ${period}` : `No item failed ${period}`;
+
+export function view(failures, { params }) {
+  const { items, errors, failed } = failures;
   const span = spanOf(params);
   const period = `in the last ${duration(SPANS_S[span])}`;
   const shown = errors > items.length ? ` The ${count(items.length)} most frequent are shown.` : "";
@@ -37,8 +45,8 @@ export function view({ items, errors, failed }, { params }) {
     heading("Work", spanChoices(params)),
     workTabs("failures"),
     failed === 0
-      ? card(null, {}, empty(`No item failed ${period}`, older))
-      : h("p.muted", `${plural(failed, "item")} failed with ${plural(errors, "error")} ${period}.${shown}`),
+      ? card(null, {}, empty(noneText(failures, period), older))
+      : h("p.muted", `${plural(failed, "item")} failed with ${plural(errors, "error")} ${period}.${shown}`, retriedText(failures)),
     items.map((group) => errorCard(group, span)),
   ];
 }
@@ -47,11 +55,11 @@ function errorCard(group, span) {
   const counted = (counts, link) =>
     Object.keys(counts).length > 0 &&
     Object.entries(counts).map(([name, items], index) => [index > 0 && ", ", link(name), muted(` ×${count(items)}`)]);
-  const retryText = group.count > RETRY_MAX ? `Retry the newest ${count(RETRY_MAX)}` : `Retry ${count(group.count)}`;
+  const query = { error: group.signature, span_s: SPANS_S[span] };
   const actions = [
     h("a.button.primary", { href: href(["item", group.work_id]) }, "Show output"),
     h("a.button", { href: href("work", { error: group.signature, span }) }, "List items"),
-    roleButton("submitter", retryText, () => retry(group.signature, span), { "data-verb": "retry" }),
+    roleButton("submitter", "Retry", () => applyToRows("retry", [{ kind: "error", query }]), { "data-verb": "retry" }),
   ];
   return card(
     plural(group.count, "item"),
@@ -64,13 +72,4 @@ function errorCard(group, span) {
       ["Groups", counted(group.groups, groupLink)],
     ),
   );
-}
-
-async function retry(signature, span) {
-  try {
-    const { items } = await get("work/search", { error: signature, span_s: SPANS_S[span], limit: RETRY_MAX });
-    await applyToRows("retry", items);
-  } catch (error) {
-    toast(`Nothing was retried: ${error.message}`, { isError: true });
-  }
 }

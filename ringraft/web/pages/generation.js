@@ -124,7 +124,7 @@ export function view(loaded, { path: [, config, given], params }) {
  */
 function filePicker(files, value) {
   /** @param {{ target: HTMLSelectElement }} event */
-  const onchange = ({ target }) => setParams({ file: target.value, game: null });
+  const onchange = ({ target }) => setParams({ file: target.value, game: null, move: null });
   return h(
     "select",
     { "aria-label": "Files of games", value, onchange },
@@ -148,14 +148,14 @@ function noGamesCard() {
 /** @param {Details} details */
 function summaryCard({ elo, error, games, is_provisional: isProvisional, stats, losses, train_stats: trained = {} }) {
   const rating = elo === null ? NONE : [count(elo), muted(` ± ${count(error)}`)];
-  const played = `mean of ${plural(stats?.games, "game")} that it played`;
+  const played = `self-play, mean of ${plural(stats?.games, "game")}`;
   return card(
     null,
     { id: "summary" },
     figures(
       ["Elo", rating, isProvisional ? "provisional" : plural(games, "match game")],
       ...Object.entries(stats?.means ?? {}).map(([name, mean]) => [words(name), number(mean), played]),
-      ...Object.entries(losses).map(([name, loss]) => [words(name), number(loss)]),
+      ...Object.entries(losses).map(([name, loss]) => [words(name), number(loss), "training"]),
       ...Object.entries(trained).map(([name, value]) => [
         words(name),
         typeof value === "number" ? number(value) : value,

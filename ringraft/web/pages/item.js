@@ -6,7 +6,19 @@ import { get, optional, queryString } from "../api.js";
 import { affected, applyToRows } from "../bulk.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
-import { bytes, cause, count, dateTime, duration, NONE, plural, shortHash, someOf, words } from "../format.js";
+import {
+  bytes,
+  cause,
+  count,
+  dateTime,
+  duration,
+  localTimes,
+  NONE,
+  plural,
+  shortHash,
+  someOf,
+  words,
+} from "../format.js";
 import { commandLine, loadInvocation } from "../invocation.js";
 import { metricPlots, scaleControls } from "../metrics.js";
 import "../output.js";
@@ -145,7 +157,7 @@ function whyCard({ reasons, rejections, position, estimate_s: estimate }) {
     h(
       "ul.reasons",
       reasons.map(({ code, detail }) =>
-        h("li", badge(words(code.replace(/(?<=.)[A-Z]/g, "_$&")), "amber"), " ", detail),
+        h("li", badge(words(code.replace(/(?<=.)[A-Z]/g, "_$&")), "amber"), " ", localTimes(detail)),
       ),
     ),
     facts(
@@ -236,7 +248,7 @@ function detailsCard(item, attempts, invocation) {
         item.gang && (item.gang.members.map((member) => member.node_id).join(", ") || plural(item.gang.size, "worker")),
       ],
       ["Run time", item.started_at && runTime(item)],
-      ["Failed attempts", `${count(item.attempt)} of ${count(item.max_attempts)} allowed`],
+      ["Failed attempts", failedText(item)],
       ["Priority", item.priority],
       ["Time limit", item.timeout_s && duration(item.timeout_s)],
       ["Created", time(item.created_at)],
@@ -255,6 +267,13 @@ function detailsCard(item, attempts, invocation) {
     ),
     canReproduce && h("div.footer", command(`ringraft work reproduce ${item.work_id}`)),
   );
+}
+
+/** A retry gives an item new attempts, but its history keeps the earlier ones. */
+function failedText({ attempt, max_attempts: allowed, history }) {
+  const inAll = history.filter(({ outcome }) => ["failed", "timeout"].includes(outcome)).length;
+  const counted = `${count(attempt)} of ${count(allowed)} allowed`;
+  return inAll > attempt ? `${count(inAll)} in all, and ${counted} now` : counted;
 }
 
 /** What an item of continuous self-play says of its program. Other programs may use these keys in any form. */

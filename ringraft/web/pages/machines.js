@@ -148,6 +148,7 @@ function totals({ totals: sums, since, items }) {
 function machineCard(machine) {
   const { node_id: id, usage } = machine;
   const off = machine.distrusted ? badge("Banned", "red") : machine.drained && badge("Drained", "amber");
+  const canDrain = (isWorker(machine) && !hasLeft(machine)) || machine.drained;
   const name = [id, badge(...STATES[machine.state]), off];
   const stat = (label, value) => h("span", muted(`${label} `), value);
   const load = isUp(machine)
@@ -168,7 +169,7 @@ function machineCard(machine) {
     h("a", { href: href("work", { node_id: id, flat: 1 }) }, `${plural(machine.leases, "item")} running`);
   return card(
     name,
-    { id: `node-${id}`, flush: true, class: "machine", aside: (!hasLeft(machine) || machine.drained) && drainButton(machine) },
+    { id: `node-${id}`, flush: true, class: "machine", aside: canDrain && drainButton(machine) },
     h(
       "div.stats",
       muted([machine.roles.join(" and "), machine.version].filter(Boolean).join(" · ")),

@@ -38,6 +38,7 @@ import {
   STATE_COLORS,
 } from "../widgets.js";
 import { campaignProgress } from "./campaigns.js";
+import { noneText, retriedText } from "./failures.js";
 
 const ERRORS_SHOWN = 3;
 const PROBLEMS_SHOWN = 2;
@@ -229,12 +230,14 @@ function workerLoads(workers) {
   );
 }
 
-function failureAnswer({ items, errors, failed }, span) {
+function failureAnswer(failures, span) {
+  const { items, errors, failed, retried } = failures;
   const target = href("failures", { span: span !== "24h" && span });
   const answer = { id: "failed", question: "What failed, and why?", more: "Failures", target };
   const period = `in the last ${duration(SPANS_S[span])}`;
   if (failed === 0) {
-    const verdict = { color: "green", answer: "Nothing", headline: "No failures", detail: `No item failed ${period}.` };
+    const [word, headline] = retried > 0 ? ["Retried", "No failures left"] : ["Nothing", "No failures"];
+    const verdict = { color: "green", answer: word, headline, detail: `${noneText(failures, period)}.` };
     return { ...answer, verdict, content: empty("All clear", "Failed items appear here, grouped by error.") };
   }
   const rest = errors > items.length ? ` The ${count(items.length)} most frequent:` : "";
@@ -243,7 +246,7 @@ function failureAnswer({ items, errors, failed }, span) {
     color: "red",
     answer: plural(errors, "error"),
     headline: `${plural(failed, "item")} failed`,
-    detail: failed === 1 ? `It failed ${period}.` : `With ${causes}, ${period}.${rest}`,
+    detail: `${failed === 1 ? "It failed" : `With ${causes},`} ${period}.${retriedText(failures)}${rest}`,
   };
   const content = h(
     "ul.errors",

@@ -136,6 +136,14 @@ async def test_failures_are_grouped_by_error_until_they_are_retried(api):
     assert [group["work_id"] for group in (await ok(api.get("/work/failures")))["items"]] == ["Old"]
 
 
+@pytest.mark.parametrize("error", ["HTTPError: HTTP {}", "HTTP Error {}", "ApiError(status_code={})"])
+def test_an_http_status_tells_errors_apart(error):
+    first, again, other = (
+        signature(f"{error.format(status)} after {s} s") for status, s in ((404, 1), (404, 2), (503, 1))
+    )
+    assert first == again != other
+
+
 async def test_the_failures_of_an_archive_from_an_older_version_are_found(api, tmp_path):
     machine = api.node.replica.machine
     fill(

@@ -1,0 +1,121 @@
+"""What the pages say of work, machines and games is true. The tests share one Chromium."""
+
+import re
+
+import pytest
+import pytest_asyncio
+
+from ringraft.membership.base import Member, MemberState
+from tests.api.fake_node import ApiClient, one_node
+from tests.api.finishing import archive, finish, ok
+from tests.api.training import experiments
+from tests.api.training.played_run import play_run
+from tests.dashboard import test_dashboard
+from tests.dashboard.browser import needs_chromium
+from tests.dashboard.test_dashboard import confirm
+
+pytestmark = [needs_chromium, pytest.mark.asyncio(loop_scope="module")]
+
+tab, page = test_dashboard.tab, test_dashboard.page
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def api(page):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        await page.open(node.url + "/#/campaigns")
+        await page.loaded()
+        yield api
+
+
+def states(api, *work_ids):
+    return [api.node.replica.machine.item(work_id)["state"] for work_id in work_ids]
+
+
+@pytest.mark.parametrize(
+    ("group", "address"), [("g", "work?group=g&view=results"), ("g", "failures"), (None, "failures")]
+)
+async def test_a_retry_takes_the_confirmed_items_and_none_that_a_rerun_has_replaced(page, api, group, address):
+    job = {"work_type": "job", "group": group}
+    for number in range(4):
+        await finish(api, job | {"work_id": f"a{number}", "config": {"rate": number}}, error="no memory")
+    await finish(api, job | {"work_id": "a0.2", "rerun_of": {"work_id": "a0"}}, result={"loss": 1})
+    await ok(api.post("/work/add", job | {"work_id": "a1.2", "rerun_of": {"work_id": "a1"}}))
+    await page.go(f"#/{address}")
+    await page.click("[data-verb=retry]")
+    await page.shows("#dialog", "Retry 2 items?\n\na2, a3")
+    assert "2 items that a rerun has replaced" in await page.text("#dialog")
+    await finish(api, job | {"work_id": "late"}, error="no memory")
+    await page.click("#dialog-yes")
+    await page.shows("#toast", "Retried 2 items.")
+    assert states(api, "a0", "a1", "a2", "a3", "late") == ["FAILED", "FAILED", "PENDING", "PENDING", "FAILED"]
+
+
+async def test_a_retry_does_not_make_the_failures_unhappen(page, api):
+    await finish(api, {"work_type": "job", "work_id": "a"}, error="no memory")
+    await page.go("#/item/a")
+    await confirm(page, "[data-verb=retry]", "Retried 1 item.")
+    await page.shows("#details", "1 in all, and 0 of 3 allowed now")
+    await archive(api.node)
+    for address in ("overview", "failures"):
+        await page.go(f"#/{address}")
+        await page.shows("main", "1 item failed and was retried in the last 24 h")
+
+
+async def test_only_a_worker_is_offered_a_drain_and_back_closes_its_dialog(page, api):
+    roles = {"n1": ("voter",), "n2": ("voter", "worker"), "w1": ("worker",)}
+    members = {name: Member(name, MemberState.ALIVE, 1, (), own, 0.5) for name, own in roles.items()}
+    api.node.membership.members = lambda: members
+    await page.go("#/machines")
+    assert await page.evaluate("[...document.querySelectorAll('.machine button')].map(one => one.ariaLabel)") == [
+        "Drain n2",
+        "Drain w1",
+    ]
+    await page.click("[aria-label='Drain w1']")
+    await page.until("document.querySelector('#dialog').open")
+    await page.evaluate("history.back()")
+    await page.until("location.hash === '#/campaigns' && !document.querySelector('#dialog').open")
+    assert not api.node.replica.machine.tables.drained
+
+
+async def test_a_time_in_a_sentence_is_in_the_browsers_time_zone(page, api):
+    await page.send("Emulation.setTimezoneOverride", timezoneId="Asia/Tokyo")
+    await ok(api.post("/work/add", {"work_type": "job", "work_id": "a", "not_before": "2030-01-02T03:04:05Z"}))
+    await page.go("#/item/a")
+    assert "until Jan 2, 12:04:05" in await page.text("#why")
+    await page.send("Emulation.setTimezoneOverride", timezoneId="")
+
+
+async def test_statistics_of_one_name_from_two_stages_are_both_shown(page, api):
+    model = experiments.A
+    trained = {"model": model, "loss": 0.25, "stats": {"entropy": 0.5}}
+    await finish(api, {"work_type": "training", "config": experiments.HEX}, result=trained)
+    played = {"games": 10, "sha256": model[:-1] + "0", "stats": {"entropy": 2, "loss": 7}}
+    await finish(api, {"work_type": "selfplay", "config": experiments.HEX | {"model": model}}, result=played)
+    await page.go("#/generation/hex5_2p/1")
+    shown = re.findall(r"(Entropy|Loss)\n(\S+)\n(self-play|training)", await page.text("#summary"))
+    assert sorted(shown) == [
+        ("Entropy", "0.5", "training"),
+        ("Entropy", "2", "self-play"),
+        ("Loss", "0.25", "training"),
+        ("Loss", "7", "self-play"),
+    ]
+    await page.go("#/run/hex5_2p")
+    titles = [title.split() for title in await page.column(".stat .card-title, .train-stat .card-title")]
+    assert ["Entropy", "self-play"] in titles and ["Entropy", "training"] in titles
+
+
+async def test_a_move_has_a_link_and_the_viewer_leaves_a_control_its_keys(page, api, tmp_path):
+    await play_run(api, tmp_path)
+    await page.go("#/generation/hex5_2p/2")
+    await page.press("Home")
+    await page.evaluate("document.querySelector('#viewer select').focus()")
+    await page.press("ArrowLeft")
+    assert await page.text("#move") == "2 of 2"
+    await page.click("[aria-label='Previous move']")
+    await page.click("#move-link")
+    await page.until("location.hash.endsWith('move=1')")
+    await page.reload()
+    assert await page.text("#move") == "1 of 2"
+    await page.click(".board")
+    await page.press("Home")
+    assert await page.text("#move") == "0 of 2"
