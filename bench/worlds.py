@@ -151,6 +151,7 @@ WORLDS: Final = {
     "slow, gate": World(curve=lambda generation: 2 * generation, scatter=62, generations=300),
     **{f"steady{name}": replace(STEADY, **changes) for name, changes in HARD_CASES.items()},
     **{f"flat{name}": replace(FLAT, **changes) for name, changes in HARD_CASES.items()},
+    "stops at 8": replace(FLAT, curve=lambda generation: 100 * min(generation, 8), generations=35),
     "from the best model": World(gain=30),
     "luck": World(gain=30, luck=0.2),
     "blunders": World(gain=30, has_blunders=True, has_gate=False),

@@ -67,6 +67,7 @@ from ringraft.api.training import (
     progress,
     result_exclusions,
     result_imports,
+    troubles,
 )
 from ringraft.api.training.elo import ELO_SYNC
 from ringraft.api.work import (
@@ -167,6 +168,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *machines.routes(),
         *pools.routes(),
         *progress.routes(),
+        *troubles.routes(),
         *experiments.routes(),
         *matrix.routes(),
         *release.routes(),

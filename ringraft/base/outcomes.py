@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.run_key import UNNAMED
@@ -15,6 +15,9 @@ ACTIVITY_BEFORE_STEP = {"judge": "training", "promote": "gate", "end": "final ma
 """A loop's ``step`` is the one that runs next. The other steps wait for games."""
 PURPOSE_NAMES: Final = {"play": "self-play", "train": "training", "final": "final match", "test": "match"}
 """The manual's words for the purposes of a loop's items, where they differ."""
+ITEM_NAMES: Final = {"training": "training", "plan": "gate", "selfplay": "self-play item", "evaluation": "match item"}
+NO_TREND: Final = {"answer": "Too early", "detail": ""}
+"""A voter of release 0.9 leaves such a trend out."""
 
 
 def format_dollars(dollars: float) -> str:
@@ -58,6 +61,15 @@ def failures_text(row: Mapping[str, Any], *, is_recent: bool) -> str:
     if is_recent and failed == ended == 1:
         return f"the last {items}"
     return f"{failed:,} of {'the last ' if is_recent else ''}{ended:,} {items}"
+
+
+def failure_lines(loop: Mapping[str, Any]) -> list[str]:
+    """Count a loop's items that failed for good, and name one to reproduce unless none has failed lately."""
+    rows = loop["failures"]
+    counts = ", ".join(failures_text(row, is_recent=False) for row in rows)
+    if not rows[0]["recent_failed"] and loop["state"] in ("running", "paused"):
+        return [f"{counts}, but none lately"]
+    return [counts, f"ringraft work reproduce {loop.get('failed_item') or rows[0]['work_id']}"]
 
 
 def elo_text(elo: Mapping[str, Any], unit: str = " Elo", sign: str = "+") -> str:
@@ -107,30 +119,10 @@ def points_text(points: float, sign: str = "-") -> str:
     return f"{points:{sign},.0f}" if abs(points) >= 100 else f"{points:{sign}.3g}"
 
 
-def gain_text(verdict: Mapping[str, Any]) -> str | None:
-    """The figure beside a verdict's answer."""
-    if not verdict["gain"]:
-        return None
-    if (lead := verdict.get("lead")) is None:
-        return f"{elo_text(verdict['gain'])} at generation {verdict['generation']}"
-    when = f"at generation {lead['generation']}"
-    if lead["since_generation"] != verdict["first_generation"]:
-        when = f"from generation {lead['since_generation']} to {lead['generation']}"
-    return f"{lead_text(lead, is_points=lead['unit'] == 'points')} {when}"
-
-
-def score_text(score: Mapping[str, Any]) -> str:
-    """The ``mean_score`` of a verdict."""
-    return f"{mean_text(score['points'])} at generation {score['generation']}"
-
-
 def answer_text(verdict: Mapping[str, Any]) -> str:
     """Whether the best model is stronger than the first, with the gain and the generation that has it."""
-    parts = [verdict["stronger"]["answer"], gain_text(verdict)]
-    if score := verdict.get("mean_score"):
-        is_named = parts[-1] and score["generation"] == (verdict.get("lead") or verdict)["generation"]
-        parts.append(f"a mean score of {mean_text(score['points']) if is_named else score_text(score)}")
-    return ", ".join(filter(None, parts))
+    stronger = verdict["stronger"]
+    return ", ".join(filter(None, (stronger["answer"], stronger.get("figure"))))
 
 
 def verdict_text(verdict: Mapping[str, Any]) -> str:
@@ -138,24 +130,38 @@ def verdict_text(verdict: Mapping[str, Any]) -> str:
     return f"{answer_text(verdict)}. {verdict['stronger']['detail']}"
 
 
-def trend_text(verdict: Mapping[str, Any]) -> str | None:
-    """Whether training is still gaining, and the reason. None while it is too early."""
-    trend = verdict.get("trend")
-    return None if trend is None else f"{trend['answer']}. {trend['detail']}"
+def has_trend(verdict: Mapping[str, Any]) -> bool:
+    return bool(verdict.get("trend", NO_TREND)["answer"] != NO_TREND["answer"])
+
+
+def trend_text(verdict: Mapping[str, Any]) -> str:
+    """Whether training is still gaining, and the reason."""
+    return "{answer}. {detail}".format_map(verdict.get("trend", NO_TREND))
 
 
 def both_answers(verdict: Mapping[str, Any]) -> str:
     """The answers without their reasons, for a table's cell."""
-    trend = f"; still gaining: {verdict['trend']['answer']}" if "trend" in verdict else ""
+    trend = f"; still gaining: {verdict['trend']['answer']}" if has_trend(verdict) else ""
     return answer_text(verdict) + trend
 
 
 def verdict_lines(verdict: Mapping[str, Any]) -> list[str]:
     """The questions with their answers."""
-    lines = [f"Stronger than the first model? {verdict_text(verdict)}"]
-    if "trend" in verdict:
-        lines.append(f"Still gaining? {trend_text(verdict)}")
-    return lines
+    return [f"Stronger than the first model? {verdict_text(verdict)}", f"Still gaining? {trend_text(verdict)}"]
+
+
+def ranges_text(ranges: Iterable[Mapping[str, Any]]) -> str:
+    return ", ".join("-".join(map(str, dict.fromkeys((one["first"], one["last"])))) for one in ranges)
+
+
+def generations_text(ranges: Sequence[Mapping[str, Any]]) -> str:
+    is_one = len(ranges) == 1 and ranges[0]["first"] == ranges[0]["last"]
+    return f"{'generation' if is_one else 'generations'} {ranges_text(ranges)}"
+
+
+def cancelled_text(counts: Mapping[str, int]) -> str:
+    named = ((count, ITEM_NAMES.get(kind, f"{kind} item")) for kind, count in sorted(counts.items()))
+    return ", ".join(f"{count:,} {name}{'' if count == 1 else 's'}" for count, name in named)
 
 
 def record_text(counts: Mapping[str, Any]) -> str:

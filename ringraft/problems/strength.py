@@ -8,7 +8,7 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Any, Final
 
-from ringraft.base.outcomes import even_note
+from ringraft.base.outcomes import even_note, has_trend
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.run_name import players_of
 from ringraft.problems import plateau
@@ -248,7 +248,7 @@ async def of_ratings(tables: Tables, verdicts: VerdictCache) -> list[Problem]:
             continue
         verdict = await verdicts.of(tables, training.key)
         known = None if loop is None else _decline(training, loop)
-        if verdict["state"] == State.LOSING.value and ("trend" in verdict or _is_far_behind(verdict)):
+        if verdict["state"] == State.LOSING.value and (has_trend(verdict) or _is_far_behind(verdict)):
             if not _is_being_handled(training) and (known is None or known.severity is not ERROR):
                 found.append(_losing(training, verdict))
         elif loop is None and verdict["state"] == State.PLATEAU.value:
@@ -274,7 +274,7 @@ def still_open(tables: Tables, problems: Sequence[Problem]) -> list[Problem]:
 
 def _losing(training: Training, verdict: Verdict) -> Problem:
     cause = f"generation {verdict['generation']} is weaker than generation {verdict['first_generation']}"
-    if "trend" in verdict:
+    if has_trend(verdict):
         sentence = verdict["trend"]["detail"]
         cause = sentence[0].lower() + sentence[1:].removesuffix(".")
     strongest = protection.strongest_of(training.tables, training.key)

@@ -29,6 +29,8 @@ class GenerationDetails(Generation):
     settings: Json
     changes: list[RunChange]
     """Those that it was the first to be trained with."""
+    can_keep_settings: bool
+    """Whether a fork of it can start with `keep_settings`."""
     has_records: bool
 
 

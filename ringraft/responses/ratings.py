@@ -212,15 +212,20 @@ class VerdictLead(Interval):
     since_generation: int
 
 
-class Verdict(Words):
-    """`state` and `answer` are those of `trend`. Until there is one, they follow `stronger`."""
+class Stronger(Words):
+    figure: NotRequired[str]
+    """The gain or the mean score in words, with its interval and its generation."""
 
-    stronger: Words
+
+class Verdict(Words):
+    """`state` and `answer` are those of `trend`. While that is `Too early`, they follow `stronger`."""
+
+    stronger: Stronger
     """Is the best model stronger than the first? The answer is `Yes`, `No`, `Not clear` or `Too early`."""
-    trend: NotRequired[Words]
-    """Is training still gaining? `Yes`, `Not lately`, `No` or `Not clear`. From generation 20 on, or with a `fall`."""
+    trend: Words
+    """Is training still gaining? `Yes`, `Not lately`, `No`, `Not clear` or `Too early`."""
     lead: NotRequired[VerdictLead]
-    """The figure to show beside `stronger`."""
+    """The numbers of the gain, in the game's unit."""
     mean_score: NotRequired[MeanPoints]
     """In a game of one player: that of the best model, or else of the newest earlier one that has played."""
     state: Literal["too_early", "unconfirmed", "unclear", "gaining", "plateau", "losing"]

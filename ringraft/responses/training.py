@@ -98,6 +98,18 @@ class RolledBack(TypedDict):
     """The items that stay although abandoned models may have played them. A warning has their positions."""
     cancelled: dict[str, int]
     warnings: list[str]
+    effects: NotRequired[dict[str, str]]
+    """All this in words, by subject."""
+    undo: NotRequired[str | None]
+    """The command that undoes it, if one does."""
+
+
+class RunTrouble(TypedDict):
+    config: str
+    severity: Literal["error", "warning", "info"]
+    title: str
+    """A few words."""
+    text: str
 
 
 class Totals(TypedDict):

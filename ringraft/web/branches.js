@@ -4,11 +4,9 @@ import { confirm, reported, roleButton, write } from "./actions.js";
 import { href } from "./address.js";
 import { get, newKey, post } from "./api.js";
 import { h } from "./dom.js";
-import { count, gameName, plural, shortHash } from "./format.js";
+import { capitalize, gameName, plural, shortHash } from "./format.js";
 import { partsOf, runKey, variantOf } from "./run_key.js";
-import { card, facts, muted, table, timeAgo } from "./widgets.js";
-
-const ITEM_NOUNS = { selfplay: "self-play item", training: "training", evaluation: "match item", plan: "gate" };
+import { card, facts, muted, notice, settingPairs, table, timeAgo } from "./widgets.js";
 
 const REMAINS = /:?~deleted-\d+$/;
 
@@ -78,72 +76,46 @@ export function exclusionsCard({ excluded, exclusions = [] }) {
   );
 }
 
-function effects(plan) {
-  const cancelled = Object.entries(plan.cancelled).map(([type, number]) => plural(number, ITEM_NOUNS[type] ?? type));
-  const games = plan.excluded_games === null ? "" : ` (${plural(plan.excluded_games, "game")})`;
-  return [
-    `Generation ${plan.generation} becomes the best model${plan.has_state ? ", with its trainer's state" : ""}.`,
-    plan.abandoned.length > 0 && `Abandoned afterwards: ${generationsIn(plan.abandoned)}.`,
-    plan.excluded.length > 0 && `Excluded afterwards: the games of ${generationsIn(plan.excluded)}${games}.`,
-    cancelled.length > 0 && `Cancelled: ${cancelled.join(", ")}.`,
-    `The next model is generation ${count(plan.next_generation)}.`,
-    ...plan.warnings.map((warning) => `Warning: ${warning}.`),
-  ].filter(Boolean);
-}
-
 async function rollBack(config, to, title) {
   const path = `models/${encodeURIComponent(config)}/rollback`;
   const plan = await post(path, { to, dry_run: true }, newKey());
   if (plan.status === "unchanged") return `The training already goes on from generation ${to}.`;
   const form = [
-    h(
-      "ul",
-      { id: "effects" },
-      effects(plan).map((line) => h("li", line)),
-    ),
+    h("div", { id: "effects" }, facts(...Object.entries(plan.effects).map(([name, text]) => [capitalize(name), text]))),
+    plan.warnings.map((warning) => notice("amber", `Warning: ${warning}.`)),
     plan.excluded.length > 0 &&
       h(
         "label.beside",
         { key: newKey() },
         h("input", { id: "keep-games", type: "checkbox" }),
-        "Keep the later models' games",
+        "Keep those games instead",
       ),
   ];
-  const { previous_generation: left, previous_best: best } = plan;
-  const undo =
-    best === null || best === left
-      ? `Nothing is deleted. A rollback to generation ${left} undoes it.`
-      : `Nothing is deleted. To undo it, run: ringraft model rollback ${config}@${left} --best ${best}`;
+  const undo = ["Nothing is deleted.", plan.undo && [" To undo it, run ", h("code", plan.undo)]];
   if (!(await confirm(`${title}?`, undo, "Roll back", form))) return null;
   await write(path, { to, keep_games: document.getElementById("keep-games")?.checked ?? false });
   return `${gameName(config)} goes on from generation ${to}.`;
 }
 
-/** The request that starts a loop like `loop`, or with the defaults if the training has had none. */
-async function settingsOf(config, loop) {
-  if (!loop) {
-    const { boardType, players } = partsOf(config);
-    return { board_type: boardType, num_players: players };
-  }
-  const { board_type, num_players, params, endless, settings } = await get("loop/status", { id: loop.id });
-  return { ...settings, board_type, num_players: num_players ?? undefined, params, endless };
-}
-
-async function fork(config, generation, loop, title) {
-  const settings = await settingsOf(config, loop);
+async function fork(config, generation, title) {
+  const page = await get(`models/${encodeURIComponent(config)}/details`, { first: generation, limit: 1 });
+  const { settings, can_keep_settings: isKept } = page.items[0];
   const text =
     "A new loop starts with this generation's model, trainer's state and games, and with " +
-    `${loop ? `the settings of ${loop.id}` : "the default settings"}. This training goes on as it is.`;
+    `${isKept ? "the settings above, which trained it" : "the default settings"}. This run goes on as it is.`;
   const input = h("input", { id: "fork-name", type: "text", maxlength: 64, autofocus: true });
-  if (!(await confirm(`${title}?`, text, "Fork", h("label.beside", { key: newKey() }, "Its name", input)))) return null;
+  const form = [h("label.beside", { key: newKey() }, "Its name", input), isKept && settingPairs(settings)];
+  if (!(await confirm(`${title}?`, text, "Fork", form))) return null;
   const name = document.getElementById("fork-name").value.trim();
-  const started = await write("loop/start", { ...settings, name, from: `${config}@${generation}` });
+  const { boardType, players } = partsOf(config);
+  const game = { board_type: boardType, num_players: players };
+  const started = await write("loop/start", { ...game, name, from: `${config}@${generation}`, keep_settings: isKept });
   location.assign(href(["run", runKey(variantOf(config), name)]));
   return [`${started.id} has started.`, ...started.warnings.map((warning) => `Warning: ${warning}.`)].join(" ");
 }
 
-/** The buttons of a model that can be gone back to. `loop` is the training's newest. */
-export function branchButtons(config, { generation, can_roll_back: isKept }, loop) {
+/** The buttons of a model that can be gone back to. */
+export function branchButtons(config, { generation, can_roll_back: isKept }) {
   if (!isKept) return null;
   const button = (role, verb, title, act) =>
     roleButton(role, verb, () => reported(title, () => act(title)), { "aria-label": title, key: verb });
@@ -151,6 +123,6 @@ export function branchButtons(config, { generation, can_roll_back: isKept }, loo
     button("developer", "Roll back", `Roll back to generation ${generation}`, (title) =>
       rollBack(config, generation, title),
     ),
-    button("submitter", "Fork", `Fork generation ${generation}`, (title) => fork(config, generation, loop, title)),
+    button("submitter", "Fork", `Fork generation ${generation}`, (title) => fork(config, generation, title)),
   ];
 }

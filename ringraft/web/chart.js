@@ -63,7 +63,7 @@ export function chart(spec) {
     "div.chart",
     { key: spec.label },
     h("data-chart", { spec, tabindex: 0, role: "img", "aria-label": spec.label, class: spec.size }),
-    legend.length > 1 && h("div.legend", legend),
+    (legend.length > 1 || spec.series.some(({ style }) => style === "dots")) && h("div.legend", legend),
   );
 }
 

@@ -3,26 +3,28 @@
 
 import { get, optional } from "./api.js";
 import { h } from "./dom.js";
-import { cost, count, duration, percent, plural } from "./format.js";
-import { loadProblems, strengthVerdict } from "./strength.js";
-import { badge, card, itemLink, muted, withCode } from "./widgets.js";
+import { cost, count, duration, localTimes, percent, plural } from "./format.js";
+import { strengthVerdict } from "./strength.js";
+import { badge, card, itemLink, muted } from "./widgets.js";
 
 const TROUBLES_SHOWN = 2;
-const COLORS = { error: "red", warning: "amber", info: "gray" };
-const PURPOSES = { play: "self-play", train: "training", final: "final match", test: "match" };
+const TROUBLES_S = 3;
 const REPRODUCE = /ringraft work reproduce (\S+)/;
+export const SEVERITY_COLORS = { error: "red", warning: "amber", info: "gray" };
 
-/** A run's newest loop, and the problems of both. `problems` is null if the leader did not list them. */
+/** What is wrong with these runs, the worst first; null if the leader does not answer. */
+export const loadTroubles = async (configs) =>
+  (await optional(get("training/troubles", { configs: configs.join(), timeout_s: TROUBLES_S })))?.items ?? null;
+
+/** A run's newest loop, and its troubles. */
 export async function loadHealth(config, loopId) {
-  const [loop, ...lists] = await Promise.all([
-    loopId ? optional(get("loop/status", { id: loopId })) : null,
-    ...[config, loopId].filter(Boolean).map(loadProblems),
-  ]);
-  return { loop, problems: lists.includes(null) ? null : lists.flat() };
+  const status = loopId ? optional(get("loop/status", { id: loopId })) : null;
+  const [loop, troubles] = await Promise.all([status, loadTroubles([config])]);
+  return { loop, troubles };
 }
 
-export function answerCards({ progress, loop, problems }) {
-  return h("div.grid.answers.of-run", strengthCard(progress), troubleCard(loop, problems), costCard(progress, loop));
+export function answerCards({ progress, loop, troubles }) {
+  return h("div.grid.answers.of-run", strengthCard(progress), troubleCard(troubles), costCard(progress, loop));
 }
 
 function answerCard(id, question, answer, headline, ...details) {
@@ -32,44 +34,21 @@ function answerCard(id, question, answer, headline, ...details) {
 function strengthCard(progress) {
   const { answer, color, headline, range, detail, trend } = strengthVerdict(progress);
   const figure = [headline, range && muted(range)];
-  const why = h("p.detail", withCode(detail));
+  const why = h("p.detail", detail);
   return answerCard("verdict", "Has it become stronger?", badge(answer, color), figure, why, trend);
 }
 
-/** What is wrong, as { color, text }, the worst first. The loop's own words count unless a problem has them. */
-function troublesOf(loop, problems) {
-  const troubles = problems.map(({ severity, cause, fix }) => ({ color: COLORS[severity], text: `${cause}; ${fix}` }));
-  const why = loop?.state === "cancelled" ? null : (loop?.why ?? loop?.error);
-  if (why && !problems.some(({ subject, cause }) => subject === loop.id || cause.includes(why))) {
-    const text = loop.state === "paused" ? `The loop is paused: ${why}` : why;
-    troubles.push({ color: loop.state === "failed" ? "red" : "amber", text });
-  }
-  if (loop?.warning) troubles.push({ color: "amber", text: loop.warning });
-  if (loop?.failures?.length > 0 && !problems.some(({ kind }) => kind === "items_failing")) {
-    troubles.push({ color: "gray", text: failuresText(loop) });
-  }
-  const colors = Object.values(COLORS);
-  return troubles.sort((a, b) => colors.indexOf(a.color) - colors.indexOf(b.color));
-}
-
-function failuresText({ failures, failed_item: failedItem }) {
-  const counts = failures.map(
-    ({ purpose, failed, ended }) => `${count(failed)} of ${plural(ended, `${PURPOSES[purpose] ?? purpose} item`)}`,
-  );
-  const lately = failures[0].recent_failed > 0 ? "" : ", but none lately";
-  return `${counts.join(", ")} failed${lately}; see ringraft work reproduce ${failedItem ?? failures[0].work_id}`;
-}
-
-function troubleLine({ color, text }) {
+function troubleLine({ severity, text: given }) {
+  const text = localTimes(given);
   const [before, workId, ...rest] = text.split(REPRODUCE);
   const parts = workId && rest.length === 1 && [before, h("code", "ringraft work reproduce ", itemLink(workId)), rest];
-  return h("p.notice", { class: color }, h("span", parts || text));
+  return h("p.notice", { class: SEVERITY_COLORS[severity] }, h("span", parts || text));
 }
 
-function troubleCard(loop, problems) {
-  const troubles = troublesOf(loop, problems ?? []);
-  const color = troubles[0]?.color ?? (problems ? "green" : "amber");
-  let [answer, headline] = problems ? ["No", "Nothing"] : ["Unknown", "No answer from the leader"];
+function troubleCard(listed) {
+  const troubles = listed ?? [];
+  const color = SEVERITY_COLORS[troubles[0]?.severity] ?? (listed ? "green" : "amber");
+  let [answer, headline] = listed ? ["No", "Nothing"] : ["Unknown", "No answer from the leader"];
   if (troubles.length > 0) [answer, headline] = [color === "gray" ? "Minor" : "Yes", plural(troubles.length, "problem")];
   const more = troubles.slice(TROUBLES_SHOWN);
   return answerCard(

@@ -6,9 +6,15 @@ import { trainingLink } from "./branches.js";
 import { h } from "./dom.js";
 import { cost, count, duration, NONE, percent, plural, sum } from "./format.js";
 import { planBadge } from "./plans.js";
+import { SEVERITY_COLORS } from "./run_answers.js";
 import { variantOf } from "./run_key.js";
-import { trendBadge, verdictBadge } from "./strength.js";
-import { card, meter, muted, table } from "./widgets.js";
+import { answerBadge } from "./strength.js";
+import { badge, card, meter, muted, table } from "./widgets.js";
+
+/**
+ * @typedef {{ answer: string, detail: string }} Words
+ * @typedef {{ config: string, severity: string, title: string, text: string }} Trouble
+ */
 
 /**
  * @typedef {object} Run
@@ -19,7 +25,7 @@ import { card, meter, muted, table } from "./widgets.js";
  * @property {number | null} elo
  * @property {number | null} error
  * @property {boolean} is_provisional
- * @property {{ state: string, answer: string, detail: string, fall?: string, trend?: object }} verdict
+ * @property {{ stronger: Words, trend?: Words }} verdict
  * @property {number} running_items
  * @property {number | null} share
  * @property {number} item_hours
@@ -27,17 +33,22 @@ import { card, meter, muted, table } from "./widgets.js";
  * @property {number} unpriced_share
  */
 
-/** @param {{ items: Run[], others: string[] }} runs */
-export function allRunsCard({ items, others }) {
+/**
+ * @param {{ items: Run[], others: string[] }} runs
+ * @param {Trouble[] | null} troubles
+ */
+export function allRunsCard({ items, others }, troubles) {
+  const worstOf = (/** @type {Run} */ run) => troubles?.find(({ config }) => config === run.config);
   const isBusy = items.some((run) => run.share !== null);
   const hasPrices = items.some((run) => run.dollars !== null);
   /** @type {[unknown, (run: Run) => unknown, string?][]} */
   const columns = [
-    ["Run", (run) => nameCell(run, items)],
+    ["Run", (run) => nameCell(run, items, worstOf(run))],
     ["Loop", loopCell, "wide"],
     ["Generations", (run) => count(run.generations), "number wide"],
-    ["Stronger?", (run) => verdictBadge(run.verdict)],
-    items.some((run) => run.verdict.trend) && ["Still gaining?", (run) => trendBadge(run.verdict), "wide"],
+    ["Stronger?", (run) => answerBadge(run.verdict.stronger)],
+    ["Still gaining?", ({ verdict }) => verdict.trend && answerBadge(verdict.trend), "wide"],
+    troubles?.length > 0 && ["Wrong?", (run) => troubleBadge(worstOf(run)), "wide"],
     ["Elo", eloCell, "number"],
     isBusy && ["Share now", shareCell, "number wide"],
     ["Time so far", (run) => timeCell(run, items), "number wide"],
@@ -49,6 +60,7 @@ export function allRunsCard({ items, others }) {
     ],
   ];
   const notes = [
+    troubles === null && "The leader has not said whether anything is wrong. ",
     new Set(items.map((run) => variantOf(run.config))).size > 1 && "Each variant has its own Elo scale. ",
     isBusy && "The share is of the items that are running now. ",
     others.length > 0 && `The list above has ${plural(others.length, "older run")} more.`,
@@ -65,8 +77,9 @@ export function allRunsCard({ items, others }) {
  * The first of a variant's several runs also links to their comparison.
  * @param {Run} run
  * @param {Run[]} runs
+ * @param {Trouble | undefined} trouble
  */
-function nameCell(run, runs) {
+function nameCell(run, runs, trouble) {
   const variant = variantOf(run.config);
   const siblings = runs.filter((other) => variantOf(other.config) === variant);
   const mayCompare = siblings.length > 1 && siblings[0] === run;
@@ -74,8 +87,13 @@ function nameCell(run, runs) {
     h("b", trainingLink(run.config)),
     mayCompare && [muted(" · "), h("a", { href: href(["training", variant]) }, `compare ${siblings.length}`)],
     run.state && run.state !== "running" && h("small.narrow", run.state),
+    trouble && h("small.narrow", troubleBadge(trouble)),
   ];
 }
+
+/** @param {Trouble | undefined} trouble */
+const troubleBadge = (trouble) =>
+  trouble && h("span.trouble", { title: trouble.text }, badge(trouble.title, SEVERITY_COLORS[trouble.severity]));
 
 /** @param {Run} run */
 function loopCell({ loop, state }) {

@@ -4,21 +4,18 @@ import { get, optional } from "./api.js";
 import { chart, curveLook, CURVES_MAX, overlay } from "./chart.js";
 import { generationOpener } from "./curves.js";
 import { h } from "./dom.js";
-import { count, duration, eloParts, isOneBound, meanParts, number, percent, plural } from "./format.js";
+import { capitalize, count, duration, isOneBound, localTimes, number, percent, plural } from "./format.js";
 import { badge, card, notice, withCode } from "./widgets.js";
 
 const ANSWER_COLORS = { Yes: "green", No: "red", "Not lately": "amber", "Not clear": "amber" };
-const FALLS = { confirmed: ["Collapsed", "red"], suspected: ["Checking a fall", "amber"] };
-const UNEVEN = "Uneven matches";
 const AGE_NOTICED_S = 120;
 const PROBLEMS_S = 3;
+/** Splits a figure into its value, which is shown larger, and the rest. */
+const FIGURE = /^(.*?)( \(.*| at generation.*)?$/;
 
 const isRated = (model) => model.elo !== null;
 
-/** The promoted model. Without one, the model with the highest rating. */
-export function bestModel({ models, best }) {
-  return models.find(({ model }) => model === best) ?? models.filter(isRated).sort((a, b) => b.elo - a.elo)[0] ?? null;
-}
+export const bestModel = ({ models, best }) => models.find(({ model }) => model === best) ?? null;
 
 /** The model and the models that it was trained from, newest first. */
 export function ancestry(model, models) {
@@ -29,69 +26,40 @@ export function ancestry(model, models) {
 }
 
 /**
- * The server's verdict on whether the best model is stronger than the first. A gain has a `range`.
- * `trend` is the line on whether training is still gaining.
- * @returns {{ color: string, answer: string, headline: string, detail: string, range?: string, trend?: any }}
+ * The server's two answers, in the parts of an answer's card.
+ * @returns {{ color: string, answer: string, headline: string, range?: string, detail: any, trend: any }}
  */
-export function strengthVerdict(progress) {
-  const { models, games, verdict } = progress;
-  const { state, gain, fall } = verdict;
-  const { answer, detail } = (fall ? verdict.trend : verdict.stronger) ?? verdict;
-  const shown = { color: ANSWER_COLORS[answer] ?? "gray", answer, detail, trend: !fall && trendLine(verdict.trend) };
-  const best = bestModel(progress);
-  if (verdict.uneven_score !== undefined) return { ...shown, color: "red", headline: UNEVEN };
-  if (fall) return { ...shown, headline: FALLS[fall][0] };
-  const { lead = gain && { ...gain, generation: progress.verdict.generation }, mean_score: score } = progress.verdict ?? {};
-  if (gain) {
-    const isPoints = lead.unit === "points";
-    const [value, interval] = isPoints ? meanParts(lead) : eloParts(lead);
-    const isStep = lead.unit && lead.since_generation !== progress.verdict.first_generation;
-    const when = isStep ? `from generation ${lead.since_generation} to` : "at generation";
-    const headline = `${value} ${isPoints ? "points a game ahead" : "Elo"}`;
-    return { ...shown, headline, range: `${interval} ${when} ${lead.generation}` };
-  }
-  if (score) {
-    const [value, interval] = meanParts(score.points);
-    return { ...shown, headline: `Mean score ${value}`, range: `${interval} at generation ${score.generation}` };
-  }
-  if (models.length === 0) {
-    return { ...shown, headline: "No model yet", detail: `${plural(games.total, "game")} of self-play so far. ${detail}` };
-  }
-  if (state === "unconfirmed") return { ...shown, headline: "Gain unknown" };
-  return { ...shown, headline: best && isRated(best) ? `${count(best.elo)} Elo` : "Not rated yet" };
+export function strengthVerdict({ verdict: { stronger, trend } }) {
+  const { answer, figure = "No figure", detail } = stronger;
+  const [, headline, range] = FIGURE.exec(capitalize(figure));
+  const color = ANSWER_COLORS[answer] ?? "gray";
+  return { color, answer, headline, range, detail: withCode(detail), trend: trendLine(trend) };
 }
 
-const answerBadge = ({ answer }) => badge(answer, ANSWER_COLORS[answer]);
+export const answerBadge = ({ answer, detail }) => h("span", { title: detail }, badge(answer, ANSWER_COLORS[answer]));
 
-function trendLine(trend) {
-  return trend && h("p.detail", { id: "trend" }, "Still gaining? ", answerBadge(trend), " ", trend.detail);
-}
-
-/** Whether the best model is stronger than the first. Uneven matches and a fall go before that. */
-export function verdictBadge({ answer, detail, stronger = null, fall = null, uneven_score: unevenScore = null }) {
-  if (unevenScore !== null) return h("span", { title: detail }, badge(UNEVEN, "red"));
-  const shown = fall ? badge(...FALLS[fall]) : answerBadge(stronger ?? { answer });
-  return h("span", { title: detail }, shown);
-}
-
-/** Whether training is still gaining; nothing while it is too early. */
-export const trendBadge = ({ trend = null }) => trend && h("span", { title: trend.detail }, answerBadge(trend));
+const trendLine = (trend) =>
+  trend && h("p.detail", { id: "trend" }, "Still gaining? ", answerBadge(trend), " ", withCode(trend.detail));
 
 /** Says so if the ratings of a game with very many models are old. */
 export const ageNotice = ({ ratings_age_s: ageS }) =>
   ageS > AGE_NOTICED_S && notice("amber", `These ratings are ${duration(ageS)} old. New ones are being computed.`);
 
-export function verdictLine({ answer, color, headline, range, detail, trend }) {
-  const gain = range !== undefined && [h("b", headline), `${range}. `];
+export function verdictLines({ stronger, trend }) {
+  const figure = stronger.figure && [h("b", stronger.figure), ". "];
   const question = "Stronger than the first model? ";
-  return [h("p", { id: "verdict" }, question, badge(answer, color), " ", gain, withCode(detail)), trend];
+  return [
+    h("p", { id: "verdict" }, question, answerBadge(stronger), " ", figure, withCode(stronger.detail)),
+    trendLine(trend),
+  ];
 }
 
 /** A chart of Elo by generation; null until a model is rated. `withBaselines` adds a line for each fixed opponent. */
 export function eloChart(progress, { size = "", withBaselines = false, marks = [] } = {}) {
   const models = progress.models.filter(isRated);
   if (models.length === 0) return null;
-  const line = new Set(ancestry(bestModel(progress), progress.models));
+  const best = bestModel(progress);
+  const line = new Set(ancestry(best ?? models.findLast((model) => !model.is_abandoned), progress.models));
   const hasLineage = models.some((model) => model.parent !== null);
   const series = (label, color, style, isIn) => ({
     label,
@@ -103,7 +71,7 @@ export function eloChart(progress, { size = "", withBaselines = false, marks = [
   const confirmed = (isIn) => (model) => !model.is_provisional && !model.is_abandoned && isIn(model);
   const all = hasLineage
     ? [
-        series("Best model and its ancestors", "blue", "marked", confirmed((model) => line.has(model))),
+        series(`${best ? "Best" : "Newest"} model and its ancestors`, "blue", "marked", confirmed((model) => line.has(model))),
         series("Other models", "cyan", "dots", confirmed((model) => !line.has(model))),
       ]
     : [series("Elo", "blue", "marked", confirmed(() => true))];
@@ -235,4 +203,4 @@ export const loadProblems = async (subject) =>
   (await optional(get("problems", { subject, timeout_s: PROBLEMS_S })))?.items ?? null;
 
 export const problemNotices = (problems) =>
-  problems.map(({ severity, cause, fix }) => notice(severity === "error" ? "red" : "amber", `${cause}; ${fix}`));
+  problems.map(({ severity, cause, fix }) => notice(severity === "error" ? "red" : "amber", localTimes(`${cause}; ${fix}`)));

@@ -202,6 +202,12 @@ export function stateBar(counts) {
   );
 }
 
+/** Settings as they are typed in a command. */
+export function settingPairs(settings) {
+  const pairs = Object.entries(settings).map(([name, value]) => h("code", `${name}=${JSON.stringify(value)}`));
+  return pairs.length > 0 ? h("div.pairs", pairs) : muted("The defaults");
+}
+
 export function json(value, label) {
   const text = JSON.stringify(value, null, 2) ?? "";
   const cut = text.length > JSON_CHARS_MAX ? `\n… ${count(text.length)} characters in all` : "";

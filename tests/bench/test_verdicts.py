@@ -46,6 +46,16 @@ def test_a_bonus_against_recent_parents_neither_inflates_the_gain_nor_prolongs_a
     assert min(figures["held"], figures["yes"]) >= 80 and max(figures["wrong"], figures["late"]) <= 5
 
 
+def test_a_run_that_has_been_flat_since_generation_8_rarely_reads_yes_at_20():
+    runs = [world_runs.WorldRun(WORLDS["stops at 8"], seed, {}) for seed in range(20)]
+    for run in runs:
+        for _ in range(20):
+            run.add_generation()
+    findings = [run.look() for run in runs]
+    assert sum(one.trend.margin.low > one.trend.flat_margin for one in findings) >= 5, "the mean alone misleads"
+    assert sum(one.state == "gaining" for one in findings) <= 2
+
+
 @pytest.mark.parametrize("world", ["flat, scatter 120", "flat, 50 deals", "flat, gate"])
 def test_models_that_scatter_around_a_constant_level_rarely_get_a_wrong_trend(world):
     assert figures_of(world, by_tier(3, long=40))["wrong"] <= 5

@@ -127,7 +127,7 @@ async def test_the_first_screen_of_a_run_has_its_three_answers(lab, page, tmp_pa
     await page.go("#/run/toy_2p%3Awide")
     progress = await lab.get("/training/progress?config=toy:wide")
     loop = await lab.get(f"/loop/status?id={progress['loop']}")
-    assert await page.column(".answers .badge") == [progress["verdict"]["stronger"]["answer"], "No"]
+    assert await page.column(".answers .badge") == [progress["verdict"]["stronger"]["answer"], "Too early", "No"]
     assert progress["dollars"] == loop["dollars"] > 0
     text = await page.text("#cost")
     share = re.search(r"Matches took (\d+)%", text)[1]
@@ -146,4 +146,4 @@ async def test_the_first_screen_counts_failed_items_and_names_one_to_reproduce(l
         assert (await boxes(page, "#trouble .notice"))[0]["top"] < FIRST_SCREEN
     await lab.add(agents="[random, greedy]")
     await page.shows("#trouble", "3 of 3 self-play items failed, but none lately")
-    assert await page.column("#trouble .gray code") == [f"ringraft work reproduce {newest}"]
+    assert await page.column("#trouble .badge.gray") == ["Minor"]

@@ -114,7 +114,7 @@ async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, 
     await toy.until(20)
     run.api.node.archive = run.api.node.real_archive
     await page.go("#/training")
-    await page.shows("#verdict .headline", "Collapsed")
+    await page.shows("#trouble", "has collapsed")
     [check] = [plan["id"] for plan in (await run.get("/gauntlet/list"))["items"] if plan["id"].endswith(".check")]
     for path, card in ((f"run/{KEY}?tab=matches", f"[id='{check}']"), (f"plan/gauntlet/{check}", ".page")):
         await page.go(f"#/{path}")
@@ -154,7 +154,7 @@ async def test_a_perfect_score_is_a_bound_and_the_fixed_agents_have_a_chart(run,
     await run.until(lambda item: False)
     await archive(run.api.node)
     await page.go(f"#/training/{KEY}")
-    await page.shows("#verdict", "at least +869 Elo at generation 7")
+    await page.shows("#verdict", "At least +869 Elo at generation 7")
     await page.shows("#agents", "elo milestones")
     async for _ in each_look(page, tmp_path / "milestones"):
         assert len(await boxes(page, "#agents canvas")) == 1

@@ -35,9 +35,10 @@ async def compare(call: Call) -> Experiments:
     lines = await lines_of(call.node, variant, keys)
     runs = []
     for key, line in zip(keys, lines, strict=True):
+        rated = await asyncio.to_thread(compared_run.rated_generation, line)
         record, config = await setups.config_of(call, key, line)
         game = game_catalog.of_config(tables, config)
-        runs.append(compared_run.read_run(tables, key, line, record, config, game, until))
+        runs.append(compared_run.read_run(tables, key, line, record, config, game, rated, until))
     verdict = await asyncio.to_thread(comparison.rate, runs)
     run_groups, group_verdict = await asyncio.to_thread(groups.compare, runs, until)
     loss_names, loss_curves = await asyncio.to_thread(losses.compare, runs, call.query.get("loss"))
@@ -81,8 +82,8 @@ def routes() -> list[Route]:
                   "`error_to_top` is the error of a model's difference from that of `top`. `hours` is the time in "
                   "which the run had an item on a machine. "
                   "`dollars` is null if none had `node.cost_per_hour`, and "
-                  "leaves out `unpriced_share` of the items' time. `params` and `settings` are those of the newest "
-                  "loop, and `differences` names those that differ. `others` are the runs left out. "
+                  "leaves out `unpriced_share` of the items' time. `params` and `settings` are those that trained "
+                  "`rated_generation`, and `differences` names those that differ. `others` are the runs left out. "
                   "The verdict has a `warning` if `params` differ that the game's matches may use. "
                   "It is about single models. `group_verdict` is about settings, and null unless one of the `groups` "
                   "has several runs, which differ only in their seed. A group's `results` are its runs' after "

@@ -32,7 +32,7 @@ from ringraft.training.ratings.elo import Ratings
 from ringraft.training.ratings.measured import measured_lead
 from ringraft.training.ratings.score import Lead
 from ringraft.training.ratings.statistics import Interval
-from ringraft.training.requests import model_names, variants
+from ringraft.training.requests import continuation, model_names, variants
 
 PAGE_MAX: Final = 500
 
@@ -71,6 +71,7 @@ async def list_details(call: Call) -> DetailedGenerations:
                 "train_stats": details["train_stats"],
                 "stats": stats.get(number),
                 "settings": settings_at(tables, key, number),
+                "can_keep_settings": training is not None and continuation.trainer_of(tables, training) is not None,
                 "changes": [change for change in changes if change["generation"] == number],
                 "has_records": (key, number) in tables.samples,
             }

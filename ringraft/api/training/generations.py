@@ -29,7 +29,7 @@ from ringraft.state.training.datasets import games_of, span_of
 from ringraft.state.training.decide.rollback import roll_back
 from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.games import versions_of
-from ringraft.training.history import listed_games, unplaced_games
+from ringraft.training.history import listed_games, rollbacks, unplaced_games
 from ringraft.training.history.generations import generation_view, rollback_line
 from ringraft.training.history.loops import scaled_score
 from ringraft.training.requests import variants
@@ -86,7 +86,8 @@ async def rollback(call: Call) -> RolledBack:
     done = await with_games(call, op, answer, before, rules, protected_from)
     if target is not None and not op.keeps_games:
         done["warnings"] += await _code_warnings(call.node.replica.machine.tables, target, rules)
-    return {**done, "dry_run": is_dry, "can_undo": can_undo, "warnings": warnings + done["warnings"]}
+    done = {**done, "dry_run": is_dry, "can_undo": can_undo, "warnings": warnings + done["warnings"]}
+    return {**done, "effects": rollbacks.effects(tables, done), "undo": rollbacks.undo_command(done)}
 
 
 def try_rollback(tables: Tables, op: RollBack) -> tuple[Mapping[str, Any], Sequence[Exclusion]]:

@@ -54,6 +54,7 @@ from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.safeguards import why_over_budget
 from ringraft.training.controller.sizes import SIZES, default_origins, default_sizes, match_warnings, size_warnings
+from ringraft.training.history import rollbacks
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import always_listed, best_of, complete_report, config_of, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
@@ -246,6 +247,9 @@ class Loops(plans.Plans):
         recovered: LoopRecovered = await commit(call, call.command(verb, op), verb)
         after = rules_of(call.node.replica.machine.tables, record.key)
         rollback = await generations.with_games(call, op.rollback, answer, before, after, protected_from)
+        tables = call.node.replica.machine.tables
+        rollback["effects"] = rollbacks.effects(tables, rollback, excludes_changed_games=op.exclusion is not None)
+        rollback["undo"] = rollbacks.undo_command(rollback)
         return {
             **recovered,
             "config": record.key,
@@ -327,7 +331,7 @@ class Loops(plans.Plans):
         record = tables.loops.get(id_of(tables, call.query["id"]))
         if record is None:
             return await super().status(call)
-        view = self._view(call, record)
+        view = self.view(call, record)
         if record.has_ended:
             view["unfinished_runs"] = unfinished_runs(tables, record)
         return view
@@ -346,9 +350,9 @@ class Loops(plans.Plans):
         return [row for row in rows if row["id"] not in current] + [self._record_row(call, one) for one in others]
 
     def _record_row(self, call: Call, record: LoopRecord) -> PlanRow:
-        return cast(PlanRow, scalars(self._view(call, record)))
+        return cast(PlanRow, scalars(self.view(call, record)))
 
-    def _view(self, call: Call, record: LoopRecord) -> Loop:
+    def view(self, call: Call, record: LoopRecord) -> Loop:
         machine = call.node.replica.machine
         stuck = now = None
         if record.state == ACTIVE:

@@ -19,7 +19,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.timeslice import in_slices
 from ringraft.client.reruns import current_items
 from ringraft.responses.work import Retryable
-from ringraft.state.queue.storage.item_codec import unpack_header, unpack_untouched
+from ringraft.state.queue.storage.item_codec import SpecHeader, unpack_header, unpack_untouched
 from ringraft.state.records import ItemSpec
 
 ITEMS_MAX: Final = 10_000
@@ -53,7 +53,7 @@ async def retryable(call: Call) -> Retryable:
     return {"work_ids": work_ids, "replaced": len(stopped) - len(work_ids), "unlisted": total - len(stopped)}
 
 
-def _kind_of(spec: ItemSpec) -> Kind:
+def _kind_of(spec: ItemSpec | SpecHeader) -> Kind:
     return spec.new.group, spec.new.work_type
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from ringraft.base.outcomes import even_text, gain_text, points_text, score_text, trend_text
+from ringraft.base.outcomes import even_text, points_text, trend_text
 from ringraft.base.run_name import group_hint, players_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -188,13 +188,10 @@ async def progress(target: Target, run: RunKey | None) -> None:
     fields = [
         ("run", found["config"]),
         ("stronger", stronger["answer"]),
-        ("gain", gain_text(verdict)),
+        ("gain", stronger.get("figure")),
         ("why", stronger["detail"]),
+        ("gaining", trend_text(verdict)),
     ]
-    if "trend" in verdict:
-        fields.append(("gaining", trend_text(verdict)))
-    if "mean_score" in verdict:
-        fields.insert(3, ("mean score", score_text(verdict["mean_score"])))
     answer = {"config": found["config"], "best": found["best"], **verdict}
     render(answer, lambda _: print_fields(fields, whole=True), _other_variants(run, found["config"], known))
 

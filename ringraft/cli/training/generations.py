@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import click
@@ -10,7 +10,7 @@ import click
 from ringraft.cli.support import losses
 from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.output import ago, echo, plural, render
+from ringraft.cli.support.output import ago, echo, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import DRY_RUN, Answer, Cell, Rows
 from ringraft.cli.support.run_argument import run_argument
@@ -33,20 +33,6 @@ CSV_FIELDS = (
     "version",
     "node",
 )
-ITEM_WORDS = {"training": "training", "plan": "gate", "selfplay": "self-play item", "evaluation": "match item"}
-
-
-def ranges_text(ranges: Iterable[Mapping[str, int]]) -> str:
-    return ", ".join("-".join(map(str, dict.fromkeys((one["first"], one["last"])))) for one in ranges)
-
-
-def generations_text(ranges: Sequence[Mapping[str, int]]) -> str:
-    is_one = len(ranges) == 1 and ranges[0]["first"] == ranges[0]["last"]
-    return f"{'generation' if is_one else 'generations'} {ranges_text(ranges)}"
-
-
-def cancelled_text(counts: Mapping[str, int]) -> str:
-    return ", ".join(plural(count, ITEM_WORDS.get(kind, f"{kind} item")) for kind, count in sorted(counts.items()))
 
 
 def parent_text(row: Mapping[str, Any], key: str) -> str | None:
@@ -138,41 +124,12 @@ async def rollback(target: Target, run: RunKey, best: int | None, keep_games: bo
 
 def rollback_lines(done: Mapping[str, Any]) -> list[str]:
     key, number, is_dry = done["config"], done["generation"], done["dry_run"]
-    best, left, left_best = done["best"], done["previous_generation"], done["previous_best"]
     if done["status"] == "unchanged":
         return [f"{key} is already at generation {number}; nothing changed"]
-    was = f" (was generation {left_best})" if left_best not in (None, best) else ""
-    state = f"as generation {number} left it" if done["has_state"] else "empty" if done["changes_state"] else ""
-    in_all = " (with earlier rollbacks)" if any(one["last"] < number for one in done["abandoned"]) else ""
-    fields = {
-        "best model": f"generation {best}, {done['best_model'][:HASH_CHARS]}{was}",
-        "trainer's state": state,
-        "abandoned": done["abandoned"] and f"{generations_text(done['abandoned'])}{in_all}",
-        "excluded games": _excluded_text(done),
-        "cancelled": cancelled_text(done["cancelled"]) or "nothing",
-        "next model": f"generation {done['next_generation']}",
-    }
     lines = [f"{key} {'would go' if is_dry else 'went'} back to generation {number}"]
-    lines += [f"  {label:<17}{value}" for label, value in fields.items() if value]
+    lines += [f"  {subject:<17}{text}" for subject, text in done.get("effects", {}).items()]
     if is_dry:
         lines.append("Nothing was changed (--dry-run).")
-    elif (left != number or was) and done.get("can_undo", True):
-        option = "" if left_best is None or left_best >= left else f" --best {left_best}"
-        lines.append(f"To undo it: ringraft model rollback {key}@{left}{option}")
+    elif done.get("undo"):
+        lines.append(f"To undo it: {done['undo']}")
     return lines
-
-
-def _excluded_text(done: Mapping[str, Any]) -> str:
-    if done.get("excludes_changed_games") and done["excluded_games"] != 0:
-        count = "all" if done["excluded_games"] is None else f"{done['excluded_games']:,}"
-        return f"{count} that were played by abandoned models, or with the settings or code that were taken back"
-    if not done["excluded"]:
-        return "none"
-    games, players = done["excluded_games"], generations_text(done["excluded"])
-    if games is None:
-        return f"any that {players} played"
-    notes = [f"{earlier:,} were excluded already"] if (earlier := done.get("already_excluded_games")) else []
-    notes += ["games without a generation stay, as the warning says"] if done.get("unplaced_items") else []
-    if games:
-        return "; ".join([f"{games:,}, which {players} played", *notes])
-    return "; ".join(["none", *notes]) if notes else f"none, because {players} played no games"

@@ -16,7 +16,8 @@ from ringraft.base.outcomes import (
     activity_of,
     cost_text,
     even_note,
-    failures_text,
+    failure_lines,
+    generations_text,
     lead_text,
     record_text,
     trend_text,
@@ -61,7 +62,7 @@ from ringraft.cli.training.agents import (
     short_agent,
     with_lead,
 )
-from ringraft.cli.training.generations import generations_text, rollback_lines
+from ringraft.cli.training.generations import rollback_lines
 from ringraft.cli.training.loop_selection import Selection, selecting
 from ringraft.cli.training.plans import Report
 from ringraft.client import ClientError
@@ -215,16 +216,10 @@ def _on_one_screen(report: Report) -> Report:
 
 
 def _failure_lines(report: Report) -> list[str]:
-    """Count the items that failed for good. A problem, if there is one, names the item to reproduce."""
-    rows = report.get("failures", ())
-    if not rows:
-        return []
-    counts = ", ".join(failures_text(row, is_recent=False) for row in rows)
-    if any(problem["kind"] == Kind.ITEMS_FAILING for problem in report.get("problems", ())):
-        return [counts]
-    if not rows[0]["recent_failed"] and report["state"] not in ENDED:
-        return [f"{counts}, but none lately"]
-    return [counts, f"ringraft work reproduce {report.get('failed_item') or rows[0]['work_id']}"]
+    """A problem, if there is one, names the item to reproduce."""
+    lines = failure_lines(report) if report.get("failures") else []
+    is_problem = any(problem["kind"] == Kind.ITEMS_FAILING for problem in report.get("problems", ()))
+    return lines[:1] if is_problem else lines
 
 
 def _other_error(report: Report) -> str | None:
@@ -240,8 +235,6 @@ def _best_text(model: str | None, rated: Report) -> str | None:
     parts = [short_agent(model), f"generation {rated[model]['generation']}"]
     if rating := rating_text(rated[model]):
         parts.append(f"Elo {rating}")
-    if rated[model].get("is_abandoned"):
-        parts.append("abandoned by a rollback")
     return ", ".join(parts)
 
 
@@ -594,7 +587,7 @@ async def recover(target: Target, run: RunKey) -> None:
 
 
 def recovery_lines(answer: Report) -> list[str]:
-    rollback = {**answer["rollback"], "excludes_changed_games": answer["excludes_changed_games"]}
+    rollback = answer["rollback"]
     lines = [] if rollback["status"] == "unchanged" else rollback_lines(rollback)
     if answer["restored"]:
         excluded = ", and excluded the games that this affects" if answer["excludes_changed_games"] else ""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.outcomes import trend_text, verdict_text
+from ringraft.base.outcomes import ranges_text, trend_text, verdict_text
 from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import (
@@ -28,7 +28,7 @@ from ringraft.cli.support.request import Answer, Rows
 from ringraft.cli.support.run_argument import config_of, run_argument
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training.agents import pairs_text, rating_text, short_agent
-from ringraft.cli.training.generations import parent_text, ranges_text
+from ringraft.cli.training.generations import parent_text
 from ringraft.client import ClientError
 from ringraft.client.ratings import Ratings
 from ringraft.client.training import Models

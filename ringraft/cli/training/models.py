@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.outcomes import cancelled_text, ranges_text
 from ringraft.cli.files.check import LEADER_S
 from ringraft.cli.files.transfer import local_files, note_upload
 from ringraft.cli.support.connect import Target, cluster_command
@@ -32,10 +33,8 @@ from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import model_info, model_show
 from ringraft.cli.training.generations import (
-    cancelled_text,
     print_generations,
     print_generations_csv,
-    ranges_text,
     rollback,
 )
 from ringraft.cli.work.model_names import PREFIX, full_hash, unknown

@@ -15,12 +15,13 @@ from ringraft.games.description import Description
 from ringraft.responses.ratings import Experiment
 from ringraft.state.records import ACTIVE, CostRecord, LoopRecord, RunTotals
 from ringraft.state.tables import Tables
+from ringraft.state.training import changes, generations
 from ringraft.state.training.datasets import games_of
 from ringraft.state.training.decide.cost import MODEL_PREFIX_BYTES, cost_of_run, running_ms
 from ringraft.state.view import cost_view, dollars
 from ringraft.training.history.experiments import learning_settings, name_of, params_of
 from ringraft.training.history.lines import Line
-from ringraft.training.history.recipes import Recipe, deleted_sources, recipe_of
+from ringraft.training.history.recipes import Recipe, config_before, deleted_sources, recipe_of
 
 T = TypeVar("T")
 
@@ -69,12 +70,16 @@ def read_run(
     loop: LoopRecord | None,
     config: Mapping[str, Any],
     game: Description,
+    rated: int,
     until: int | None,
 ) -> ComparedRun:
     """Copy the run ``key`` without its ratings. Its ``params`` include the defaults, so that equal values look equal.
 
-    With ``until``, its recipe leaves out the changes after that generation.
+    They and its ``settings`` are those that trained the generation ``rated``. With ``until``, its recipe leaves out the
+    changes after that generation.
     """
+    if loop is not None and (generation := generations.generation(tables, key, rated)) is not None:
+        config = config_before(loop, changes.changes_after(tables, generation))
     recipe = recipe_of(tables, key, loop, game)
     cost = tables.costs.get(key) or CostRecord(key, 0)
     state = None
@@ -138,6 +143,18 @@ def measured_models(line: Line) -> list[str]:
     best_agent = line.rated[str(line.best)].model
     linked = [model for model in models if line.ratings.are_linked(line.rated[model].model, best_agent)]
     return linked if len(linked) > 1 else []
+
+
+def up_to_best(line: Line, models: Sequence[str]) -> list[str]:
+    """Leave out the models after the best. The last one left is the best, or its predecessor until it is rated."""
+    best_generation = line.generations.get(line.best or "")
+    return [model for model in models if best_generation is None or line.generations[model] <= best_generation]
+
+
+def rated_generation(line: Line) -> int:
+    """Return the generation that stands for a run, or 0 if none is rated. Not for the event loop."""
+    models = up_to_best(line, measured_models(line))
+    return line.generations[models[-1]] if models else 0
 
 
 def _rejected_models(line: Line) -> set[str]:

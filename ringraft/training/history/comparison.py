@@ -21,7 +21,13 @@ from ringraft.base.outcomes import as_subject, label
 from ringraft.games.description import Description
 from ringraft.responses.parts import Json
 from ringraft.responses.ratings import CurvePoint, Differences, Experiment, ExperimentsVerdict, MatchVerdict
-from ringraft.training.history.compared_run import CURVE_POINTS_MAX, ComparedRun, downsample, measured_models
+from ringraft.training.history.compared_run import (
+    CURVE_POINTS_MAX,
+    ComparedRun,
+    downsample,
+    measured_models,
+    up_to_best,
+)
 from ringraft.training.history.experiments import NAMES_SHOWN, differing
 from ringraft.training.ratings.answers import between, interval_view, unplayed
 from ringraft.training.ratings.elo import SHOWN_DIGITS, Rating, Ratings
@@ -64,7 +70,7 @@ def rate(runs: Sequence[ComparedRun]) -> ExperimentsVerdict:
 
     contenders = []
     for run, models in models_by_run:
-        if candidates := _up_to_best(run, models):
+        if candidates := up_to_best(run.line, models):
             model = candidates[-1]
             _fill_rating(run, model)
             _fill_points(run, candidates, anchor_games)
@@ -85,13 +91,6 @@ def rate(runs: Sequence[ComparedRun]) -> ExperimentsVerdict:
     for run in runs:
         run.row["difference"] = None
     return {**verdict, "state": "different_params", "answer": "Not comparable", "detail": params.conflict}
-
-
-def _up_to_best(run: ComparedRun, models: Sequence[str]) -> list[str]:
-    """Leave out the models after the best. The last one left is the best, or its predecessor until it is rated."""
-    generations = run.line.generations
-    best_generation = generations.get(run.line.best or "", run.row["generations"])
-    return [model for model in models if generations[model] <= best_generation]
 
 
 def _fill_rating(run: ComparedRun, model: str) -> None:

@@ -27,6 +27,7 @@ from ringraft.training.history.progress import models_of_experiments, trained_mo
 from ringraft.training.history.results import Results
 from ringraft.training.ratings import points
 from ringraft.training.ratings.answers import Fall, view
+from ringraft.training.ratings.decline import LASTING
 from ringraft.training.ratings.elo import Rating, Ratings
 from ringraft.training.ratings.results import model_of
 from ringraft.training.ratings.run_matches import Run
@@ -212,27 +213,22 @@ def mean_points(line: Line) -> list[MeanPoints]:
 
 
 def verdict_of(line: Line) -> Verdict:
-    shown, best = _verdict_on_games(line), line.generations.get(line.best or "", 0)
-    if line.is_solo and (scored := [row for row in mean_points(line) if row["generation"] <= best]):
-        shown["mean_score"] = scored[-1]
-    return shown
-
-
-def _verdict_on_games(line: Line) -> Verdict:
     agents, run = agents_of(line), run_of(line)
     numbers = {agent: line.generations[model] for model, agent in agents.items()}
     after = line.generations.get(line.best or "", 0)
     in_gate = sum(line.generations[model] > after for model in line.in_gate if model in agents and model in line.rated)
-    return view(line.findings, numbers, run, line.key, in_gate, _fall_in(line), line.targets)
+    scored = [row for row in mean_points(line) if row["generation"] <= after] if line.is_solo else []
+    mean_score = scored[-1] if scored else None
+    return view(line.findings, numbers, run, line.key, in_gate, _fall_in(line), line.targets, mean_score)
 
 
 def _fall_in(line: Line) -> Fall | None:
     if (fall := line.fall) is not None:
         sentence = f"Generation {fall.generation} fell {fall.fall_elo} Elo or more below generation {fall.opponent}."
-        return Fall("confirmed", sentence)
+        return Fall("confirmed", sentence, fall.generation - LASTING + 1)
     if (check := line.check) is not None and check.step:
         suspicion = f"Generation {check.generation} seems much weaker than generation {check.opponent}"
-        return Fall("suspected", f"{suspicion}, which extra games will check.")
+        return Fall("suspected", f"{suspicion}, which extra games will check.", check.generation - LASTING + 1)
     return None
 
 

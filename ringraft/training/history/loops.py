@@ -15,7 +15,7 @@ from ringraft.games.loop_settings import SETTINGS, LoopSettings, changed
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopReport, LoopSetup
 from ringraft.state.model import WindowSize
-from ringraft.state.payloads import unpacked_map
+from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import ACTIVE, FAILED, League, LoopRecord
 from ringraft.state.tables import Tables
@@ -141,6 +141,8 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         if is_overtaken(entry, report["history"]):
             entry["is_overtaken"] = True
         entry["scaled_score"] = scaled_score(entry.get("score"), record)
+    if _has_lost_its_best(tables, record, report.get("best")):
+        report["best"] = best_of(tables, record.key)
     if gate.is_needless(report.get("warning") or "", report.get("history", ())):
         del report["warning"]
     if final := report.get("final"):
@@ -175,6 +177,16 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
     if pace := pace_view(tables, record):
         view["pace"] = pace
     return view
+
+
+def _has_lost_its_best(tables: Tables, record: LoopRecord, best: str | None) -> bool:
+    """Whether a rollback has replaced the best model of a loop's last report."""
+    rollbacks = generations.ancestry_of(tables, record.key).rollbacks
+    if record.has_ended and rollbacks and rollbacks[-1].wall_ms >= record.changed_wall_ms:
+        return True
+    return generations.is_abandoned(
+        tables, record.key, generations.number_of(tables, record.key, sha256_of(best) or b"")
+    )
 
 
 def _only_plays_ahead(tables: Tables, record: LoopRecord) -> bool:

@@ -103,7 +103,7 @@ def recipe_of(tables: Tables, key: str, loop: LoopRecord | None, game: Descripti
     # A running loop is about to train with the changes that none of its generations has yet.
     is_open = until is None and loop.state == ACTIVE
     too_late = [change for number, change in recorded if number > max(first_number, last_number) and not is_open]
-    config = _config_before(loop, too_late)
+    config = config_before(loop, too_late)
     first_loop = min((own for own in tables.loops.values() if own.key == key), key=lambda own: own.created_wall_ms)
     settings = learning_settings(config, OF_RECIPE)
     if settings:
@@ -165,7 +165,7 @@ def _restore_command(tables: Tables, key: str, code: int) -> str | None:
     return f"ringraft game restore {game.name} {code}"
 
 
-def _config_before(loop: LoopRecord, later: Sequence[RunChange]) -> Json:
+def config_before(loop: LoopRecord, later: Sequence[RunChange]) -> Json:
     """Return a loop's config as it was before these changes, which are the newest of its run."""
     config: Json = {name: value for name, value in config_of(loop).items() if name in changes.UNRECORDED}
     config["params"] = {}

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
-from ringraft.base.outcomes import as_subject, even_note, record_text
+from ringraft.base.outcomes import as_subject, even_note, mean_text, record_text
 from ringraft.responses import ratings
 from ringraft.training.ratings import points
 from ringraft.training.ratings.gain import Gain
-from ringraft.training.ratings.run_matches import Run
+from ringraft.training.ratings.run_matches import Match, Run
 from ringraft.training.ratings.score import Lead
 from ringraft.training.ratings.statistics import Interval
-from ringraft.training.ratings.trend import Trend
+from ringraft.training.ratings.trend import MATCHES_MIN, SPAN_MIN, Trend
 from ringraft.training.ratings.verdict import Findings, State
 
 ANSWERS: Final = {
@@ -36,6 +36,8 @@ class Fall(NamedTuple):
 
     status: Literal["suspected", "confirmed"]
     sentence: str
+    since: int
+    """The oldest generation that is known or suspected to have fallen."""
 
 
 def view(
@@ -46,6 +48,7 @@ def view(
     in_gate: int = 0,
     fall: Fall | None = None,
     targets: Sequence[str] = (),
+    mean_score: ratings.MeanPoints | None = None,
 ) -> ratings.Verdict:
     """``generations`` has the number of each model's agent, and ``key`` names the run.
 
@@ -53,6 +56,12 @@ def view(
     """
     gain, trend, state = findings.gain, findings.trend, findings.state
     answer, sentences = _first_answer(findings, generations, run, key, in_gate)
+    figure = _figure(gain, generations, mean_score)
+    if gain is not None and fall is not None and fall.status == "confirmed":
+        measured, best = generations[gain.model], generations[findings.best or gain.model]
+        if measured < fall.since <= best:
+            answer, figure = ANSWERS[State.UNCLEAR], None
+            sentences = _after_fall(gain, generations, best, key)
     detail = " ".join([*sentences, *targets])
     trend_sentence = trend and _trend_sentence(trend, generations)
     if fall is not None:
@@ -63,6 +72,7 @@ def view(
         "answer": ANSWERS[state],
         "detail": detail,
         "stronger": {"answer": answer, "detail": detail},
+        "trend": _without_trend(findings, run),
         "generation": generations[gain.model] if gain else generations.get(findings.best or ""),
         "gain": None,
         "first_generation": None,
@@ -70,6 +80,10 @@ def view(
         "since_generation": None,
         "newer_models": findings.newer,
     }
+    if figure:
+        verdict["stronger"]["figure"] = figure
+    if mean_score is not None:
+        verdict["mean_score"] = mean_score
     if gain is not None:
         verdict["gain"] = verdict["recent_gain"] = interval_view(gain.lead.elo)
         verdict["first_generation"] = verdict["since_generation"] = generations[gain.first]
@@ -90,6 +104,36 @@ def view(
     if findings.uneven_score is not None:
         verdict["uneven_score"] = round(findings.uneven_score, 4)
     return verdict
+
+
+def _figure(gain: Gain | None, generations: Mapping[str, int], score: ratings.MeanPoints | None) -> str | None:
+    """The gain and the mean score, each with the generation that has it."""
+    measured = generations[gain.model] if gain else None
+    parts = [f"{gain.lead.text()} at generation {measured}"] if gain else []
+    if score is not None:
+        when = "" if score["generation"] == measured else f" at generation {score['generation']}"
+        parts.append(f"a mean score of {mean_text(score['points'])}{when}")
+    return ", ".join(parts) or None
+
+
+def _after_fall(gain: Gain, generations: Mapping[str, int], best: int, key: str) -> list[str]:
+    """A gain from before a fall says nothing of a best model from after it."""
+    first = generations[gain.first]
+    return [
+        f"Generation {generations[gain.model]} had gained {gain.lead.text()}, but the run has collapsed since.",
+        f"`ringraft elo match {key}@{best} {key}@{first}` measures generation {best}, which is now its best model.",
+    ]
+
+
+def _without_trend(findings: Findings, run: Run) -> ratings.Words:
+    needed = SPAN_MIN + MATCHES_MIN
+    if findings.uneven_score is not None:
+        lack = "It needs even matches."
+    elif len(run.models) < needed:
+        lack = f"It takes {needed} generations, and the run has {len(run.models)}."
+    else:
+        lack = "Too few of the newest models have had rating games; a higher `rating_share` gives them more."
+    return {"answer": ANSWERS[State.TOO_EARLY], "detail": lack}
 
 
 def uneven_text(score: float) -> str:
@@ -145,12 +189,18 @@ def _gain_sentence(gain: Gain, generations: Mapping[str, int]) -> str:
 
 
 def _trend_sentence(trend: Trend, generations: Mapping[str, int]) -> str:
-    newer = [generations[match.model] for match in trend.matches]
-    older = [generations[match.opponent] for match in trend.matches]
-    return (
-        f"Generations {min(newer)} to {max(newer)} scored {trend.lead.text()} "
-        f"against generations {min(older)} to {max(older)}."
-    )
+    newer, older = _sides(trend.matches, generations)
+    sentence = f"Generations {newer} scored {trend.lead.text()} against generations {older}"
+    if trend.margin.low > trend.flat_margin and not trend.has_lasted:
+        newer, older = _sides(trend.newest, generations)
+        sentence += f", but {newer} showed no clear gain over {older}"
+    return f"{sentence}."
+
+
+def _sides(matches: Sequence[Match], generations: Mapping[str, int]) -> tuple[str, str]:
+    newer = [generations[match.model] for match in matches]
+    older = [generations[match.opponent] for match in matches]
+    return f"{min(newer)} to {max(newer)}", f"{min(older)} to {max(older)}"
 
 
 def between(first: str, second: str, lead: Lead) -> ratings.MatchVerdict:

@@ -2,7 +2,8 @@
 
 Single models lie above or below their run's level, and a gate keeps the lucky ones. So each model, promoted or not,
 plays a *trend match* against the model of a *span* ago. The trend is the mean margin of the newest span of these
-matches, and their scatter gives its interval. ``bench.verdicts`` checks it against known strengths.
+matches, and their scatter gives its interval. A gain that has ended stays in that mean for a whole span, so a "Yes"
+also needs the newest third of the matches to show one. ``bench.verdicts`` checks both against known strengths.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ FLAT_ELO: Final = 50.0
 """A smaller change over a span counts as none. Draws lower it, as they lower the root mean square of the margins."""
 STANDARD_ERRORS: Final = 2.58
 """Those of a 99 % interval, because a run is looked at again and again."""
+NEWEST_STANDARD_ERRORS: Final = 1.64
+"""Those of a one-sided 95 % test. The newest matches only have to agree with the others."""
 
 
 def span(models: int) -> int:
@@ -49,6 +52,17 @@ class Trend:
     """The margin that stands for ``FLAT_ELO``."""
     lead: Lead
     """The margin as it is shown."""
+    newest: Sequence[Match]
+    """The newest third of ``matches``."""
+    newest_margin: float
+
+    @property
+    def has_lasted(self) -> bool:
+        """Whether the newest matches show a gain by themselves. They scatter as all of them do."""
+        error = (
+            (self.margin.value - self.margin.low) / STANDARD_ERRORS * math.sqrt(len(self.matches) / len(self.newest))
+        )
+        return self.newest_margin > max(self.flat_margin, NEWEST_STANDARD_ERRORS * error)
 
 
 def measure(run_matches: RunMatches) -> Trend | None:
@@ -75,7 +89,9 @@ def measure(run_matches: RunMatches) -> Trend | None:
     )
     shares = (even + part / win for part in (margin.value, margin.low, margin.high))
     elo = Interval(*(round(elo_of(share, total.players), SHOWN_DIGITS) for share in shares))
-    return Trend(matches, margin, unit * _flat_share(total.players), Lead(elo, margin if has_points else None))
+    lead, newest = Lead(elo, margin if has_points else None), len(matches) // 3
+    newest_margin = fmean(score.mean for score in scores[:newest])
+    return Trend(matches, margin, unit * _flat_share(total.players), lead, matches[:newest], newest_margin)
 
 
 def _flat_share(players: int) -> float:

@@ -63,7 +63,7 @@ class Findings:
             return self.gain_state
         margin, flat = self.trend.margin, self.trend.flat_margin
         if margin.low > flat:
-            return State.GAINING
+            return State.GAINING if self.trend.has_lasted else State.UNCLEAR
         if margin.high < -flat:
             return State.LOSING
         return State.PLATEAU if margin.high < flat else State.UNCLEAR

@@ -39,10 +39,10 @@ def last_trainer(tables: Tables, key: str) -> LoopRecord | None:
     If no loop trained that generation, it is the last one before it.
     """
     head = generations.generation(tables, key, generations.head(tables, key))
-    return None if head is None else _trainer_of(tables, head)
+    return None if head is None else trainer_of(tables, head)
 
 
-def _trainer_of(tables: Tables, generation: GenerationRecord) -> LoopRecord | None:
+def trainer_of(tables: Tables, generation: GenerationRecord) -> LoopRecord | None:
     of_run = (loop for loop in tables.loops.values() if loop.key == generation.key)
     earlier = [loop for loop in of_run if loop.created_wall_ms < generation.wall_ms]
     trainers = [loop for loop in earlier if generation.work_id.startswith(f"{loop.loop_id}.")]
@@ -56,7 +56,7 @@ def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, An
     if "from" in body:
         run, number, _ = fork_point(tables, key, body)
     generation = original(tables, run, number)
-    if generation is None or (earlier := _trainer_of(tables, generation)) is None:
+    if generation is None or (earlier := trainer_of(tables, generation)) is None:
         trained = body.get("from", key)
         hint = "" if run in all_runs(tables) else variants.missing_run_hint(tables, run)
         fault = f"/{KEEP} is true, but no loop that trained {trained} is on record"

@@ -22,6 +22,7 @@ import {
   muted,
   nodeLink,
   notice,
+  settingPairs,
   table,
   timeAgo,
 } from "../widgets.js";
@@ -195,8 +196,7 @@ function lagText({ mean, max, fresh_share: freshShare, unknown_games: unknown })
 
 /** @param {Details} details */
 function settingsCard({ settings }) {
-  const pairs = Object.entries(settings).map(([name, value]) => h("code", `${name}=${JSON.stringify(value)}`));
-  return pairs.length > 0 && card("Settings", { id: "settings" }, h("div.pairs", pairs));
+  return Object.keys(settings).length > 0 && card("Settings", { id: "settings" }, settingPairs(settings));
 }
 
 /**

@@ -55,7 +55,7 @@ export async function load({ params }) {
   const span = { span_s: SPANS_S[spanOf(params)] };
   const loadTraining = async () => {
     const configs = (await get("training/configs")).items.map((one) => one.config);
-    const config = params.game || configs[0];
+    const config = configs.includes(params.game) ? params.game : configs[0];
     return { configs, progress: config ? await optional(get("training/progress", { config, ...span })) : null };
   };
   const [training, machines, failures, work, history, campaigns, plans, listed] = await Promise.all([

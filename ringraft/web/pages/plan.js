@@ -15,6 +15,7 @@ import {
   duration,
   eloParts,
   evenWins,
+  localTimes,
   NONE,
   number,
   percent,
@@ -39,8 +40,8 @@ import {
   warningNotice,
   withGivenNames,
 } from "../plans.js";
-import { loadProblems, problemNotices, strengthVerdict, useFigures, verdictLine } from "../strength.js";
-import { badge, card, crumbs, empty, figures, itemLink, json, muted, notice, table } from "../widgets.js";
+import { loadProblems, problemNotices, useFigures, verdictLines } from "../strength.js";
+import { badge, card, crumbs, empty, figures, itemLink, json, muted, notice, settingPairs, table } from "../widgets.js";
 
 const VIEWS = { loop, gauntlet, tournament, cmaes };
 
@@ -70,7 +71,7 @@ async function withVerdict(report) {
     history?.length ? get("training/progress", { config }).catch(() => null) : null,
     state === "cancelled" ? [] : loadProblems(config),
   ]);
-  return { ...report, verdict: progress && strengthVerdict(progress), models: progress?.models, problems };
+  return { ...report, verdict: progress?.verdict, models: progress?.models, problems };
 }
 
 export function view(report, { path: [, kind, id] }) {
@@ -103,7 +104,7 @@ export function view(report, { path: [, kind, id] }) {
         ),
       ),
     ),
-    trouble && notice(report.state === "failed" ? "red" : "amber", linked(trouble, report.failed_item)),
+    trouble && notice(report.state === "failed" ? "red" : "amber", linked(localTimes(trouble), report.failed_item)),
     problemNotices(report.problems ?? []),
     report.is_held_back && notice("blue", whyHeldBack(report)),
     setupNotices(report.setups ?? []),
@@ -189,6 +190,7 @@ function loop(report) {
   const before = (report.first_generation ?? 1) - 1;
   const finished = endless ? generation - before : generation;
   const { verdict, models = [] } = report;
+  const nameOf = namerOf(models);
   const hasGate = history.some((one) => one.score !== null);
   const ratings = new Map(
     models
@@ -196,6 +198,7 @@ function loop(report) {
       .map((one) => [one.model, [count(one.elo), muted(` ± ${count(one.error)}`)]]),
   );
   const link = (number) => h("a", { href: generationHref(configOf(report), number) }, number);
+  const namedParams = Object.entries(params ?? {}).map(([name, value]) => [`params.${name}`, value]);
   const busyS = Object.values(report.busy_s ?? {}).reduce((sum, seconds) => sum + seconds, 0);
   const current = activity !== "final match" && `generation ${before + finished + 1}`;
   return [
@@ -205,7 +208,7 @@ function loop(report) {
       figures(
         ["Generations finished", endless ? count(finished) : ofTotal(finished, generations), endless && "endless"],
         state === "running" && activity && ["Now", capitalize(activity), current],
-        ["Best model", shortHash(best)],
+        ["Best model", nameOf(best)],
         hasGate && ["Gate score to pass", score(report.threshold), EVEN],
         final && [
           "Final match against its starting model",
@@ -236,7 +239,7 @@ function loop(report) {
           traffic(report.traffic),
         ],
       ),
-      verdict && verdictLine(verdict),
+      verdict && verdictLines(verdict),
     ),
     report.league && leagueCard(report),
     history.length > 0 &&
@@ -251,7 +254,7 @@ function loop(report) {
           [
             ["Generation", (one) => link(one.number ?? one.generation + 1)],
             ["Model", (one) => h("code", shortHash(one.model)), "wide"],
-            hasGate && ["Against", (one) => h("code", shortHash(one.against)), "wide"],
+            hasGate && ["Against", (one) => nameOf(one.against), "wide"],
             ["Verdict", ({ outcome }) => outcome && badge(words(outcome), OUTCOME_COLORS[outcome])],
             ["Elo", (one) => ratings.get(one.model) ?? muted(NONE), "number"],
             hasGate && ["Gate score", (one) => score(one.scaled_score), "number"],
@@ -263,7 +266,7 @@ function loop(report) {
           (one) => one.generation,
         ),
       ),
-    card("Settings", { id: "settings" }, json({ params, ...settings }, "Settings")),
+    card("Settings", { id: "settings" }, settingPairs({ ...settings, ...Object.fromEntries(namedParams) })),
   ];
 }
 

@@ -87,6 +87,7 @@ export async function load({ path: [, key], params }) {
   const { config, models } = progress;
   const plans = allPlans.filter((plan) => plan.config === config && !isMatch(plan));
   const loopId = progress.loop ?? plans.find((plan) => plan.kind === "loop")?.id;
+  if (!loopId && plans.length === 0 && !known.items.some((one) => one.config === config)) return { missing: key };
   const hasOnlyMatches = models.length === 0 && !loopId && plans.length > 0;
   const tab = tabOf(params) ?? (hasOnlyMatches ? "matches" : "progress");
   const [health, ofTab] = await Promise.all([loadHealth(config, loopId), TABS[tab].load({ progress, plans }, params)]);
@@ -95,7 +96,11 @@ export async function load({ path: [, key], params }) {
 }
 
 export function view(loaded, { params }) {
-  const { progress, loop, tab, hasGamePage } = loaded;
+  const { progress, loop, tab, hasGamePage, missing } = loaded;
+  if (missing) {
+    const training = h("a", { href: href("training") }, "Training");
+    return card(null, {}, empty(`Not found: there is no run ${missing}`, "All runs are listed under ", training, "."));
+  }
   const { config } = progress;
   const best = bestModel(progress);
   const variant = variantOf(config);
@@ -198,10 +203,10 @@ function dataTab({ progress, branches, dataset, campaigns }, params) {
   ];
 }
 
-function modelsTab({ progress, loop, branches }, params) {
+function modelsTab({ progress, branches }, params) {
   return [
     branchesCard(branches),
-    progress.models.length > 0 && modelsCard(progress, namerOf(progress.models), params, loop),
+    progress.models.length > 0 && modelsCard(progress, namerOf(progress.models), params),
   ];
 }
 
@@ -250,7 +255,7 @@ function gauntletCard(gauntlet, nameOfGeneration) {
   );
 }
 
-function modelsCard(progress, nameOf, params, loop) {
+function modelsCard(progress, nameOf, params) {
   const { config, models, best } = progress;
   const line = new Set(ancestry(bestModel(progress), models));
   const lineage = (model) =>
@@ -267,7 +272,7 @@ function modelsCard(progress, nameOf, params, loop) {
   };
   const link = ({ generation }) => h("a", { href: generationHref(config, generation) }, h("b", generation));
   const actions = (model) =>
-    h("div.actions", branchButtons(config, model, loop), downloadButton(model.model, fileName(config, model)));
+    h("div.actions", branchButtons(config, model), downloadButton(model.model, fileName(config, model)));
   const losses = [...new Set(models.flatMap((model) => Object.keys(model.losses)))].slice(0, 2);
   return card(
     "Models",

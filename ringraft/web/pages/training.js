@@ -2,11 +2,12 @@
 // If there is only one run, that run's page stands in for either.
 
 import { href } from "../address.js";
-import { get, optional } from "../api.js";
+import { get } from "../api.js";
 import { h } from "../dom.js";
 import { comparisonCards, loadComparison } from "../experiments.js";
 import { gameName } from "../format.js";
 import { isMatch, listPlans } from "../plans.js";
+import { loadTroubles } from "../run_answers.js";
 import { partsOf, variantOf } from "../run_key.js";
 import { allRunsCard } from "../runs.js";
 import { card, command, crumbs, empty, heading } from "../widgets.js";
@@ -16,16 +17,16 @@ export const title = ({ path }) => (path[1] ? `Training ${gameName(path[1])}` : 
 
 export async function load({ path: [, key], params }) {
   if (key !== undefined) return loadKey(key, params);
-  // A voter of an earlier release has no table of runs.
-  const [runs, known, plans] = await Promise.all([optional(get("training/runs")), get("training/configs"), listPlans()]);
+  const [runs, plans] = await Promise.all([get("training/runs"), listPlans()]);
   const own = plans.filter((plan) => !isMatch(plan));
-  const listed = [...new Set([...(runs ?? known).items, ...own].map((one) => one.config).filter(Boolean))];
+  const listed = [...new Set([...runs.items, ...own].map((one) => one.config).filter(Boolean))];
   if (listed.length === 1) return loadRun(listed[0], params);
   if (params.names && listed.length > 0) return loadKey(variantOf(listed[0]), params);
-  return { runs, unlisted: [...listed, ...(runs?.others ?? [])].filter((one) => !isListed(runs, one)) };
+  const troubles = runs.items.length > 0 ? await loadTroubles(runs.items.map((one) => one.config)) : [];
+  return { runs, troubles, unlisted: [...listed, ...runs.others].filter((one) => !isListed(runs, one)) };
 }
 
-const isListed = (runs, config) => runs?.items.some((one) => one.config === config);
+const isListed = (runs, config) => runs.items.some((one) => one.config === config);
 const loadRun = async (key, params) => ({ ofRun: await run.load({ path: ["run", key], params }) });
 
 async function loadKey(key, params) {
@@ -34,7 +35,7 @@ async function loadKey(key, params) {
   return comparison ? { comparison } : loadRun(key, params);
 }
 
-export function view({ ofRun, comparison, runs, unlisted }, address) {
+export function view({ ofRun, comparison, runs, troubles, unlisted }, address) {
   if (ofRun) return run.view(ofRun, address);
   if (comparison) {
     return [
@@ -44,7 +45,7 @@ export function view({ ofRun, comparison, runs, unlisted }, address) {
   }
   return [
     heading("Training", unlisted.length > 0 && runPicker(unlisted)),
-    runs?.items.length > 0 ? allRunsCard(runs) : unlisted.length === 0 && nothingCard(),
+    runs.items.length > 0 ? allRunsCard(runs, troubles) : unlisted.length === 0 && nothingCard(),
   ];
 }
 

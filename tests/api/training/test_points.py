@@ -133,9 +133,6 @@ async def test_the_headline_of_one_player_is_the_mean_score_of_the_rating_games_
     await run.loop([(7, 7)], 2, endless=True, gate=False)
     verdict = (await run.progress())["verdict"]
     assert "a mean score of 7 (7 to 7) at generation 2" in answer_text(verdict)
-    gain = {"gain": {"value": 5, "low": 1, "high": 9}}
-    assert answer_text(verdict | gain).endswith("at generation 2, a mean score of 7 (7 to 7)")
-    assert answer_text(verdict | gain | {"generation": 3}).endswith("(7 to 7) at generation 2")
     await run.post("/elo/exclude", config=KEY, node="w1")
     assert (await run.progress())["points"] == []
 

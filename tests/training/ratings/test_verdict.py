@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from ringraft.base.outcomes import answer_text, both_answers, verdict_lines, verdict_text
+from ringraft.base.outcomes import answer_text, both_answers, has_trend, verdict_lines, verdict_text
 from ringraft.training.ratings.answers import view
 from ringraft.training.ratings.measured import measured_lead
 from ringraft.training.ratings.run_matches import Run
@@ -46,7 +46,7 @@ def shown(results, run):
 def test_direct_games_settle_the_first_answer_and_the_state_follows_it(record, answer, state, is_training):
     verdict = shown([*chain(3, 30, 10), match("g2", "g0", *record)], run_of(3, is_training=is_training))
     assert (verdict["stronger"]["answer"], verdict["answer"], verdict["state"]) == (answer, answer, state)
-    assert verdict["generation"] == 3 and len(verdict_lines(verdict)) == 1
+    assert verdict["generation"] == 3 and verdict_lines(verdict)[1] == Naming("Too early", "20 generations", "has 3")
 
 
 def test_more_games_from_either_side_make_it_clearer():
@@ -122,10 +122,16 @@ def test_a_first_model_that_can_no_longer_play_stops_no_answer(earlier, first):
 )
 def test_the_trend_begins_at_generation_20_and_counts_rejected_models(record, answer):
     results = [match("g1", "g0", 90, 10), *trend_matches(20, *record)]
-    assert "trend" not in shown(results, run_of(19, "g1"))
+    assert not has_trend(shown(results, run_of(19, "g1")))
     verdict = shown(results, run_of(20, "g1"))
     assert verdict["answer"] == answer and both_answers(verdict) == Naming("Yes, +382", f"gaining: {answer}")
     assert verdict_lines(verdict)[1] == Naming("Generations 11 to 20", "generations 1 to 10")
+
+
+def test_a_gain_that_the_newest_matches_lack_is_no_yes():
+    results = [*trend_matches(17, 95, 5), *trend_matches(20, 52, 48)[-3:]]
+    trend = shown(results, run_of(20))["trend"]
+    assert (trend["answer"], trend["detail"]) == ("Not clear", Naming("11 to 20", "18 to 20", "8 to 10"))
 
 
 def test_the_trend_is_in_elo_for_any_number_of_players():
@@ -142,13 +148,13 @@ def test_outliers_void_games_and_repeated_games_give_no_trend_of_yes():
 
 def test_every_second_model_is_enough_for_a_trend_but_old_matches_are_not():
     results = trend_matches(30, 75, 25, every=2)
-    assert shown(results, run_of(32))["trend"]["answer"] == "Yes" and "trend" not in shown(results, run_of(60))
+    assert shown(results, run_of(32))["trend"]["answer"] == "Yes" and not has_trend(shown(results, run_of(60)))
 
 
 def test_an_old_run_gets_its_trend_from_opponents_at_about_the_right_distance():
     results = [match(f"g{place}", f"g{place - 8}", 12, 3) for place in range(8, 30)]
     assert shown(results, run_of(30))["trend"]["answer"] == "Yes"
-    assert "trend" not in shown(chain(30, 30, 10), run_of(30))
+    assert shown(chain(30, 30, 10), run_of(30))["trend"]["detail"] == Naming("rating_share")
 
 
 @pytest.mark.parametrize("players", range(2, 9))

@@ -1,0 +1,71 @@
+"""``GET /training/troubles``: the answer to "Is anything wrong?" for runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.training.loops import Loops
+from ringraft.api.training.progress import RUNS_MAX
+from ringraft.auth import problems as errors
+from ringraft.auth.principals import Role
+from ringraft.base.outcomes import failure_lines
+from ringraft.base.problem_kinds import Kind
+from ringraft.base.schema import NAME, Array, Field
+from ringraft.problems.problem import ERROR, INFO, WARNING, Problem, Severity
+from ringraft.responses.parts import Items
+from ringraft.responses.training import Loop, RunTrouble
+from ringraft.training.history.experiments import newest_loop
+
+Trouble = tuple[Severity, str, str]
+"""Its severity, title and text."""
+
+
+async def troubles(call: Call) -> Items[RunTrouble]:
+    if not call.service.leads():
+        raise errors.Problem("conflict", "only the leader knows the problems; retry without consistency=stale")
+    rows: list[RunTrouble] = []
+    loops, problems = Loops(), call.service.problems.current()
+    for key in call.query["configs"]:
+        record = newest_loop(call.node.replica.machine.tables, key)
+        own = [one for one in problems if one.subject in (key, record and record.loop_id)]
+        found = [(one.severity, one.kind.replace("_", " ").capitalize(), one.text) for one in own]
+        if record is not None:
+            found += _of_loop(loops.view(call, record), own)
+        found.sort(key=lambda trouble: list(Severity).index(trouble[0]))
+        rows += [{"config": key, "severity": rank.value, "title": title, "text": text} for rank, title, text in found]
+    return {"items": rows}
+
+
+def _of_loop(loop: Loop, problems: Sequence[Problem]) -> Iterator[Trouble]:
+    """What ``loop status`` says of a loop, unless a problem has it."""
+    why = None if loop["state"] == "cancelled" else loop.get("why") or loop["error"]
+    if why and not any(one.subject == loop["id"] or why in one.cause for one in problems):
+        if loop["state"] == "paused":
+            yield WARNING, "Loop paused", f"The loop is paused: {why}"
+        elif loop["state"] == "failed":
+            yield ERROR, "Loop failed", why
+        else:
+            yield WARNING, "Loop waits", why
+    if warning := loop.get("warning"):
+        yield WARNING, "Warning", warning
+    if loop["failures"] and not any(one.kind == Kind.ITEMS_FAILING for one in problems):
+        yield INFO, "Failed items", "Failed: " + "; see ".join(failure_lines(loop))
+
+
+def routes() -> list[Route]:
+    return [
+        Route(
+            "GET",
+            "/training/troubles",
+            troubles,
+            (Role.READER,),
+            "List what is wrong with runs",
+            "training",
+            doc="These are the problems of each run and of its newest loop, and what that loop's status adds to them.",
+            query={"configs": Field(Array(NAME, RUNS_MAX), "Runs, as in `config` of `/training/runs`.", required=True)},
+            answers=[Answer(200, "For each run, the worst come first.", Items[RunTrouble])],
+            problems=("conflict",),
+            consistency=Consistency.LEADER,
+        )
+    ]

@@ -1,0 +1,170 @@
+"""The pages of a run give the answers of the commands, on runs whose truth is known. The tests share one Chromium."""
+
+import asyncio
+import re
+
+import pytest
+import pytest_asyncio
+
+from tests.api.fake_node import ApiClient, one_node
+from tests.api.finishing import archive, ok
+from tests.api.training.test_games import upload
+from tests.api.training.test_rollback import GAME, KEY, TOY, Run
+from tests.api.training.test_safeguards import Toy
+from tests.breadth import by_tier
+from tests.cli import conftest
+from tests.dashboard import test_dashboard
+from tests.dashboard.browser import needs_chromium
+
+pytestmark = [needs_chromium, pytest.mark.asyncio(loop_scope="module")]
+
+tab, page, run_at = test_dashboard.tab, test_dashboard.page, conftest.run_at
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def toy(page, tmp_path):
+    async with one_node(secret=None) as node, ApiClient(node, None) as api:
+        await ok(api.post("/games", await upload(node, tmp_path, text=GAME % "state")))
+        await page.open(node.url + "/#/campaigns")
+        await page.loaded()
+        yield Toy(Run(api))
+
+
+@pytest.fixture
+def command(toy, run_at):
+    async def command(line):
+        code, stdout, stderr = await asyncio.to_thread(run_at, toy.run.api.node.url, *line.split())
+        assert code == 0, stderr
+        return plain(stdout)
+
+    return command
+
+
+@pytest.fixture
+def picture(page, tmp_path):
+    async def picture(name):
+        if by_tier(False, long=True):
+            await page.screenshot(tmp_path / f"{name}.png")
+
+    return picture
+
+
+def plain(text):
+    return " ".join(text.replace("`", "").split())
+
+
+async def healthy(toy):
+    await toy.start()
+    await toy.until(20)
+
+
+async def flat(toy):
+    await toy.start()
+    await toy.until(8)
+    toy.gain = 0
+    await toy.until(20)
+
+
+async def collapsed(toy):
+    await toy.start(rating_share=0.1)
+    await toy.collapse(after=6)
+
+
+async def rolled_back(toy):
+    await toy.start("with an end", generations=7, final_games=20)
+    await toy.until(8)
+    assert toy.loop.state == "DONE"
+    await toy.run.post("/models/toy/rollback", to=6)
+
+
+@pytest.mark.parametrize(
+    ("make", "stronger", "gaining", "best"),
+    [
+        (healthy, "Yes", "Yes. Generations 11 to 20 scored", 20),
+        (flat, "Yes", "Not clear. .* but 18 to 20 showed no clear gain over 8 to 10", 20),
+        (collapsed, "Not clear", "No. Generation 9 fell", 9),
+        (rolled_back, "Yes", "Too early. It takes 20 generations, and the run has 6", 6),
+    ],
+)
+async def test_pages_and_commands_give_the_same_answers(page, toy, command, picture, make, stronger, gaining, best):
+    await make(toy)
+    verdict = await toy.verdict()
+    first, trend = verdict["stronger"], verdict["trend"]
+    assert first["answer"] == stronger and re.match(gaining, f"{trend['answer']}. {trend['detail']}")
+    figure, why, why_trend = first.get("figure", ""), plain(first["detail"]), plain(trend["detail"])
+    for line in ("loop status toy", "model show toy", "elo progress toy"):
+        printed = await command(line)
+        assert f"stronger {stronger}" in printed and figure in printed and why in printed, line
+        assert f"gaining {trend['answer']}. {why_trend}" in printed, line
+    for address, card in (
+        ("overview", "#strength"),
+        (f"run/{KEY}", "#verdict"),
+        (f"plan/loop/{toy.id}", ".page .card"),
+    ):
+        await page.go(f"#/{address}")
+        await picture(address.split("/")[0])
+        shown = plain(await page.text(card))
+        assert await page.column(f"{card} :is(.card-title, #verdict, #trend) .badge") == [stronger, trend["answer"]]
+        assert figure in shown and why in shown and why_trend in shown, address
+
+    assert f"Best model Generation {best}" in shown
+    assert f"best {toy.run.model(best)[:12]}, generation {best}," in await command("loop status toy")
+    await page.go(f"#/run/{KEY}")
+    assert (await page.column("#elo .legend span"))[0] == "Best model and its ancestors"
+    troubles = [plain(text) for text in await page.column("#trouble .notice")]
+    assert len(troubles) == (make is collapsed)
+
+    await toy.run.post("/loop/start", **TOY, name="other", endless=True)
+    await page.go("#/training")
+    await picture("training")
+    badges = await page.column("#all-runs tbody tr:first-child td:not(:first-child) .badge")
+    assert badges[1:] == [stronger, trend["answer"], *["Models collapsed"] * len(troubles)]
+
+
+async def test_a_comparison_and_a_fork_have_the_parameters_that_trained_the_model(page, toy, command, picture):
+    await toy.start(params={"width": 3})
+    await toy.until(3)
+    await toy.set(params={"width": 100}, num_games=50)
+    await toy.run.post("/loop/pause", id=toy.id)
+    await archive(toy.run.api.node)
+    await page.go(f"#/run/{KEY}?tab=models")
+    await page.click("[aria-label='Fork generation 2']")
+    await page.shows("#dialog", "params.width=3")
+    await picture("fork")
+    await page.type("#fork-name", "again")
+    await page.click("#dialog-yes")
+    await page.shows("h1", "toy: again")
+    fork = await toy.run.get("/loop/status?id=toy:again")
+    assert (fork["params"], fork["settings"]["num_games"], fork["endless"]) == ({"width": 3}, 100, True)
+    await toy.run.post("/loop/start", **TOY, name="wide", params={"width": 7})
+    await page.go(f"#/training/{KEY}?names=-,wide")
+    assert {"3", "7"} <= set(await page.column("#side-by-side mark"))
+    rows = (await toy.run.get("/training/experiments?config=toy&names=-"))["experiments"]
+    assert [(row["rated_generation"], row["params"]) for row in rows] == [(3, {"width": 3})]
+
+
+async def test_the_dialog_of_a_rollback_has_the_words_of_the_command(page, toy, command, picture):
+    await toy.start("with an end", generations=3, final_games=2)
+    await toy.until(4)
+    await page.go(f"#/run/{KEY}?tab=models")
+    await page.click("[aria-label='Roll back to generation 2']")
+    await page.shows("#effects", "generation 4, once a new loop starts")
+    await picture("rollback")
+    effects, undo = plain(await page.text("#effects")), await page.text("#dialog code")
+    printed = await command("model rollback toy@2")
+    assert effects.lower() in printed and printed.endswith(undo)
+
+
+async def test_a_run_that_does_not_exist_is_not_found(page, toy):
+    for address in ("run/toy_2p%3Anone", "run/nothing", "training/toy_2p%3Anone"):
+        await page.go(f"#/{address}")
+        assert "Not found" in await page.text(".page") and await page.column(".answer") == []
+
+
+async def test_the_table_of_runs_shows_which_is_stuck(page, toy):
+    await toy.run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], capabilities={"cpus": 8})
+    await toy.run.post("/loop/start", **TOY, name="fits", endless=True)
+    await toy.run.post("/loop/start", **TOY, name="huge", endless=True, requirements={"cpus": 4096})
+    await page.go("#/training")
+    fits, huge = await page.column("#all-runs tbody tr")
+    assert "Loop stuck" in huge and "Loop" not in fits
