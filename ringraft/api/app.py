@@ -25,6 +25,7 @@ from ringraft.api.cluster import (
     metrics,
     nodes,
     pools,
+    problem_starts,
     problems,
     quotas,
     raft,
@@ -263,7 +264,7 @@ def start_loops(app: web.Application, loops: Loops) -> None:
     loops.every("file_check", poll_s, app[FILE_CHECK].run, deadline_s=CHECK_DEADLINE_S)
     loops.every("release_faults", ASK_S, app[RELEASE_FAULTS].run, deadline_s=ASK_DEADLINE_S)
     loops.every("refused_joins", ASK_S, app[REFUSED_JOINS].run, deadline_s=ASK_DEADLINE_S)
-    loops.every("problems", LOOK_S, service.problems.look)
+    loops.every("problems", LOOK_S, lambda: problem_starts.look(service))
     loads = SelfPlayLoads()
     of_gpus = service.problems.polled(lambda: problems.of_gpus(service, loads))
     loops.every("idle_gpus", LOOK_S, of_gpus, at_least_s=lambda: service.node.membership.pace_s)

@@ -328,7 +328,7 @@ def status_changes(
         record = recorded.get(key)
         was_up = record is not None and record.is_up
         if member.state is not MemberState.SUSPECT and is_up != was_up:
-            differing.append(NodeStatus(member.node_id, member.incarnation, is_up))
+            differing.append(NodeStatus(member.node_id, member.incarnation, is_up, member.state is MemberState.LEFT))
     if silent_are_down:
         for key, record in recorded.items():
             if record.is_up and key not in seen:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
@@ -11,6 +12,8 @@ from ringraft.base.clock import Clock
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.timeslice import yield_to_others
 from ringraft.problems.problem import WARNING, Problem, Severity
+from ringraft.state.commands import NoteProblems
+from ringraft.state.notices.decide import PROBLEM_STARTS_MAX
 from ringraft.state.queue.decide.item import shortened
 from ringraft.state.tables import Tables
 
@@ -23,6 +26,10 @@ REUSE_FACTOR: Final = 50
 """A list is reused for this many times as long as it took to collect, so that many readers cost little."""
 REUSE_MAX_S: Final = 1.0
 CAUSE_CHARS_MAX: Final = 1500
+LOGGED_AFTER_MS: Final = 30_000
+"""A problem's start goes into the log once it has lasted this long, so that passing ones cost no write."""
+SEES_ALL_MS: Final = 300_000
+"""A new leader has heard from every node and source by then, so a logged problem that it has not seen is over."""
 RANKS: Final = {severity: rank for rank, severity in enumerate(Severity)}
 
 Source = Callable[[Tables], Iterable[Problem]]
@@ -45,7 +52,10 @@ class ProblemList:
         self._polled: list[Sequence[Problem]] = []
         self._rechecks: list[Recheck] = []
         self._failing: set[str] = set()
-        self._first_seen_ms: dict[tuple[str, str, str], int] = {}
+        self._first_seen_ms: dict[str, int] = {}
+        self._unconfirmed: set[str] | None = None
+        """The logged problems that this leader has not seen yet. None until it has collected the list."""
+        self._led_since_ms = 0
         self._last: Sequence[Problem] = ()
         self._reused_until_s = 0.0
 
@@ -89,7 +99,7 @@ class ProblemList:
         """All problems or those of one subject, the worst first."""
         started_s = self._clock.monotonic_s()
         if not self._leads():
-            self._last, self._first_seen_ms, self._reused_until_s = (), {}, 0.0
+            self._last, self._first_seen_ms, self._reused_until_s, self._unconfirmed = (), {}, 0.0, None
         elif started_s >= self._reused_until_s and not self._is_costly():
             self._last = self._listed([one for name in self._sources for one in self._read(name)])
             ended_s = self._clock.monotonic_s()
@@ -99,14 +109,31 @@ class ProblemList:
     def _listed(self, found: list[Problem]) -> list[Problem]:
         for answer, recheck in zip(self._polled, self._rechecks, strict=True):
             found += recheck(self._tables(), answer) if answer else ()
-        before, now_ms = self._first_seen_ms, self._clock.wall_ms()
-        self._first_seen_ms = {(key := (one.kind, one.subject, one.case)): before.get(key, now_ms) for one in found}
-        return [self._completed(one) for one in sorted(found, key=lambda one: RANKS[one.severity])]
+        before, logged, now_ms = self._first_seen_ms, self._tables().problem_starts, self._clock.wall_ms()
+        if self._unconfirmed is None:
+            self._unconfirmed, self._led_since_ms = set(logged), now_ms
+        self._first_seen_ms, listed = {}, []
+        for one in sorted(found, key=lambda one: RANKS[one.severity]):
+            key = _key_of(one)
+            start_ms = logged[key].wall_ms if key in self._unconfirmed and key in logged else before.get(key, now_ms)
+            self._first_seen_ms[key] = start_ms
+            since_ms = start_ms if one.since_wall_ms is None else one.since_wall_ms
+            listed.append(replace(one, cause=shortened(one.cause, CAUSE_CHARS_MAX), since_wall_ms=since_ms))
+        self._unconfirmed -= self._first_seen_ms.keys()
+        if now_ms - self._led_since_ms >= SEES_ALL_MS:
+            self._unconfirmed.clear()
+        return listed
 
-    def _completed(self, one: Problem) -> Problem:
-        first_seen_ms = self._first_seen_ms[one.kind, one.subject, one.case]
-        since_ms = first_seen_ms if one.since_wall_ms is None else one.since_wall_ms
-        return replace(one, cause=shortened(one.cause, CAUSE_CHARS_MAX), since_wall_ms=since_ms)
+    def unlogged(self) -> NoteProblems | None:
+        """Return the command that brings the log's starts up to date with the last list, if they differ."""
+        tables, starts = self._tables(), self._first_seen_ms
+        if self._unconfirmed is None or tables.version < NoteProblems.declared.since:
+            return None
+        logged, latest_ms = tables.problem_starts, self._clock.wall_ms() - LOGGED_AFTER_MS
+        ended = [key for key, one in logged.items() if starts.get(key) != one.wall_ms and key not in self._unconfirmed]
+        begun = [(key, start_ms) for key, start_ms in starts.items() if key not in logged and start_ms <= latest_ms]
+        del begun[max(0, PROBLEM_STARTS_MAX - len(logged)) :]
+        return NoteProblems(tuple(begun), tuple(ended)) if begun or ended else None
 
     def _read(self, name: str) -> list[Problem]:
         """A source that raises becomes a problem, and hides no other."""
@@ -120,3 +147,9 @@ class ProblemList:
             return [Problem(Kind.CHECK_FAILED, name, WARNING, cause, "report it with ringraft debug bundle", "cluster")]
         self._failing.discard(name)
         return found
+
+
+def _key_of(problem: Problem) -> str:
+    """A hash, because a case can be a long sentence."""
+    text = f"{problem.kind}\n{problem.subject}\n{problem.case}"
+    return hashlib.blake2s(text.encode(errors="replace"), digest_size=8).hexdigest()

@@ -24,7 +24,7 @@ from ringraft.scheduling.speeds import keeps_being_late
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.pools.machines import DELETING, DRAINING, is_given_back
 from ringraft.state.queue.scheduling.suspension import explanation
-from ringraft.state.records import WorkerFaultRecord
+from ringraft.state.records import NodeRecord, WorkerFaultRecord
 from ringraft.state.tables import Tables
 
 UNHEALTHY_S: Final = 60.0
@@ -98,9 +98,17 @@ def stepped_clock(node_id: str, ahead_s: float) -> Iterator[Problem]:
         yield Problem(Kind.CLOCK_JUMPED, node_id, WARNING, cause, fix, "cluster")
 
 
+def forgotten_workers(tables: Tables, members: Iterable[str]) -> list[NodeRecord]:
+    """The workers that are down according to the log, and that this voter has not heard of since it started."""
+    known = {node_id.lower() for node_id in members}
+    unknown = (one for name, one in tables.nodes.items() if name not in known)
+    return [one for one in unknown if one.is_worker and not one.is_up and not one.has_left]
+
+
 def workers_down(tables: Tables, machines: Sequence[Machine]) -> Iterator[Problem]:
     """Those that the log still has. Of the others it is unknown whether a pool gave them back."""
-    found = (one.member.node_id for one in machines if one.member.state is MemberState.DEAD)
+    found = [one.member.node_id for one in machines if one.member.state is MemberState.DEAD]
+    found += [one.node_id for one in forgotten_workers(tables, (one.member.node_id for one in machines))]
     dead = (name for name in found if name.lower() in tables.nodes)
     if names := [name for name in dead if name.lower() not in tables.voters and not is_given_back(tables, name)]:
         records = (tables.nodes[name.lower()] for name in names)

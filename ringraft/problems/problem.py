@@ -85,7 +85,7 @@ class Problem:
     page: str
     """The dashboard's page, from ``base.topics.page_of``."""
     since_wall_ms: int | None = None
-    """If the state has no such time, the list fills in when this leader first saw the problem."""
+    """If the state has no such time, the list fills in when a leader first saw the problem."""
     notice: Notice | None = None
     """None if receivers are not told."""
     case: str = ""

@@ -84,11 +84,7 @@ const SENTENCES = {
     "green",
     (d) =>
       d.model
-        ? [
-            `Model ${shortHash(d.model)} became the best of `,
-            game(d.config),
-            d.over && `, replacing ${shortHash(d.over)}`,
-          ]
+        ? [`${d.generation ? `Generation ${d.generation}` : `Model ${shortHash(d.model)}`} became the best of `, game(d.config)]
         : [game(d.config), " no longer has a best model"],
   ],
   MODEL_FORKED: ["blue", (d) => [game(d.config), ` was forked from generation ${d.generation} of `, game(d.parent)]],

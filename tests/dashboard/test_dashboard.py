@@ -197,7 +197,7 @@ async def test_training_shows_lineage_losses_and_the_sequential_test(page, clust
     assert test.startswith("Sequential test") and "45 / 0 / 15" in await page.text(".gauntlet")
     assert await downloaded(page, ".heading button", tmp_path / "hex5_2p-generation-6-model.pt") == WEIGHTS[5]
     await page.go("#/cluster")
-    await page.shows("#events", f"Model {MODELS[5][:8]} became the best of hex5.")
+    await page.shows("#events", "Generation 6 became the best of hex5.")
 
 
 async def test_a_selection_is_cancelled_and_retried_after_a_confirmation(page, cluster):

@@ -1,6 +1,8 @@
 """What the pages say of work, machines and games is true. The tests share one Chromium."""
 
+import asyncio
 import re
+from contextlib import closing
 
 import pytest
 import pytest_asyncio
@@ -13,6 +15,8 @@ from tests.api.training.played_run import play_run
 from tests.dashboard import test_dashboard
 from tests.dashboard.browser import needs_chromium
 from tests.dashboard.test_dashboard import confirm
+from tests.integration.cluster import Cluster
+from tests.waiting import eventually
 
 pytestmark = [needs_chromium, pytest.mark.asyncio(loop_scope="module")]
 
@@ -119,3 +123,32 @@ async def test_a_move_has_a_link_and_the_viewer_leaves_a_control_its_keys(page, 
     await page.click(".board")
     await page.press("Home")
     assert await page.text("#move") == "0 of 2"
+
+
+async def test_a_killed_worker_is_still_down_after_a_restart_of_the_voter(page, tmp_path):
+    def down_since():
+        problems = cluster.get("n1", "/problems").ok()["items"]
+        return [(one["cause"], one["since"]) for one in problems if one["kind"] == "workers_down"]
+
+    def events(kind):
+        return sum(one["type"] == kind for one in cluster.get("n1", "/events").ok()["items"])
+
+    def lose_workers():
+        killed, stopped = cluster.start().worker("killed", *flags), cluster.worker("stopped", *flags)
+        eventually(lambda: events("HOST_ONLINE") == 3)
+        stopped.terminate()
+        killed.kill()
+        eventually(lambda: events("HOST_OFFLINE") == 2)
+        before = eventually(down_since)
+        cluster.nodes["n1"].kill()
+        cluster.nodes["n1"].start().wait_ready()
+        assert eventually(down_since) == before and before[0][0] == "1 worker down: killed"
+
+    timers = ("membership.heartbeat_s=0.2", "membership.peer_timeout_s=2", "membership.startup_grace_s=2")
+    flags = [word for timer in timers for word in ("--set", timer)]
+    with closing(Cluster(tmp_path, *flags, voters=1)) as cluster:
+        await asyncio.to_thread(lose_workers)
+        await page.open(cluster.nodes["n1"].url + "/#/machines?show=down")
+        await page.shows("#node-killed", "Down")
+        assert len(await page.column(".machine")) == 1
+        assert ("killed", "dead") in [(one["node_id"], one["state"]) for one in cluster.get("n1", "/peers").ok()]

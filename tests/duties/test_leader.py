@@ -186,7 +186,7 @@ def test_a_suspect_node_is_not_marked_down():
     up = {"w1": NodeRecord("w1", 1, is_up=True)}
     assert status_changes({"W1": member("W1", MemberState.SUSPECT)}, up, silent_are_down=True) == []
     assert status_changes({"w1": member("w1", MemberState.LEFT)}, up, silent_are_down=True) == [
-        NodeStatus("w1", 1, False)
+        NodeStatus("w1", 1, False, has_left=True)
     ]
 
 

@@ -5,6 +5,7 @@ import asyncio
 from ringraft.base.clock import ManualClock
 from ringraft.problems.listing import ProblemList
 from ringraft.problems.problem import WARNING, Problem
+from ringraft.state.tables import Tables
 
 
 async def test_a_large_fleet_is_read_in_steps_and_never_for_a_reader():
@@ -15,7 +16,7 @@ async def test_a_large_fleet_is_read_in_steps_and_never_for_a_reader():
         asyncio.get_running_loop().call_soon(order.append, "other")
         return [Problem("workers_down", str(len(order)), WARNING, "w1 is down", "ringraft status", "cluster")]
 
-    problems = ProblemList(clock, lambda: True, lambda: None, pace_s=lambda: 30.0)
+    problems = ProblemList(clock, lambda: True, lambda: Tables(14), pace_s=lambda: 30.0)
     problems.include(first=source, second=source)
     await problems.look()
     assert order == ["source", "other", "source"]

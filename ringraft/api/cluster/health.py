@@ -8,7 +8,7 @@ from typing import cast
 
 import ringraft
 from ringraft.api.cluster.distrust import distrust_view
-from ringraft.api.cluster.machines import shown_state
+from ringraft.api.cluster.machines import forgotten_members, shown_state
 from ringraft.api.server.context import cluster_id_of
 from ringraft.api.server.partition import is_cut_off, local_leader_id, voter_ids
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
@@ -181,6 +181,7 @@ def _lines(found: list[Check]) -> Reply:
 async def status(call: Call) -> ClusterStatus:
     """Return an overview of the cluster."""
     members = await call.node.membership.all_members()
+    members = {**members, **forgotten_members(call, members)}
     rows = await _peers(call, members)
     if call.service.has_log:
         await in_slices(call.node.replica.machine.hash_in_steps(), call.node.clock, SLICE_MS)
@@ -326,7 +327,8 @@ def _priority(call: Call, member: Member | None, node_id: str) -> int | None:
 
 async def peers(call: Call) -> list[Peer]:
     """Return all known nodes."""
-    rows = await _peers(call, call.node.membership.members())
+    members = call.node.membership.members()
+    rows = await _peers(call, {**members, **forgotten_members(call, members)})
     return [rows[node_id] for node_id in sorted(rows)]
 
 

@@ -13,6 +13,7 @@ from ringraft.auth.principals import Role
 from ringraft.base.schema import Field, Integer
 from ringraft.membership.base import HEALTH_FAULT_KEY, Member, MemberState
 from ringraft.membership.machines import IDLE_PERCENT, WORK_IDS_MAX, Machine, figure
+from ringraft.problems.nodes import forgotten_workers
 from ringraft.responses import cluster
 from ringraft.responses.cluster import Machines, MachineTotals, NodeState, Usage
 from ringraft.scheduling.speeds import keeps_being_late, shown_per_dollar
@@ -30,11 +31,31 @@ async def machines(call: Call) -> Machines:
     assert usage is not None, "only voters serve this route"
     report = await usage.report(call.query.get("span_s", SPAN_S))
     found = usage.machines()
+    found += [Machine(one, None, 0) for one in forgotten_members(call, (one.member.node_id for one in found)).values()]
     return {
         "items": [_machine(call, machine, report.sums.get(machine.member.node_id, {})) for machine in found],
         "totals": _totals([machine for machine in found if machine.is_up], report),
         "since": rfc3339(report.since_wall_ms),
         "series": [{"at_s": at_s, "gpus": gpus, "busy": busy} for at_s, gpus, busy in report.series],
+    }
+
+
+def forgotten_members(call: Call, members: Iterable[str]) -> dict[str, Member]:
+    """The workers that went down before this voter started. It has only the log's record of them."""
+    if not call.service.has_log:
+        return {}
+    now_ms = call.node.clock.wall_ms()
+    return {
+        one.node_id: Member(
+            one.node_id,
+            MemberState.DEAD,
+            one.incarnation,
+            one.addresses,
+            one.roles,
+            last_seen_s=max(0, now_ms - one.changed_wall_ms) / 1000,
+            version=one.version,
+        )
+        for one in forgotten_workers(call.node.replica.machine.tables, members)
     }
 
 

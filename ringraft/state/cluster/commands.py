@@ -123,6 +123,7 @@ class NodeStatus(Op):
     node_id: str
     incarnation: int
     up: bool
+    has_left: Annotated[bool, Since(14, is_hint=True)] = False
 
 
 @command("local_refused")

@@ -61,3 +61,12 @@ class ForgetNoticed(Op):
     conditions: tuple[str, ...] = ()
     groups: tuple[tuple[str, int], ...] = ()
     """(name, ``changed_log_ms``). A tally that has changed since then is kept."""
+
+
+@command("note_problems", since=14)
+class NoteProblems(Op):
+    """Record when problems began, and forget those that have ended. Result: ``{}``."""
+
+    begun: tuple[tuple[str, int], ...] = ()
+    """(key, its start)."""
+    ended: tuple[str, ...] = ()

@@ -14,7 +14,14 @@ from typing import Any
 
 from ringraft.state.model import COMPLETED, Done, Rejected, WorkState
 from ringraft.state.notices import commands as ops
-from ringraft.state.notices.records import ConditionRecord, GroupTallyRecord, NoticeRecord, NoticeTables, ReceiverRecord
+from ringraft.state.notices.records import (
+    ConditionRecord,
+    GroupTallyRecord,
+    NoticeRecord,
+    NoticeTables,
+    ProblemStartRecord,
+    ReceiverRecord,
+)
 from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decide.item import shortened
 from ringraft.state.queue.decision import Change, Decision, EntryContext, PendingEvent, RecordId, decides
@@ -26,6 +33,7 @@ RECEIVERS_MAX = 16
 NOTICES_MAX = 256
 """The newest notices that are kept. A receiver that is further behind is told how many it has missed."""
 CONDITIONS_MAX = 8192
+PROBLEM_STARTS_MAX = 2000
 GROUPS_MAX = 512
 """The most groups with a tally of their own. The items of further ones are counted together, as ``OTHER_GROUPS``."""
 ERRORS_MAX = 6
@@ -147,6 +155,14 @@ def forget(tables: NoticeTables, op: ops.ForgetNoticed, at: EntryContext) -> Dec
     for name, changed_log_ms in op.groups:
         if name in tables.group_tallies and tables.group_tallies[name].changed_log_ms == changed_log_ms:
             records["group_tally", name] = None
+    return Decision(Done({}), records=records)
+
+
+@decides(ops.NoteProblems)
+def note_problems(tables: NoticeTables, op: ops.NoteProblems, at: EntryContext) -> Decision | Rejected:
+    records: Records = {("problem_start", key): None for key in op.ended if key in tables.problem_starts}
+    for key, wall_ms in op.begun[: max(0, PROBLEM_STARTS_MAX - len(tables.problem_starts))]:
+        records["problem_start", key] = ProblemStartRecord(key, wall_ms)
     return Decision(Done({}), records=records)
 
 

@@ -51,6 +51,15 @@ class ConditionRecord(Stored):
     noticed_wall_ms: int
 
 
+@stored("problem_start", key=lambda one: one.problem, since=14)
+class ProblemStartRecord(Stored):
+    """When a leader first saw a problem that still lasts, for the leaders after it."""
+
+    problem: str
+    """A hash of what identifies it."""
+    wall_ms: int
+
+
 @stored("group_tally", key=lambda one: one.name, since=7)
 class GroupTallyRecord(Stored):
     """The items of a group that have ended since the last notice of its end. The items may be retired by then."""
@@ -75,3 +84,4 @@ class NoticeTables(TrainingTables):
     """Oldest first."""
     conditions: dict[str, ConditionRecord]
     group_tallies: dict[str, GroupTallyRecord]
+    problem_starts: dict[str, ProblemStartRecord]

@@ -581,6 +581,8 @@ class NodeRecord(Stored):
     slots: Annotated[int, Since(7)] = 0
     """The number of items that it runs at once; 0 if it has not said."""
     lost: Annotated[LostLeases | None, Since(13)] = None
+    has_left: Annotated[bool, Since(14)] = False
+    """It is down, and has said that it would stop."""
 
     @property
     def is_worker(self) -> bool:

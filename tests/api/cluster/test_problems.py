@@ -6,12 +6,13 @@ from dataclasses import replace
 
 import pytest
 
+from ringraft.api.cluster import problem_starts
 from ringraft.api.cluster import problems as route
 from ringraft.base.problem_kinds import Kind
 from ringraft.cli.cluster.problems import problems_of
 from ringraft.client import ApiError, Client
 from ringraft.membership.base import GPU_FAULT_KEY, HEALTH_FAULT_KEY, UNENFORCED_KEY, Member, MemberState
-from ringraft.problems import work
+from ringraft.problems import listing, work
 from ringraft.problems.problem import ERROR, WARNING, Problem
 from ringraft.state import commands as ops
 from ringraft.state.model import Command
@@ -53,6 +54,39 @@ async def test_a_follower_gives_the_leaders_list_with_the_worst_first(cluster, c
     assert (await client.get("/sync/status"))["problems"] == [], "that route keeps to its own kinds"
     async with ApiClient(cluster.nodes["n2"]) as api:
         assert (await api.get("/problems?consistency=stale"))[0] == 409
+
+
+async def test_a_problem_keeps_its_start_under_the_next_leader_until_it_ends(cluster, client, monkeypatch):
+    node, lasting = cluster.nodes["n1"], [problem("overloaded", "n1")]
+    problems, tables = node.service.problems, node.replica.machine.tables
+    problems.include(test=lambda _: list(lasting))
+
+    async def starts_after(duration_ms):
+        node.clock.advance_ms(duration_ms)
+        await problem_starts.look(node.service)
+        return await listed(client, "since")
+
+    def forget_all_but_the_log():
+        with monkeypatch.context() as patched:
+            patched.setattr(problems, "_leads", lambda: False)
+            problems.current()
+
+    first = await starts_after(0)
+    assert not tables.problem_starts and await starts_after(listing.LOGGED_AFTER_MS) == first
+    forget_all_but_the_log()
+    found = lasting.pop()
+    assert await starts_after(5000) == [], "its source has not answered yet"
+    lasting.append(found)
+    assert await starts_after(5000) == first
+    lasting.clear()
+    assert await starts_after(5000) == [] and not tables.problem_starts
+    lasting.append(found)
+    assert await starts_after(5000) > first
+    await starts_after(listing.LOGGED_AFTER_MS)
+    forget_all_but_the_log()
+    lasting.clear()
+    assert await starts_after(5000) == [] and tables.problem_starts
+    assert await starts_after(listing.SEES_ALL_MS) == [] and not tables.problem_starts
 
 
 async def test_no_further_worker_is_advised_for_an_item_with_a_target_node(cluster, client):

@@ -301,6 +301,7 @@ EVERY_OP_SINCE_13 = (
     ops.Renew("w1", (ops.LeaseRef("a", 4096, gpu_name="T4"),)),
 )
 EVERY_OP_SINCE_13 += (ops.SetSecret("K", (b"a",), "me"), ops.ResealSecret("K", (b"a",), (b"b",)), ops.RemoveSecret("K"))
+EVERY_OP_SINCE_14 = (ops.NoteProblems((("ab", 5),), ("cd",)), ops.NodeStatus("w1", 1, False, has_left=True))
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -318,7 +319,7 @@ def golden(name: str, now: bytes, request: pytest.FixtureRequest) -> bytes:
 def test_every_command_has_an_encoding_and_a_summary_for_the_api() -> None:
     every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5 + EVERY_OP_SINCE_6
     every += EVERY_OP_SINCE_7 + EVERY_OP_SINCE_8 + EVERY_OP_SINCE_9 + EVERY_OP_SINCE_10 + EVERY_OP_SINCE_11
-    every += EVERY_OP_SINCE_12 + EVERY_OP_SINCE_13
+    every += EVERY_OP_SINCE_12 + EVERY_OP_SINCE_13 + EVERY_OP_SINCE_14
     assert {type(op) for op in every} == set(OPS.values())
     assert all(decode_command(encode_command(Command(op))) == Command(op) for op in every)
     assert {json.loads(json.dumps(command_view(Command(op))))["kind"] for op in every} == set(OPS)
@@ -680,6 +681,8 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, of_files))
     secret = Command(ops.SetSecret("KEY", (b"sealed",)))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (secret,)))
+    problem = Command(ops.NoteProblems((("ab", 5),)))
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (problem,)))
     play_with_a_copy(machine)
     assert tables.pools["cheap"].ended
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks

@@ -257,6 +257,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.FailLoop: effects.INTERNAL,
     ops.FireSchedule: effects.INTERNAL,
     ops.ForgetNoticed: effects.INTERNAL,
+    ops.NoteProblems: effects.INTERNAL,
     ops.FormVoters: effects.INTERNAL,
     ops.FreeItem: effects.INTERNAL,
     ops.HoldCampaigns: effects.INTERNAL,

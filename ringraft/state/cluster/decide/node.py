@@ -165,7 +165,9 @@ def node_status(tables: ClusterTables, op: ops.NodeStatus, at: EntryContext) -> 
         return Decision(Done({}))
     else:
         retire_log_ms = None if op.up else forget_at(tables, at)
-        record = replace(old, is_up=op.up, changed_wall_ms=at.wall_ms, retire_log_ms=retire_log_ms)
+        record = replace(
+            old, is_up=op.up, has_left=op.has_left, changed_wall_ms=at.wall_ms, retire_log_ms=retire_log_ms
+        )
         if op.up and _will_register(old, op):
             return Decision(Done({}), nodes={name: record})
     kind = "HOST_ONLINE" if op.up else "HOST_OFFLINE"

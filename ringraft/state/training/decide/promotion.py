@@ -18,6 +18,7 @@ from ringraft.state.payloads import unpacked
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, RecordId, decides
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
+from ringraft.state.training import generations
 from ringraft.state.training.datasets import DATASETS_SINCE, key_of
 from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.games import GAMES_SINCE
@@ -37,6 +38,7 @@ GAMES_STEP_MS = 60_000
 """Resolution of ``games_wall_ms``. A finer one would rewrite the record at every completion."""
 
 CONFIGS_SINCE = 5
+PROMOTED_GENERATION_SINCE = 14
 """The version that introduced ``ConfigRecord``."""
 
 FILES_MAX = 256
@@ -129,7 +131,9 @@ def promote_in(
         return Rejected("queue_full", f"{CONFIGS_MAX} configs already have a model, which is the limit")
     if bool(known.model) != bool(model):
         records |= _without_speeds(tables, RunKey.of(class_key).variant)
-    names = {"model": model.hex() or None, "over": known.model.hex() or None}
+    names: dict[str, Any] = {"model": model.hex() or None, "over": known.model.hex() or None}
+    if tables.version >= PROMOTED_GENERATION_SINCE and (number := generations.number_of(tables, class_key, model)):
+        names["generation"] = number
     events: tuple[PendingEvent, ...] = (("MODEL_PROMOTED", {"config": class_key, **names, "work_id": work_id or None}),)
     return Decision(answer, events=events, records=records)
 
