@@ -338,7 +338,7 @@ class ContinuousProgram(Program):
             assert self._command is not None
             self._log.flush()
             try:
-                check_exit(self._command, engine.exit_code, self._log.last_line(LAST_LINE_CHARS_MAX), is_stopped=False)
+                check_exit(self._command, engine.exit_code, self._log.last_words(LAST_LINE_CHARS_MAX), is_stopped=False)
                 if self._is_report or not self._has_enough(engine):
                     raise ProgramFailed("selfplay exited with 0, but a continuous stage must play until it is stopped")
             except ProgramFailed as error:

@@ -145,7 +145,7 @@ class Program:
             if self._steps is None:
                 self._outcome = await self._judged(self._declared_outcome(code, answer))
                 break
-            step = partial(self._resume, code, answer, self._last_line())
+            step = partial(self._resume, code, answer, self._last_line(code))
             await self._follow_plan(step, may_block=self._has_much_to_read())
             if self._outcome is None:
                 await self._launch_again()
@@ -291,7 +291,7 @@ class Program:
             return AttemptFailure(
                 "the warm program exited without an answer; print one JSON object for each line", True
             )
-        return ending(self.context.run, code, self._last_line())
+        return ending(self.context.run, code, self._last_line(code))
 
     async def _judged(self, outcome: Finished | AttemptFailure) -> Finished | AttemptFailure:
         """The outcome of a declared executor, without the worker's own key, or a failure if it has diverged."""
@@ -308,10 +308,11 @@ class Program:
     def _divergence(self, result: Any) -> str | None:
         return divergence.fault(result, self.context.run / METRICS_FILE, self.context.uid)
 
-    def _last_line(self) -> str:
+    def _last_line(self, code: int) -> str:
         self._log.flush()
         has_printed = self._session is not None and self._session.has_printed
-        return self._log.last_line(ERROR_CHARS_MAX - 100) if has_printed else ""
+        read = self._log.last_words if code else self._log.last_line
+        return read(ERROR_CHARS_MAX - 100) if has_printed else ""
 
     def _has_much_to_read(self) -> bool:
         assert self._session is not None

@@ -32,6 +32,8 @@ STACK_LINE: Final = re.compile(
     re.MULTILINE,
 )
 """A line of Python's ``faulthandler``. These must not displace a program's last words, which name the cause."""
+EXCEPTION: Final = re.compile(r'^((?:\[rank\d+\]: )?)  File ".*", line \d+.*\n(?:\1 .*\n)*\1(\S.*)', re.MULTILINE)
+"""The line after the frames of a Python traceback. PyTorch puts the rank before each line."""
 STACK_BYTES_MAX: Final = 32 << 10
 """So much output after the start of a thread's stack is searched for such lines."""
 
@@ -115,6 +117,12 @@ class ItemLog:
         lines = [line.strip() for line in self.tail().splitlines()]
         default = "its stack is in its output" if self._has_stack else ""
         return printable(next((line for line in reversed(lines) if line), default), chars_max)
+
+    def last_words(self, chars_max: int) -> str:
+        """The last line, after the last exception if that is another line. Advice or a clean-up often follows one."""
+        line = self.last_line(chars_max)
+        exceptions = [printable(text.strip(), chars_max // 2) for _, text in EXCEPTION.findall(self.tail())]
+        return f"{exceptions[-1]} … {line}"[:chars_max] if exceptions and exceptions[-1] not in line else line
 
     def close(self) -> None:
         if self._file is not None:
