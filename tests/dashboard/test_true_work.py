@@ -1,6 +1,8 @@
 """What the pages say of work, machines and games is true. The tests share one Chromium."""
 
 import asyncio
+import hashlib
+import json
 import re
 from contextlib import closing
 
@@ -8,15 +10,17 @@ import pytest
 import pytest_asyncio
 
 from ringraft.membership.base import Member, MemberState
+from tests import forking
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
 from tests.api.training import experiments
 from tests.api.training.played_run import play_run
 from tests.dashboard import test_dashboard
 from tests.dashboard.browser import needs_chromium
+from tests.dashboard.sample_cluster import SECRET
 from tests.dashboard.test_dashboard import confirm
 from tests.integration.cluster import Cluster
-from tests.waiting import eventually
+from tests.waiting import HANG_S, eventually
 
 pytestmark = [needs_chromium, pytest.mark.asyncio(loop_scope="module")]
 
@@ -152,3 +156,44 @@ async def test_a_killed_worker_is_still_down_after_a_restart_of_the_voter(page, 
         await page.shows("#node-killed", "Down")
         assert len(await page.column(".machine")) == 1
         assert ("killed", "dead") in [(one["node_id"], one["state"]) for one in cluster.get("n1", "/peers").ok()]
+
+
+async def test_the_files_page_says_why_one_copy_is_enough(page, tmp_path):
+    with closing(Cluster(tmp_path, voters=1)) as cluster:
+        await asyncio.to_thread(cluster.start)
+        path = f"/data/file/{hashlib.sha256(b'games').hexdigest()}"
+        cluster.send("n1", "PUT", path, raw=b"games", headers={"Content-Type": "application/octet-stream"}).ok()
+        await page.open(cluster.nodes["n1"].url + "/#/files")
+        await page.shows("#copies", "1 copy")
+        assert "1 is enough with 1 node\nWith too few copies\n0" in await page.text("#summary")
+        assert await page.column("#copies .amber") == []
+
+
+async def test_behind_its_command_the_page_tells_of_a_stopped_cluster_and_a_revoked_token(page, tmp_path):
+    def secret_file(name, text):
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(0o600)
+        return str(tmp_path / name)
+
+    flags = ("--set", f"auth.secret_file={secret_file('secret', SECRET)}")
+    with closing(Cluster(tmp_path, *flags, voters=1)) as cluster, (tmp_path / "errors").open("w") as errors:
+        cluster.headers = {"Authorization": f"Bearer {SECRET}"}
+        await asyncio.to_thread(cluster.start)
+        voter, made = cluster.nodes["n1"], cluster.post("n1", "/admin/tokens", {"role": "reader"}).ok()
+        options = ("--addr", voter.url, "--token-file", secret_file("token", made["token"]), "--no-open", "--json")
+        command = forking.start(("ringraft", "dashboard", *options), errors)
+        try:
+            await page.open("about:blank")
+            await page.send("Page.navigate", url=json.loads(await asyncio.to_thread(command.stdout.readline))["url"])
+            await page.shows("#health", "Live")
+            voter.kill()
+            await page.shows("#failure", "No node of the cluster answers")
+            assert await page.text("#health") == "Disconnected"
+            await asyncio.to_thread(voter.start().wait_ready)
+            cluster.post("n1", "/admin/tokens/revoke", {"token_id": made["token_id"]}).ok()
+            await page.shows("#sign-in", "no longer accepts the token of ringraft dashboard")
+            assert await page.text("#health") == ""
+        finally:
+            command.terminate()
+            command.wait(HANG_S)
+            command.stdout.close()

@@ -25,6 +25,10 @@ ANSWER_S: Final = 8.0
 BODY_BYTES_MAX: Final = 1024 * 1024
 REQUEST_HEADERS: Final = ("Accept", "Authorization", "Content-Type", "Idempotency-Key", "If-None-Match", "Range")
 CONNECTION_HEADERS: Final = frozenset({"connection", "keep-alive", "transfer-encoding", "set-cookie"})
+TOKEN_REFUSED: Final = (
+    "The cluster no longer accepts the token of ringraft dashboard. It may be expired or revoked. "
+    "Start that command with another token, or enter one here."
+)
 NOT_SIGNED_IN: Final = "Open the address that `ringraft dashboard` printed. It changes each time the command starts."
 
 
@@ -67,6 +71,8 @@ class Proxy:
         except ConnectionError as error:
             return _refusal(502, str(error))
         async with answer:
+            if answer.status == 401 and self._credential and "Authorization" not in request.headers:
+                return web.json_response({"code": "proxy_token_refused", "detail": TOKEN_REFUSED}, status=401)
             return await _relay(request, answer)
 
     def _is_key(self, given: str | None) -> bool:

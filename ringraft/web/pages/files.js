@@ -4,7 +4,7 @@ import { get, optional } from "../api.js";
 import { fileProblemText } from "../attention.js";
 import { trainingLink } from "../branches.js";
 import { h } from "../dom.js";
-import { ago, bytes, count, duration, shortHash } from "../format.js";
+import { ago, bytes, count, duration, plural, shortHash } from "../format.js";
 import { clusterTabs } from "../tabs.js";
 import {
   badge,
@@ -67,7 +67,7 @@ export function view(status, { params }) {
       figures(
         ["Files", count(status.files)],
         ["Missing", count(status.missing ?? 0)],
-        ["Copies wanted", count(status.copies)],
+        ["Copies wanted", count(status.copies), wantedNote(status)],
         ["With too few copies", count(status.lacking)],
         ["Being copied", count(status.coming)],
         ["Cannot be copied now", count(status.waiting), status.waiting > 0 && "Add a node, or free disk space"],
@@ -99,6 +99,12 @@ export function view(status, { params }) {
       card("Files by number of copies", { id: "copies" }, copies(status)),
     ),
   ];
+}
+
+/** Why files may have fewer copies than are wanted, and lack none. */
+function wantedNote({ copies: wanted, nodes, store }) {
+  if (store) return "until the object store has the file";
+  return nodes.length < wanted && `${count(nodes.length)} is enough with ${plural(nodes.length, "node")}`;
 }
 
 function spaceByRun({ items, counted_at: countedAt, deleted, warnings }) {
@@ -150,12 +156,12 @@ function spaceByGroup(groups) {
   );
 }
 
-function copies({ by_copies: byCopies, copies: wanted, files }) {
+function copies({ by_copies: byCopies, files }) {
   const rows = Object.entries(byCopies).map(([number, total]) =>
     h(
       "li",
       h("span", `${number} ${number === "1" ? "copy" : "copies"}`),
-      bar([[total, number < wanted ? "amber" : "green"]], `${count(total)} of ${count(files)}`, files),
+      bar([[total, "blue"]], `${count(total)} of ${count(files)}`, files),
       h("span.value", count(total)),
     ),
   );
