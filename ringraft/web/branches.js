@@ -88,13 +88,13 @@ async function rollBack(config, to, title) {
         "label.beside",
         { key: newKey() },
         h("input", { id: "keep-games", type: "checkbox" }),
-        "Keep those games instead",
+        "Keep the later models' games instead",
       ),
   ];
   const undo = ["Nothing is deleted.", plan.undo && [" To undo it, run ", h("code", plan.undo)]];
   if (!(await confirm(`${title}?`, undo, "Roll back", form))) return null;
   await write(path, { to, keep_games: document.getElementById("keep-games")?.checked ?? false });
-  return `${gameName(config)} goes on from generation ${to}.`;
+  return `${gameName(config)} went back to generation ${to}.`;
 }
 
 async function fork(config, generation, title) {

@@ -48,7 +48,7 @@ export function allRunsCard({ items, others }, troubles) {
     ["Generations", (run) => count(run.generations), "number wide"],
     ["Stronger?", (run) => answerBadge(run.verdict.stronger)],
     ["Still gaining?", ({ verdict }) => verdict.trend && answerBadge(verdict.trend), "wide"],
-    troubles?.length > 0 && ["Wrong?", (run) => troubleBadge(worstOf(run)), "wide"],
+    troubles?.length > 0 && ["Problem", (run) => troubleBadge(worstOf(run)), "wide"],
     ["Elo", eloCell, "number"],
     isBusy && ["Share now", shareCell, "number wide"],
     ["Time so far", (run) => timeCell(run, items), "number wide"],

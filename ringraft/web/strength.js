@@ -4,7 +4,7 @@ import { get, optional } from "./api.js";
 import { chart, curveLook, CURVES_MAX, overlay } from "./chart.js";
 import { generationOpener } from "./curves.js";
 import { h } from "./dom.js";
-import { capitalize, count, duration, isOneBound, localTimes, number, percent, plural } from "./format.js";
+import { count, duration, isOneBound, localTimes, number, percent, plural } from "./format.js";
 import { badge, card, notice, withCode } from "./widgets.js";
 
 const ANSWER_COLORS = { Yes: "green", No: "red", "Not lately": "amber", "Not clear": "amber" };
@@ -31,7 +31,7 @@ export function ancestry(model, models) {
  */
 export function strengthVerdict({ verdict: { stronger, trend } }) {
   const { answer, figure = "No figure", detail } = stronger;
-  const [, headline, range] = FIGURE.exec(capitalize(figure));
+  const [, headline, range] = FIGURE.exec(figure);
   const color = ANSWER_COLORS[answer] ?? "gray";
   return { color, answer, headline, range, detail: withCode(detail), trend: trendLine(trend) };
 }

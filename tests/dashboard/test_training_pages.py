@@ -154,7 +154,7 @@ async def test_a_perfect_score_is_a_bound_and_the_fixed_agents_have_a_chart(run,
     await run.until(lambda item: False)
     await archive(run.api.node)
     await page.go(f"#/training/{KEY}")
-    await page.shows("#verdict", "At least +869 Elo at generation 7")
+    await page.shows("#verdict", "at least +869 Elo at generation 7")
     await page.shows("#agents", "elo milestones")
     async for _ in each_look(page, tmp_path / "milestones"):
         assert len(await boxes(page, "#agents canvas")) == 1

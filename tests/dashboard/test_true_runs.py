@@ -25,6 +25,9 @@ tab, page, run_at = test_dashboard.tab, test_dashboard.page, conftest.run_at
 async def toy(page, tmp_path):
     async with one_node(secret=None) as node, ApiClient(node, None) as api:
         await ok(api.post("/games", await upload(node, tmp_path, text=GAME % "state")))
+        worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "capabilities": {"cpus": 8}}
+        await ok(api.post("/nodes/register", worker))
+        node.archive.history = node.real_archive.history
         await page.open(node.url + "/#/campaigns")
         await page.loaded()
         yield Toy(Run(api))
@@ -162,7 +165,6 @@ async def test_a_run_that_does_not_exist_is_not_found(page, toy):
 
 
 async def test_the_table_of_runs_shows_which_is_stuck(page, toy):
-    await toy.run.post("/nodes/register", node_id="w1", incarnation=1, roles=["worker"], capabilities={"cpus": 8})
     await toy.run.post("/loop/start", **TOY, name="fits", endless=True)
     await toy.run.post("/loop/start", **TOY, name="huge", endless=True, requirements={"cpus": 4096})
     await page.go("#/training")

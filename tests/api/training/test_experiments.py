@@ -98,7 +98,7 @@ async def test_the_message_of_a_match_has_its_score_and_that_of_a_loop_its_verdi
         assert verdict.startswith("wide is stronger. It leads deep by 191 Elo")
         loop = await ok(api.post("/loop/start", HEX | {"name": "deep", "endless": True}))
         await ok(api.post("/loop/cancel", {"id": loop["id"]}))
-        [verdict] = await outcome_of(node, NoticeRecord(2, 0, "loop_finished", "", "", f"plan/loop/{loop['id']}"))
+        verdict, _ = await outcome_of(node, NoticeRecord(2, 0, "loop_finished", "", "", f"plan/loop/{loop['id']}"))
         assert verdict.startswith("Stronger than the first model? Yes, +3")
 
 

@@ -142,7 +142,7 @@ def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, r
         "games": 9, "busy_s": {"selfplay": 14},
     })  # fmt: skip
     assert "ringraft elo progress mine_2p:a" in run_at(node.address, *START, "--wait")[2]
-    verdict = {"stronger": YES, "generation": 2, "gain": elo | {"value": 199}}
+    verdict = {"stronger": YES | {"figure": "+199 Elo (+100 to +240) at generation 2"}}
     node.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
     closing, status = run_at(node.address, *START, "--wait")[2], run_at(node.address, "loop", "status", "l")[1]
     assert node.requests[-1][2]["config"] == "mine_2p:a"
@@ -292,9 +292,9 @@ def test_a_loop_that_lost_its_final_match_says_so_and_offers_its_starting_model(
     assert summary.endswith("ringraft model download mine_2p@5\n")
 
 
-def test_a_status_marks_an_abandoned_best_model_and_has_the_loops_changes_of_code(ruined, run_at):
+def test_a_status_names_the_abandoned_generations_and_has_the_loops_changes_of_code(ruined, run_at):
     lines = lines_of(run_at(ruined.address, "loop", "status", "l")[1])
-    assert {"best b, generation 6, abandoned by a rollback", "abandoned generation 6"} <= set(lines)
+    assert "abandoned generation 6" in lines
     assert "final won 2, drew 0 and lost 198 against the loop's starting model (generation 5)" in lines
     assert [line for line in lines if "the code" in line] == ["changed for generation 6: the code"]
 
@@ -320,7 +320,7 @@ def test_a_status_does_not_say_that_all_games_were_trained_on(ungated, run_at):
 
 
 def test_the_loops_of_all_variants_end_with_their_verdicts(ruined, run_at):
-    verdict = {"stronger": YES, "generation": 2, "gain": {"value": 149, "low": 80, "high": 218}}
+    verdict = {"stronger": YES | {"figure": "+149 Elo (+80 to +218) at generation 2"}}
     ruined.answers["GET", "/loop/status"][1]["error"] = None
     ruined.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
     ruined.answers["GET", "/games/mine"] = (200, {"name": "mine", "boards": {}, "variants": ["mine_2p", "mine_3p"]})

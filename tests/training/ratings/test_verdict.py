@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ringraft.base.outcomes import answer_text, both_answers, has_trend, verdict_lines, verdict_text
-from ringraft.training.ratings.answers import view
+from ringraft.training.ratings.answers import Fall, view
 from ringraft.training.ratings.measured import measured_lead
 from ringraft.training.ratings.run_matches import Run
 from ringraft.training.ratings.score import Score
@@ -33,9 +33,9 @@ def trend_matches(count, *record, every=1, **more):
     return [match(f"g{place}", f"g{opponent_place(place)}", *record, **more) for place in range(10, count, every)]
 
 
-def shown(results, run):
+def shown(results, run, fall=None):
     numbers = {model: number for number, model in enumerate(run.models, 1)}
-    return view(examine(rate(results), run), numbers, run, "hex8_2p")
+    return view(examine(rate(results), run), numbers, run, "hex8_2p", fall=fall)
 
 
 @pytest.mark.parametrize("is_training", [False, True])
@@ -132,6 +132,14 @@ def test_a_gain_that_the_newest_matches_lack_is_no_yes():
     results = [*trend_matches(17, 95, 5), *trend_matches(20, 52, 48)[-3:]]
     trend = shown(results, run_of(20))["trend"]
     assert (trend["answer"], trend["detail"]) == ("Not clear", Naming("11 to 20", "18 to 20", "8 to 10"))
+
+
+@pytest.mark.parametrize(("best", "answer"), [("g8", "Not clear"), ("g5", "Yes")])
+def test_a_gain_from_before_a_collapse_stands_only_if_the_gate_has_kept_the_best_model(best, answer):
+    results = [*chain(9, 2, 2), milestone("g5", "g0", 190, 10)]
+    verdict = shown(results, run_of(9, best), Fall("confirmed", "Generation 9 fell.", since=7))
+    assert (verdict["stronger"]["answer"], verdict["trend"]["answer"]) == (answer, "No")
+    assert ("figure" in verdict["stronger"]) == (answer == "Yes") and "+5" in verdict_text(verdict)
 
 
 def test_the_trend_is_in_elo_for_any_number_of_players():
