@@ -17,6 +17,9 @@ from ringraft.responses.parts import Items
 from ringraft.responses.training import Loop, RunTrouble
 from ringraft.training.history.experiments import newest_loop
 
+PAUSING = (Kind.MODELS_COLLAPSED, Kind.NOT_IMPROVING)
+"""These problems say so if their loop has paused itself."""
+
 Trouble = tuple[Severity, str, str]
 """Its severity, title and text."""
 
@@ -40,7 +43,8 @@ async def troubles(call: Call) -> Items[RunTrouble]:
 def _of_loop(loop: Loop, problems: Sequence[Problem]) -> Iterator[Trouble]:
     """What ``loop status`` says of a loop, unless a problem has it."""
     why = None if loop["state"] == "cancelled" else loop.get("why") or loop["error"]
-    if why and not any(one.subject == loop["id"] or why in one.cause for one in problems):
+    tells_of_pause = loop["state"] == "paused" and any(one.kind in PAUSING for one in problems)
+    if why and not tells_of_pause and not any(one.subject == loop["id"] or why in one.cause for one in problems):
         if loop["state"] == "paused":
             yield WARNING, "Loop paused", f"The loop is paused: {why}"
         elif loop["state"] == "failed":
