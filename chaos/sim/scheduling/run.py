@@ -377,7 +377,10 @@ class Run:
                 step_ms * self._rng.randint(1, REPORT_PHASES) - self.now_ms % step_ms, partial(self._report, lease)
             )
         elif isinstance(work, Loop) or self.waiting.pop(work_id, None) is not None:
-            self._after(run_ms * self._rng.uniform(1 - TIME_SPREAD, 1 + TIME_SPREAD), partial(self._exit, lease))
+            self._after(self._time_of(lease, run_ms), partial(self._exit, lease))
+
+    def _time_of(self, lease: Lease, usual_ms: int) -> float:
+        return usual_ms * self._rng.uniform(1 - TIME_SPREAD, 1 + TIME_SPREAD)
 
     def free_cards(self, worker: str, model: str = "") -> list[int]:
         taken = {card for lease in self.running[worker] for card in lease.cards}
