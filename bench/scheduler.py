@@ -2,6 +2,7 @@
 
     python -m bench.scheduler shares    the first one's part of the GPU time in a day, the idle time, and restarts
     python -m bench.scheduler pass      the processor time of a pass, on a busy fleet with 100,000 waiting items
+    python -m bench.scheduler sets      that of a start, while 50 workers wait and the jobs differ in their memory
 
 The second submitter always has jobs of 2 hours. An engine needs 10 minutes for its first games.
 """
@@ -12,17 +13,21 @@ import argparse
 import gc
 import json
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from statistics import median
 from typing import Any, Final
 
+import msgpack
 from rich.console import Console
 from rich.progress import track
 
+from chaos.sim.scheduling.leader import Leader
 from chaos.sim.scheduling.run import Run
-from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
+from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
+from ringraft import __version__
 from ringraft.node.gc import NEVER, YOUNG, YOUNG_COLLECTIONS
 from ringraft.state import commands as ops
+from ringraft.state.model import Limits, NewItem
 
 FIRST: Final[dict[str, Jobs | Loop]] = {
     "jobs of 5 minutes": Jobs("first", 5 * MINUTE_MS),
@@ -33,6 +38,7 @@ ROWS: Final = [(first, gpus) for first, sizes in zip(FIRST, ((1,), (1, 4), (2, 4
 MACHINE_GPUS: Final = 4
 WAITING_ITEMS: Final = 100_000
 REPEATS: Final = 21
+SIZES: Final = {"shares": (1, 3, 4), "pass": (50, 5000), "sets": (40, 1000, 4096)}
 
 
 def world_of(first: str, gpus: int, machines: int) -> World:
@@ -82,6 +88,40 @@ def measure_passes(workers: int) -> Iterator[dict[str, Any]]:
         }
 
 
+def measure_sets(sets: int, workers: int = 50) -> dict[str, Any]:
+    """Each worker has room for one job, and claims for a second. A start includes two looks at every such claim."""
+    leader, running = Leader(), {}
+    leader.do(ops.Configure(Limits(lease_default_ms=DAY_MS, lease_max_ms=DAY_MS)))
+    for number in range(max(sets, workers + 2 * REPEATS)):
+        needs = msgpack.packb({"memory_gb": 40 + number % sets / 1000})
+        leader.do(ops.Add(NewItem("job", b"\x80", requirements=needs), by=f"user{number % sets % 2}"))
+    claims = [ops.Claim(f"w{number}", None, 1, None, None) for number in range(workers)]
+    for claim in claims:
+        capabilities = msgpack.packb({"memory_gb": 64})
+        leader.do(ops.RegisterNode(claim.node_id, 1, ("worker",), None, capabilities, (), __version__, slots=2))
+        running[claim] = leader.claim(claim)
+    gc.set_threshold(YOUNG, YOUNG_COLLECTIONS, NEVER)
+    turns = iter(claims)
+
+    def start() -> None:
+        claim = next(turns)
+        [lease] = running[claim] or []
+        leader.do(ops.Complete(*lease))
+        for waiting in claims:
+            leader.scheduler.has_work(leader.tables, waiting, leader.now_ms)
+        started = leader.claim(claim)
+        assert started and not any(map(leader.claim, claims))
+
+    start_ms, whole_ms = (median(_time_ms(action) for _ in range(REPEATS)) for action in (start, leader.keep_up))
+    return {"sets": sets, "start_ms": round(start_ms, 1), "whole_fleet_ms": round(whole_ms, 1)}
+
+
+def _rows(what: str, size: int, seed: int) -> Iterable[dict[str, Any]]:
+    if what == "shares":
+        return (measure_shares(first, gpus, size, seed) for first, gpus in ROWS)
+    return measure_passes(size) if what == "pass" else [measure_sets(size)]
+
+
 def _time_ms(action: Callable[[], None]) -> float:
     started_s = time.process_time()
     action()
@@ -90,15 +130,13 @@ def _time_ms(action: Callable[[], None]) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("what", choices=("shares", "pass"))
-    parser.add_argument("--machines", type=int, nargs="+", help="Fleets of 4 GPUs a machine. Default: 1 3 4; 50 5000.")
+    parser.add_argument("what", choices=SIZES)
+    parser.add_argument("--sizes", type=int, nargs="+", help="The numbers of machines with 4 GPUs, or of sets.")
     parser.add_argument("--seed", type=int, default=0, help="For the run times.")
     parser.add_argument("--json", action="store_true", help="Print one JSON object for each case.")
     options = parser.parse_args()
-    fleets = options.machines or ((1, 3, 4) if options.what == "shares" else (50, 5000))
-    for machines in track(fleets, "simulating", console=Console(stderr=True)):
-        shares = (measure_shares(first, gpus, machines, options.seed) for first, gpus in ROWS)
-        for row in shares if options.what == "shares" else measure_passes(machines):
+    for size in track(options.sizes or SIZES[options.what], "simulating", console=Console(stderr=True)):
+        for row in _rows(options.what, size, options.seed):
             print(json.dumps(row) if options.json else "  ".join(f"{name}={value}" for name, value in row.items()))
 
 

@@ -46,7 +46,7 @@ TIERS = {
         "scheduling/test_choice_of_copies.py", "scheduling/test_promises.py", "scheduling/test_engines.py",
         # Schedules that need many samples.
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
-        "scheduling/test_combinations.py", "scheduling/test_machine_time.py",
+        "scheduling/test_combinations.py", "scheduling/test_machine_time.py", "scheduling/test_rules.py",
         "state/training/test_history_properties.py",
         "state/queue/test_failing_workers.py", "state/queue/scheduling/test_submitters.py", "state/test_old_logs.py",
         # The manual's commands against such a cluster.

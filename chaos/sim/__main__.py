@@ -134,7 +134,7 @@ def run(
 @click.option("--engine-sizes", is_flag=True, help="Let self-play take half a GPU, one or two. Implies --combined.")
 @JSON
 def fleet(seeds: int, first: int, machines: int, combined: bool, engine_sizes: bool, as_json: bool) -> None:
-    """Check the scheduler's six promises on drawn fleets; exit with 1 on a violation."""
+    """Check the scheduler's promises on drawn fleets; exit with 1 on a violation. A rare one is no fault."""
     violations = {}
     for seed in track(range(first, first + seeds), "simulating", console=console):
         if combined or engine_sizes:

@@ -107,7 +107,11 @@ class Kind(StrEnum):
     )
     ITEMS_RESTARTING = "items_restarting", Area.WORK, "An item keeps starting again from the same point."
     WORKER_RESERVED = "worker_reserved", Area.WORK, "A worker has [made room](../queue.md#scheduling) for an hour."
-    PROGRAM_STUCK = "program_stuck", Area.WORK, "A [stopped program](../queue.md#stops) does not exit."
+    PROGRAM_STUCK = (
+        "program_stuck",
+        Area.WORK,
+        "A [stopped program](../queue.md#programs-that-exit-slowly) does not exit.",
+    )
     QUEUE_FULL = "queue_full", Area.WORK, "[The queue is full](../failures.md#the-queue-is-full)."
 
     FILES_MISSING = (

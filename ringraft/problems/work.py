@@ -12,7 +12,7 @@ from ringraft.base.setup_wait import setup_wait_in
 from ringraft.base.topics import page_of
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed
 from ringraft.scheduling import hangs, reasons
-from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.plan import Action, Plan
 from ringraft.scheduling.speeds import ran_ms, usual_ms
 from ringraft.settings.tree import NotifySettings
 from ringraft.state.queue.decide import restarts
@@ -238,28 +238,30 @@ def _holds_nothing_up(tables: Tables, item: Item, log_ms: int) -> bool:
     return len(running) > len(list(hangs.hung_among(tables, running, log_ms)))
 
 
-def long_reservations(snapshot: Snapshot) -> Iterator[Problem]:
+def long_reservations(plan: Plan) -> Iterator[Problem]:
     """The workers that start no jobs for a large item's sake, because what it waits for does not end."""
-    longest = sorted(snapshot.holds, key=lambda hold: -hold.reservation.since_log_ms)
-    by_worker = {name: hold for hold in longest for name in hold.reservation.workers}
-    for node_id, hold in by_worker.items():
-        held_ms = snapshot.log_ms - hold.reservation.since_log_ms
-        if held_ms < HOUR_MS or not hold.reservation.awaits or node_id not in snapshot.tables.nodes:
+    snapshot = plan.snapshot
+    waiting = (decision for decision in plan.decisions if decision.action is Action.RESERVE)
+    decisions = {(decision.item.queue.key, name): decision for decision in waiting for name in decision.workers}
+    longest = sorted(snapshot.memory.reservations, key=lambda reservation: -reservation.since_log_ms)
+    for node_id, reservation in {name: held for held in longest for name in held.workers}.items():
+        held_ms, decision = snapshot.log_ms - reservation.since_log_ms, decisions.get((reservation.queue, node_id))
+        if held_ms < HOUR_MS or decision is None or node_id not in snapshot.tables.nodes:
             continue
         name = snapshot.tables.nodes[node_id].node_id
-        awaited = listed(reasons.awaited_ids(snapshot, hold)) or "other items"
         cause = (
             f"{name} has taken no smaller job for {counted(held_ms // HOUR_MS, 'hour')}, "
-            f"because {hold.reservation.item} waits there for the end of {awaited}"
+            f"because {reservation.item} waits there for the end of {listed(reasons.awaited_items(decision))}"
         )
         fix = f"wait, add a worker of that size, or cancel one of these items; see ringraft work list --node {name}"
         page = page_of("machines", node=name)
         yield Problem(Kind.WORKER_RESERVED, name, INFO, cause, fix, page, snapshot.wall_ms - held_ms)
 
 
-def stuck_programs(snapshot: Snapshot) -> Iterator[Problem]:
+def stuck_programs(plan: Plan) -> Iterator[Problem]:
     """The workers whose stopped programs keep their room, although they should have been killed."""
-    for node_id, programs in snapshot.fleet.revoked.items():
+    snapshot = plan.snapshot
+    for node_id, programs in snapshot.revoked.by_worker.items():
         stuck = sorted(one.work_id for one in programs.values() if snapshot.log_ms - one.due_log_ms >= EXIT_WAIT_MS)
         if stuck and node_id in snapshot.tables.nodes:
             name = snapshot.tables.nodes[node_id].node_id
@@ -268,13 +270,14 @@ def stuck_programs(snapshot: Snapshot) -> Iterator[Problem]:
             yield Problem(Kind.PROGRAM_STUCK, name, WARNING, cause, fix, page_of("machines", node=name))
 
 
-def waiting_loops(snapshot: Snapshot) -> Iterator[Problem]:
+def waiting_loops(plan: Plan) -> Iterator[Problem]:
     """The loops that other work keeps from their workers."""
-    overdue = [queue for queue in snapshot.queues.values() if snapshot.log_ms - queue.since_log_ms >= LOOP_WAIT_MS]
+    snapshot = plan.snapshot
+    overdue = [queue for queue in snapshot.queues if snapshot.waited_ms(queue) >= LOOP_WAIT_MS]
     for name in sorted({queue.key.source for queue in overdue} & snapshot.tables.loops.keys()):
-        if (why := reasons.why_loop_waits(snapshot, name)) is not None:
+        if (why := reasons.why_loop_waits(plan, name)) is not None:
             fix, page = "see what runs and waits with ringraft work list", page_of("plan", "loop", name)
-            waited_ms = snapshot.log_ms - min(queue.since_log_ms for queue in overdue if queue.key.source == name)
+            waited_ms = max(snapshot.waited_ms(queue) for queue in overdue if queue.key.source == name)
             yield Problem(Kind.LOOP_WAITS, name, INFO, f"{name}: {why}", fix, page, snapshot.wall_ms - waited_ms)
 
 

@@ -31,8 +31,8 @@ from ringraft.replica.events import EventRing
 from ringraft.replica.long_poll import RECLAIM_PAUSE_S, WaitingClaim, WaitingClaims
 from ringraft.responses.work import WorkItem
 from ringraft.scheduling import claims, copies
+from ringraft.scheduling.plan import Plan
 from ringraft.scheduling.scheduler import Scheduler
-from ringraft.scheduling.snapshot import Snapshot
 from ringraft.state.commands import Claim
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.machine import StateMachine
@@ -191,12 +191,10 @@ class Replica:
         applied = machine.apply(index, entry)
         self.applied_at_s = self._clock.monotonic_s()
         self.events.append(applied.events)
-        memory, contacts = self.scheduler.memory, self.scheduler.memory.contacts
-        has_contacts = contacts.engines or contacts.claims or contacts.absent or memory.ledger.holdings.held
-        if memory.proposals or memory.reservations or has_contacts or machine.tables.shares:
+        if self.scheduler.epoch == machine.tables.epoch:
             self.scheduler.applied(entry, applied)
         revoked, freed = self.scheduler.revoked, None
-        if machine.revoked or revoked.by_worker or revoked.returning:
+        if machine.revoked or revoked.by_worker:
             freed = revoked.follow(machine.tables, entry, machine.revoked)
         self._notify_archive(index, applied)
         if self._finals:
@@ -284,7 +282,7 @@ class Replica:
 
     @property
     def reserved_workers(self) -> set[str]:
-        return self.scheduler.reserved_workers | self.machine.tables.reservations.keys()
+        return self.scheduler.reserved_workers
 
     def could_claim(self, op: Claim, *, with_copies: bool = False) -> bool:
         """Return whether a claim that has got nothing would get work now. This runs within ``apply``."""
@@ -294,8 +292,8 @@ class Replica:
             log.exception("the scheduler failed action=scheduler_failed node_id=%s", op.node_id)
             return False
 
-    def scheduling_view(self) -> Snapshot:
-        """Return what the scheduler sees. Any other node than the leader has only what is in the log."""
+    def scheduling_view(self) -> Plan:
+        """Return the scheduler's decisions. Any other node than the leader has only what is in the log."""
         scheduler = self.scheduler if self._log().brief_status().role is Role.LEADER else Scheduler()
         return scheduler.view(self.machine.tables, self.log_now_ms())
 

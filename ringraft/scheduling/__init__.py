@@ -1,20 +1,15 @@
-"""The scheduler: the leader's decision on who gets a worker. ``DESIGN.md`` has the rule with an example.
+"""The scheduler: the leader's decision on who gets a worker. ``docs/how-to/share-gpus.md`` has the rules for users.
 
-Start at ``plan.py``, whose one function decides all starts, reservations and stops. It reads:
+Start at ``plan.py``, whose one pass decides all starts, stops and reservations. Its input is a ``snapshot.py``:
 
-- ``queues.py``: what waits, and on whose account. ``affinity.py`` ties a loop to the workers that it has used.
-- ``shares.py``: which queue goes first, and whose engines it may stop. ``usage.py`` keeps the past for that, and
-  ``starvation.py`` finds the queues that the shares alone could starve.
-- ``quotas.py``: how many leases a submitter's queue may get.
-- ``workers.py``: what runs where. ``room.py`` counts one worker's resources, and ``capacity.py`` the fleet's.
-  ``revoked.py`` follows the programs that have lost their leases, and still run.
-- ``backfill.py``: what may start on a reserved worker. ``kept.py``: the room that is kept for loops' later stages,
-  and for the next steps of other work (``followers.py``).
-- ``preemption.py``: the cheapest way to make room on one worker. ``reserving.py`` chooses among the workers.
+- ``work.py``: what an item takes of a worker, and for which party. ``weights.py`` has the parties' weights.
+- ``census.py``: what waits, and what each party holds. ``debts.py`` and ``ledger.py`` count their debts.
+- ``workers.py``: what runs where. ``room.py`` counts one worker's free resources.
+- ``memory.py``: what the leader keeps between passes. ``revoked.py`` follows the programs that outlive their leases.
 
-``scheduler.py`` calls it at each claim, at each report of an engine, and once a second, and ``reasons.py`` says why an
-item waits, with trial passes for who gets the next room (``forecast.py``).
-The state machine only checks that a choice still fits, so no number here is part of the replicated rules.
+``scheduler.py`` makes a pass for each claim, for each report of an engine, and once a second. ``reasons.py`` puts a
+pass's decisions into words, and ``usage.py`` shows the shares. The state machine only checks that a choice still fits,
+so no number here is part of the replicated rules.
 
 The other modules decide what work is wanted at all: an engine's next item, copies of slow or hung items, and timeouts.
 """

@@ -21,7 +21,7 @@ from ringraft.state.commands import Claim, EndCopy
 from ringraft.state.model import RUNNING
 from ringraft.state.queue.decide.claim import could_claim
 from ringraft.state.queue.decide.claimant import spare_of
-from ringraft.state.queue.decide.copies import COPIES_SINCE, can_start, is_alive, may_copy
+from ringraft.state.queue.decide.copies import can_start, is_alive, may_copy
 from ringraft.state.queue.scheduling.policy import is_drained, leases_left, room_for
 from ringraft.state.records import ACTIVE, CopyRecord, Item
 from ringraft.state.tables import Tables
@@ -49,7 +49,7 @@ COPIES_MAX: Final = 3
 def choose(tables: Tables, claim: Claim, log_ms: int) -> list[Item]:
     """The items of which the claiming worker should run a copy now: trainings first, then matches, then games."""
     worker = claim.node_id.lower()
-    if tables.version < COPIES_SINCE or not tables.indexes.loop_leases:
+    if not tables.indexes.loop_leases:
         return []
     if is_drained(tables, worker) or room_for(tables, worker) < 1:
         return []

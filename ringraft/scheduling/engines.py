@@ -11,21 +11,20 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
-from ringraft.scheduling.queues import is_paused, leases_over_quota
+from ringraft.scheduling.census import count_running
 from ringraft.scheduling.scheduler import Scheduler
-from ringraft.scheduling.shares import set_weight_of
-from ringraft.scheduling.speeds import ran_ms
-from ringraft.scheduling.usage import GPU
+from ringraft.scheduling.weights import set_weight_of
+from ringraft.scheduling.work import GPU
 from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.restarts import may_restart
-from ringraft.state.queue.scheduling.policy import FreeCapacity, is_drained, is_quarantined, limit_of
-from ringraft.state.records import ACTIVE, PAUSED, Item, source_of
+from ringraft.state.queue.scheduling.policy import FreeCapacity, is_drained, is_quarantined, limit_of, share_of
+from ringraft.state.records import ACTIVE, CAMPAIGN_SOURCE, PAUSED, Item, source_of
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
 from ringraft.state.training.campaign_items import next_item
 from ringraft.state.training.campaigns import units_wanted
-from ringraft.state.training.continuous import SELFPLAY, is_continuous, planned_games, why_other_engine
+from ringraft.state.training.continuous import SELFPLAY, is_continuous, why_other_engine
 
 QUEUE_LOOKED_AT_MAX: Final = 256
 NOT_ACTIVE: Final = "its loop or campaign is paused or has ended"
@@ -72,7 +71,7 @@ def decide(tables: Tables, scheduler: Scheduler, item: Item, engine: Engine, log
         if is_other_model and not engine.switches_models:
             raise _Unwanted("its run has another model, and its command has no {models_dir}")
     except _Unwanted as why:
-        scheduler.note_unwanted(item, log_ms)
+        scheduler.note_stop(tables, item, log_ms)
         return EngineDecision("stop", str(why))
     if (decision := _give_way(tables, scheduler, item, engine, log_ms)) is not None:
         return decision
@@ -100,10 +99,6 @@ def _give_way(
     if not engine.has_room:
         return EngineDecision("keep")  # Its worker could not claim for a free slot either.
     taker = scheduler.taker_of(tables, item, engine.warm_up_ms, engine.worker_slots, log_ms, may_stop=may_stop)
-    if engine.games > 0 and item.spec.campaign is None:
-        assert item.grant is not None
-        left = max(0, planned_games(item) - engine.games)
-        scheduler.note_round_end(item, log_ms + ran_ms(item.grant, log_ms) * left / engine.games)
     return None if taker is None else EngineDecision("stop", f"its slot goes to {taker}")
 
 
@@ -127,7 +122,8 @@ def _check_worker(tables: Tables, item: Item) -> None:
 
 def _check_quota(tables: Tables, item: Item) -> None:
     """Raise _Unwanted for the engines beyond a quota."""
-    if excess := leases_over_quota(tables, item.spec.submitter):
+    quota = share_of(tables, item.spec.submitter, "leases")
+    if quota is not None and (excess := count_running(tables, item.spec.submitter) - quota) > 0:
         leased = (tables.items[work_id] for work_ids in tables.indexes.leases.values() for work_id in work_ids)
         own = (one for one in leased if one.spec.submitter == item.spec.submitter and not one.has_exited)
         if _is_in_excess(tables, item, own, excess):
@@ -146,9 +142,17 @@ def _is_in_excess(tables: Tables, item: Item, running: Iterable[Item], excess: i
     for token, spec in sorted(engines.items(), reverse=True):
         variant, source = f"{SELFPLAY}/{spec.shape.variant}", source_of(spec)
         held = counts[variant, source] / set_weight_of(tables, (GPU, spec.submitter, variant))
-        order.append((not is_paused(tables, source), -held, token))
+        order.append((not _is_paused(tables, source), -held, token))
         counts[variant, source] += 1
     return any(token == item.grant.token for *_, token in sorted(order)[: max(0, excess)])
+
+
+def _is_paused(tables: Tables, source: str) -> bool:
+    """Return whether the source is an endless loop or a campaign whose engines stop at their next reports."""
+    if (loop := tables.loops.get(source)) is not None:
+        return loop.is_endless and loop.state != ACTIVE
+    campaign = tables.campaigns.get(source.removeprefix(CAMPAIGN_SOURCE))
+    return campaign is not None and campaign.state != ACTIVE
 
 
 def _report(tables: Tables, item: Item, engine: Engine) -> tuple[str, NewItem]:

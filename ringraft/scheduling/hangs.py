@@ -17,7 +17,6 @@ from ringraft.base.setup_wait import CHECKPOINT_WAIT
 from ringraft.scheduling import speeds
 from ringraft.state.commands import TimeOut
 from ringraft.state.model import Purpose
-from ringraft.state.queue.decide.time import TIME_OUT_SINCE
 from ringraft.state.records import Grant, Item, is_of_loop
 from ringraft.state.tables import Tables
 from ringraft.state.training import loops
@@ -67,7 +66,7 @@ def timeout_ms(tables: Tables, item: Item, worker: str) -> float:
     """
     if item.spec.new.timeout_ms is not None:
         return item.spec.new.timeout_ms
-    if tables.version < TIME_OUT_SINCE or not is_of_loop(item.spec):
+    if not is_of_loop(item.spec):
         return math.inf
     usual_ms = _usual_on(tables, item, worker)
     times_ms = speeds.times_ms(tables, speeds.predecessors(tables, item), item)

@@ -1,570 +1,550 @@
-"""One pass of the scheduler, which decides starts, reservations and stops together.
+"""One pass of the scheduler. It deals the fleet afresh, one item at a time, and guesses no run time.
 
-1. Reserved items have had their turn. Oldest first, each starts if it can, and else keeps or improves its workers.
-2. The other queues go in the order of their shares. The first item of each starts if it fits on the claiming worker.
-3. Otherwise it reserves the workers on which stops make room at the least cost.
-4. If no stops do, it waits. A later item that would delay it on some worker makes it reserve that worker instead.
-
-Nothing starts or reserves where waiting work would stop it at once, and a job that would overdraw its share gives its
-turn to the rival. A stop for a quota's lease is one more of the item's stops.
-
-Only a claim can start anything. A pass for a claim looks at other workers only to place a reservation, and a pass
-without a claim looks for stops on all of them.
+1. Order. The party that stands lowest goes next: first among submitters, then among one's kinds of work and loops.
+   Its *standing* is the GPUs that it holds, plus its debt (``ledger.py``), over its weight.
+2. Own work. Within one kind of work, priority decides, and then age. A loop's training and matches go before its
+   self-play, and may stop its engines for one item of each.
+3. Start. An item starts if it fits. A slot, a limit and a quota are part of that.
+4. Take. Otherwise it may take room from those who would afterwards still stand at least as high as it does, on the
+   workers where least is in the way. If only engines are, they stop. It pays for their warm-ups, and goes first there.
+5. Reserve. If more is in the way, it waits for that. Only shorter work may use its room meanwhile: a loop's items
+   while it waits for a job, and engines always.
+6. Waiting counts. If nothing like a party's first item runs, the GPUs that no rival could use do not count against it.
+   Nor does its own size, after a turn without anything like it. Every four turns of waiting take that off once more.
+7. A loop's places. Between two stages, a loop keeps its last place for a minute. A training waits for the worker that
+   has its files, unless a job is in its way there.
+8. CPUs. Work without GPUs is dealt last, by the same rules and in CPUs. After a turn with nothing like it running, it
+   goes first, and may take room from GPU work.
+9. Preemption. With ``preempt_margin``, anybody so much more urgent may stop a job that has a checkpoint like an engine,
+   whoever has reserved its room. Such a job is dealt after that item, and takes no room where that one waits.
 """
 
 from __future__ import annotations
 
 import math
-from collections import Counter
-from collections.abc import Iterable
+from bisect import insort
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
-from typing import Final
+from enum import IntEnum, auto
+from functools import partial
+from itertools import tee
+from typing import Final, NamedTuple
 
-from ringraft.scheduling.backfill import blocking_holds, has_passed, preemptible_jobs
-from ringraft.scheduling.capacity import WORKERS_MAX
-from ringraft.scheduling.preemption import RoomSearch, has_free_room, has_long_turn
-from ringraft.scheduling.queues import Queue, is_loop, plays_in_rounds
-from ringraft.scheduling.reserving import QUEUES_MAX, Reserver, has_asked_since
-from ringraft.scheduling.room import Length
-from ringraft.scheduling.shares import rivals_of
-from ringraft.scheduling.snapshot import Backfill, Snapshot
-from ringraft.scheduling.usage import KIND, SUBMITTER, Account, levels_of
-from ringraft.scheduling.workers import Hold, Worker
-from ringraft.state.model import Purpose
-from ringraft.state.records import Reservation
-from ringraft.state.training.campaign_workers import is_gate_step_due
-from ringraft.state.training.loops import purpose_of
+from ringraft.scheduling.census import Queue
+from ringraft.scheduling.room import Room
+from ringraft.scheduling.snapshot import Snapshot
+from ringraft.scheduling.work import (
+    CPU,
+    GPU,
+    KIND,
+    SOURCE,
+    SUBMITTER,
+    Length,
+    Party,
+    Work,
+    is_loop,
+    levels_of,
+    rivals_of,
+)
+from ringraft.scheduling.workers import Worker
+from ringraft.state.queue.decide.reservations import has_checkpoint, is_preemptible
+from ringraft.state.queue.decide.restarts import may_restart
+from ringraft.state.queue.storage.indexes import priority_at
+from ringraft.state.records import Item, Reservation
+from ringraft.state.training.continuous import SELFPLAY
+from ringraft.state.training.games import TRAINING
 
-SEARCHED_MAX: Final = 24
-"""A pass that has made a reservation, and has looked at this many workers, leaves the rest to the next."""
-REVIEWS_MAX: Final = 4
-"""Beyond this many, the reservations take turns in being reviewed, apart from those on the worker that asks."""
+AGING_TURNS: Final = 4
+TRAINER_WAIT_MS_MAX: Final = 1_800_000
+"""Three times as long as a campaign's item takes by default."""
+STAGE_RANKS: Final = {TRAINING: 0, SELFPLAY: 2}
+"""The order of one loop's work. Its matches come between these."""
+ROUNDING: Final = 1e-9
+
+DECISIONS_MAX: Final = 256
+SEARCHES_MAX: Final = 512
+"""Once a pass has looked for room to take on this many workers, the other items get only free room."""
+PARTY_WAITS_MAX: Final = 4
+"""The same holds for a party's further queues, once this many of them must wait."""
+
+
+class Action(IntEnum):
+    START = auto()
+    STOP = auto()
+    """It starts once the stops, exits and uploads are over."""
+    RESERVE = auto()
+    NO_ROOM = auto()
+    NO_LEASE = auto()
+    NO_WORKER = auto()
+
+
+class Tier(IntEnum):
+    LATE_CPU = auto()
+    GPU = auto()
+    CPU = auto()
+    HELD = auto()
+
+
+@dataclass(slots=True, eq=False)
+class Candidate:
+    """A waiting item."""
+
+    queue: Queue
+    position: int
+    place: int
+    """Its sort key: by priority, and then by age."""
+    work_id: str
+    is_first: bool
+    """Whether nothing like it runs, or was dealt."""
+    bonus: float | None = None
+    """What its wait takes off its party's standing, if rule 6 holds for it."""
+    is_late: bool = False
+
+    @property
+    def priority(self) -> int:
+        return priority_at(self.place)
+
+
+class Place(NamedTuple):
+    worker: Worker
+    in_way: Sequence[Work] = ()
+    awaits: Length = Length.ENGINE
+    """The longest of that work which must end by itself. ``ENGINE`` if stops are enough."""
+    starting: Work | None = None
+    """The item with its GPUs, if it can start now."""
+
+
+@dataclass(slots=True, eq=False)
+class Decision:
+    item: Candidate
+    action: Action
+    places: Sequence[Place] = ()
+    """One for each member of a gang."""
+    in_way: Sequence[Work] = ()
+    """What must end first: on those workers, and elsewhere for a lease."""
+    begun: Reservation | None = None
+    is_on_trainer: bool = False
+
+    @property
+    def workers(self) -> tuple[str, ...]:
+        return tuple(place.worker.name for place in self.places)
+
+    @property
+    def awaits(self) -> Length:
+        return max((place.awaits for place in self.places), default=Length.ENGINE)
+
+    @property
+    def holds_workers(self) -> bool:
+        """A single item that merely waits for the next free place holds nothing."""
+        if self.action is Action.STOP or (self.places and self.item.queue.key.shape.gang_size):
+            return True
+        return self.action is Action.RESERVE and any(place.worker.has_refused for place in self.places)
 
 
 @dataclass(slots=True)
 class Plan:
-    starts: list[Queue] = field(default_factory=list)
-    """The queue of each item that the claiming worker gets."""
-    members: list[Worker] = field(default_factory=list)
-    """The other workers, if that is a gang."""
-    gpu_name: str = ""
-    shared_gpu: int | None = None
-    """The model that it must take, or the GPU that it must join, if that is a single item."""
-    kept_for: Queue | None = None
-    """Self-play whose turn it is, and that leaves the room to a gate's matches."""
-    reservations: tuple[Reservation, ...] = ()
-    timed_out: list[Reservation] = field(default_factory=list)
-    absent: set[str] = field(default_factory=set)
-    """The workers that did not claim what was reserved on them."""
-    backfill: Backfill | None = None
+    snapshot: Snapshot
+    decisions: list[Decision] = field(default_factory=list)
+    """In the order in which they were made. A queue's last one may say why it gets no more."""
+    kept: dict[str, str] = field(default_factory=dict)
+    """The loop for whose next stage each worker keeps a place."""
 
 
-def plan(snapshot: Snapshot, *, claiming: str | None = None, reporting: str | None = None) -> Plan:
-    """Decide for the worker that is ``claiming``, or for all. Of equally cheap stops, those of ``reporting`` win."""
-    planner = _Planner(snapshot, claiming, claiming or reporting)
-    planner.review_reservations()
-    planner.serve_queues()
-    return planner.finish()
+def plan(snapshot: Snapshot, *, claiming: str = "", reporting: Item | None = None) -> Plan:
+    """Deal the fleet.
+
+    The worker that is ``claiming`` gets the first items that fit there, and the pass ends when it can get no more.
+    Of equally cheap stops, that of the ``reporting`` engine wins.
+    """
+    return _Pass(snapshot, claiming, reporting).deal()
 
 
-class _Planner:
-    def __init__(self, snapshot: Snapshot, claiming: str | None, asking: str | None) -> None:
-        self._snapshot, self._asking, self._plan = snapshot, asking, Plan()
-        self._claimer = None if claiming is None else snapshot.fleet[claiming]
-        self._wanted = 0
-        if self._claimer is not None and self._claimer.open_claim is not None:
-            self._wanted = min(self._claimer.open_claim.claim.max_items, snapshot.tables.limits.claim_items_max)
-        self._reserver = Reserver(snapshot, self._claimer, asking)
-        self._is_over = False
+class _Pass:
+    def __init__(self, snapshot: Snapshot, claiming: str, reporting: Item | None) -> None:
+        self._snapshot, self._tables, self._plan = snapshot, snapshot.tables, Plan(snapshot)
+        self._claimer = snapshot.worker(claiming) if claiming else None
+        self._reporting = reporting
+        self._asking = claiming if reporting is None else reporting.holders()[0]
+        self._lines: dict[Party, list[Candidate]] = {}
+        """For each party, the next item of each of its queues, in its own order."""
+        self._waits = Counter[Party]()
+        self._searches = 0
+        self._claimed = 0
 
-    # -- step 1 ------------------------------------------------------------------------------------------------
-
-    def review_reservations(self) -> None:
-        snapshot, groups = self._snapshot, math.ceil(len(self._snapshot.holds) / REVIEWS_MAX)
-        settled: set[Queue] = set()
-        concerned = [(hold, self._concerns_asking(hold.reservation)) for hold in snapshot.holds]
-        for position, (hold, is_concerned) in enumerate(sorted(concerned, key=lambda pair: not pair[1])):
-            queue, before = hold
-            if self._claimer is None:
-                is_due = (position + snapshot.memory.rounds) % groups == 0
-            else:
-                is_due = not before.is_stopping and (self._fits_claim(queue, before) or self._may_move_here(hold))
-            if not (is_due or is_concerned) or hold not in snapshot.holds:
-                continue
-            snapshot.release(hold)
-            if self._is_done_with(hold):
-                continue
-            # A gang that moves leaves its free worker to other work, so it moves before that one's claim is served.
-            may_search = (self._claimer is None or (is_due and is_concerned)) and queue not in settled
-            search_number = snapshot.memory.rounds // groups if may_search else None
-            if (after := self._reserver.renewed(queue, before, search_number=search_number)) is not None:
-                renewed = Hold(queue, after)
-                snapshot.hold(*(renewed if before.stops else self._reserver.in_own_order(renewed)))
-                if before.awaits and (after.workers == before.workers or self._reserver.searched >= SEARCHED_MAX):
-                    settled.add(queue)
-
-    def _may_move_here(self, hold: Hold) -> bool:
-        """Return whether an item waits for a job elsewhere, and could preempt any that is in its way here."""
-        claimer, (queue, reservation) = self._claimer, hold
-        if claimer is None or reservation.awaits != Length.JOB or claimer.name in reservation.workers:
-            return False
-        if not claimer.suits(queue):
-            return False
-        victims = (one for one in preemptible_jobs(claimer, queue) if one in claimer.future()[1])
-        return claimer.room_beside_jobs().without(victims).fits(queue.kind.demand)
-
-    def _is_done_with(self, hold: Hold) -> bool:
-        """Start a reserved item if it can. Return whether it has started, or has lost its turn."""
-        snapshot, (queue, reservation) = self._snapshot, hold
-        if self._was_made_before_victim_waited(hold):
-            return True
-        if self._fits_claim(queue, reservation) and not self._yields_claimer(hold):
-            if not reservation.is_stopping and self._yields_to_gate(queue):
-                return False
-            if not reservation.is_stopping:
-                if self._stoppers_of(queue, snapshot.queues.values()) or self._has_got_share(queue):
-                    return True
-            if not self._is_outranked(hold) and self._start(queue, reservation):
-                for job in self._waiting_behind(hold) if queue.members > 1 else ():
-                    snapshot.release(job)  # It has not had its turn against the next gang.
-                return True
-        return self._has_lost_turn(hold)
-
-    def _was_made_before_victim_waited(self, hold: Hold) -> bool:
-        """Return whether it has counted on the room of a preempted item that now goes first."""
-        snapshot, (queue, reservation) = self._snapshot, hold
-        if reservation.awaits or reservation.stops or reservation.is_stopping:
-            return False
-        victims = (one for one in snapshot.returning if one.count > 0 and one.size > queue.size)
-        victims = (one for one in victims if any(snapshot.fleet[name].suits(one) for name in reservation.workers))
-        return any(
-            snapshot.shares.first([queue, one]) is one and not RoomSearch(snapshot, queue).would_preempt(one)
-            for one in victims
-        )
-
-    def _has_got_share(self, job: Queue) -> bool:
-        """Return whether a job gives up its reservation to a rival with less. A smaller one would waste the wait."""
-        waiting = (one for one in self._snapshot.queues.values() if one.count > 0 or one.awaiting)
-        assert self._claimer is not None
-        footprint_of = self._claimer.footprint_of
-        large = (one for one in islice(waiting, QUEUES_MAX) if footprint_of(one) >= footprint_of(job))
-        poorer = [one for one in large if self._snapshot.shares.would_overdraw(job, one)]
-        behind = (hold for hold in self._snapshot.holds if hold.queue in poorer)
-        return any(map(self._fits_claim, poorer)) or any(self._fits_claim(*hold) for hold in behind)
-
-    def _waiting_behind(self, gang: Hold) -> list[Hold]:
-        holds = (hold for name in gang.reservation.workers for hold in self._snapshot.fleet[name].holds)
-        jobs = dict.fromkeys(hold for hold in holds if hold.queue.kind.length is Length.JOB)
-        return [job for job in jobs if job.reservation.awaits and job.rank() > gang.rank()]
-
-    def _concerns_asking(self, reservation: Reservation) -> bool:
-        """A worker that is not reserved may have an engine whose lease the item gets."""
-        reports = (self._snapshot.memory.contacts.engines.get(token) for token in reservation.stops)
-        return self._asking in reservation.workers or any(one and one.node_id == self._asking for one in reports)
-
-    def _yields_claimer(self, hold: Hold) -> bool:
-        """Return whether work that needs the claiming worker gets or reserves it, instead of an item from elsewhere."""
-        claimer, (queue, reservation) = self._claimer, hold
-        if claimer is None or claimer.name in reservation.workers or reservation.is_stopping:
-            return False
-        earlier = self._reserver.earlier_on(claimer, queue, reservation)
-        return any(map(self._fits_claim, earlier)) or self._protect(earlier, queue, claimer)
-
-    def _is_outranked(self, hold: Hold) -> bool:
-        """Return whether a more urgent item of the same owner starts instead."""
-        own = hold.queue
-        if hold.reservation.stops or hold.reservation.is_stopping or own.key.source:
-            return False
-        siblings = (queue for queue in self._snapshot.queues.values() if queue.kind.account == own.kind.account)
-        for queue in sorted(siblings, key=lambda one: one.place):
-            while queue.count > 0 and queue.priority > own.priority and self._fits_claim(queue):
-                if self._asking not in hold.reservation.workers and queue.members == 1:
-                    return True  # On other workers, that one needs a turn of its own.
-                if not self._start(queue):
-                    break
-        return not self._fits_claim(own, hold.reservation)
-
-    def _has_lost_turn(self, hold: Hold) -> bool:
-        """Return whether a more urgent item of its owner has taken all of its room, or such items keep taking some."""
-        own, reservation = hold
-        if not reservation.awaits or self._claimer is None or self._claimer.name not in reservation.workers:
-            return False
-        urgent = (one for one in self._snapshot.queues.values() if one.outranks_own(own) and one.count > 0)
-        least = 1 if has_passed(self._claimer, own) else 2
-        passing = (one for one in urgent if one in self._plan.starts or (one.count >= least and self._fits_claim(one)))
-        as_large = (one for one in self._plan.starts if one.outranks_own(own) and one.size >= own.size)
-        return any(self._claimer.would_delay(one, own) for one in (*passing, *as_large))
-
-    # -- steps 2 to 4 ------------------------------------------------------------------------------------------
-
-    def serve_queues(self) -> None:
-        snapshot, claimer = self._snapshot, self._claimer
-        queues = [queue for queue in snapshot.queues.values() if claimer is None or claimer.asks_for(queue)]
-        queues = self._shortlist(queues)
-        passed: list[Queue] = []
-        hopeful = set(filter(self._has_chance, queues))
-        while hopeful:
-            queues = [queue for queue in queues if queue.count > 0]
-            queue = self._first_hopeful(queues, hopeful, passed)
-            poorer = [one for one in queues if claimer is not None and snapshot.shares.would_overdraw(queue, one)]
-            if hopeful.isdisjoint(poorer):
-                passed += (one for one in poorer if one.key.source and one not in passed)
-            else:
-                queue = self._first_hopeful(_of_same_rivals(queue, poorer, queues), hopeful, passed)
-            stoppers = self._stoppers_of(queue, queues)
-            if hopeful.isdisjoint(stoppers):
-                passed += stoppers
-            else:
-                rivals = (one for one in queues if one in hopeful and one.kind.length is not Length.ENGINE)
-                is_engine = queue.kind.length is Length.ENGINE
-                rivals = (one for one in rivals if one in stoppers or (is_engine and one.is_restricted))
-                queue = snapshot.shares.first(list(rivals), hopeful)
-            if claimer is not None and self._yields_to_gate(queue):
-                self._plan.kept_for = queue
-                return
-            if self._make_room(queue, passed) if claimer is None else self._serve_claim(queue, claimer, passed):
-                hopeful = set(filter(self._has_chance, queues))
-            else:
-                hopeful.remove(queue)
-                queues.remove(queue)
-                passed.append(queue)
-
-    def _first_hopeful(self, queues: list[Queue], hopeful: set[Queue], passed: list[Queue]) -> Queue:
-        """Return the first queue that has a chance, and move those before it to ``passed``."""
-        while (queue := self._snapshot.shares.first(queues, hopeful if self._claimer else ())) not in hopeful:
-            queues.remove(queue)
-            if queue not in passed:
-                passed.append(queue)
-        return queue
-
-    def _stoppers_of(self, queue: Queue, queues: Iterable[Queue]) -> list[Queue]:
-        """Return the queues that would stop the item on the claiming worker as soon as that was full."""
-        if self._claimer is None:
-            return []
-        if queue.kind.length is Length.ENGINE:
-            return self._stoppers_of_engine(queue, queues, self._claimer)
-        urgent = RoomSearch(self._snapshot, queue).preemptors
-        return [one for one in urgent if one.count > 0 and one.members == 1 and self._fits_claim(one)]
-
-    def _stoppers_of_engine(self, engine: Queue, queues: Iterable[Queue], claimer: Worker) -> list[Queue]:
-        snapshot = self._snapshot
-        if engine.is_restricted and snapshot.shares.is_passed_over(engine, engine.kind.account[:SUBMITTER]):
-            # It goes first against the shares. During its first run, only a loop's step can stop it.
-            queues = [one for one in queues if one.is_loop_step]
-        # A reservation that waits could move here, or lapse once the engine runs. So it counts as waiting work.
-        waiting = (hold for hold in snapshot.holds if hold.reservation.awaits)
-        movable = [hold for hold in waiting if hold.queue.kind.length is not Length.ENGINE and self._fits_claim(*hold)]
-        for hold in movable:
-            snapshot.release(hold)
-        rivals = [one for one in queues if one.count > 0 and one.kind.length is not Length.ENGINE]
-        rivals = [one for one in rivals if self._would_stop(one, engine, claimer)]
-        for hold in movable:
-            snapshot.hold(*hold)
-        return rivals
-
-    def _would_stop(self, rival: Queue, engine: Queue, worker: Worker) -> bool:
-        """No engine is safe from a loop's step, so that one counts if its turn comes before the first games."""
-        shares, victim = self._snapshot.shares, engine.kind.account
-        with shares.adding(engine.kind, _count_in_room_of(rival, engine, worker)):
-            if RoomSearch(self._snapshot, rival).would_stop(engine, worker):
-                return True
-            is_step = rival.is_loop_step and rival.kind.account[0] == victim[0]
-            is_due = is_step and shares.turn_left_ms(rival, victim) < shares.warm_up_ms(victim)
-        is_due = is_due or has_long_turn(self._snapshot, rival, engine, worker.room)
-        return is_due and self._fits_claim(rival) and worker.would_delay(engine, rival)
-
-    def _has_chance(self, queue: Queue) -> bool:
-        if queue.count <= 0:
-            return False
-        if self._claimer is not None:
-            # An item whose lease comes with the end of an upload reserves its room.
-            is_about_to_fit = self._snapshot.quotas.left(queue) < 1 and not self._snapshot.quotas.lacking(queue)
-            if self._has_room(queue) if is_about_to_fit else self._fits_claim(queue):
-                return True
-            return self._lends_turn(queue, self._claimer)
-        return not self._is_over and RoomSearch(self._snapshot, queue).may_stop_any
-
-    def _lends_turn(self, job: Queue, claimer: Worker) -> bool:
-        """A job gives its turn to the items that would preempt it, if all of them leave it room beside the jobs here.
-
-        Otherwise it would wait for them, and they for a turn of their own.
-        """
-        urgent = [one for one in RoomSearch(self._snapshot, job).preemptors if one.count > 0 and claimer.suits(one)]
-        if job.lacks_leases or not any(map(self._fits_claim, urgent)) or not has_free_room(claimer, job):
-            return False
-        room = claimer.room_beside_jobs().without()
-        for one in urgent:
-            if one.members > 1 or room.without().fill(one.kind.demand) < one.count:
-                return False
-            for _ in range(int(one.count)):
-                room.add(one.kind.demand)
-        return room.fits(job.kind.demand)
-
-    def _serve_claim(self, queue: Queue, claimer: Worker, passed: list[Queue]) -> bool:
-        """Return whether anything was decided."""
-        if self._protect(passed, queue, claimer):
-            return True
-        if not self._may_join_claim(queue, claimer):
-            self._wanted = 0
-            return True
-        if self._fits_claim(queue) and (members := self._ready_members(queue)) is not None:
-            return any(self._protect(passed, queue, one) for one in members) or self._start(queue)
-        reservation = self._reserver.on(claimer, queue)
-        if reservation is None or (reservation.awaits and queue.members > 1):
-            return False
-        self._hold_in_turn(queue, reservation, passed)
-        return True
-
-    def _make_room(self, queue: Queue, passed: list[Queue]) -> bool:
-        """Return whether anything was decided."""
-        if (reservation := self._reserver.by_stops(queue)) is None:
-            return False
-        self._hold_in_turn(queue, reservation, passed)
-        self._is_over = self._reserver.searched >= SEARCHED_MAX
-        return True
-
-    def _hold_in_turn(self, queue: Queue, reservation: Reservation, passed: list[Queue]) -> bool:
-        """Make a reservation, or else that of a passed queue which it would delay. Return whether it was this one."""
-        workers = [self._snapshot.fleet[name] for name in reservation.workers]
-        for waiting in (passed, self._reserver.earlier_elsewhere(queue)):
-            if any(self._protect(waiting, queue, worker) for worker in workers):
-                return False
-        earlier = [hold for hold in self._snapshot.holds if hold.reservation.stops and hold.queue.members == 1]
-        asked, (queue, reservation) = queue, self._reserver.in_own_order(Hold(queue, reservation))
-        self._snapshot.hold(queue, reservation)
-        for hold in earlier if reservation.stops else ():
-            [name], first = hold.reservation.workers, self._snapshot.fleet[reservation.workers[0]]
-            if name in reservation.workers:
-                self._spare_victims_of(hold, self._snapshot.fleet[name])
-            elif hold.queue is queue and first.has_room_beside_holds(queue):
-                self._spare_victims_of(hold, first)
-        return queue is asked
-
-    def _spare_victims_of(self, hold: Hold, worker: Worker) -> None:
-        """A later stop on that worker may leave room for this item too."""
-        snapshot, (queue, before) = self._snapshot, hold
-        if not before.is_stopping:
-            snapshot.release(hold)
-            after = self._reserver.on(worker, queue) if worker.has_room_beside_holds(queue) else None
-            snapshot.hold(queue, before if after is None or after.stops or after.awaits else after)
-
-    def _protect(self, passed: list[Queue], later: Queue, worker: Worker) -> bool:
-        """Reserve for the first passed queue that a later one would delay on this worker. Return whether one did."""
-        for position, queue in enumerate(passed):
-            if queue.count > 0 and worker.suits(queue) and worker.would_delay(later, queue):
-                if self._snapshot.shares.would_overdraw(queue, later, 0 if self._claimer is None else later.size):
-                    continue
-                if later.outranks_own(queue) or self._snapshot.shares.gets_only_free_room(queue, later):
-                    continue
-                if self._is_ahead_and_larger_on(worker, queue, later):
-                    continue
-                is_own = later.kind.account[:SUBMITTER] == queue.kind.account[:SUBMITTER]
-                if not (is_own or queue.key.source) and has_passed(worker, queue):
-                    continue  # Its owner has given the turn to that job.
-                has_turn = is_own and self._gets_turn_of(queue, later, worker)
-                is_passed = later.kind.length is Length.JOB
-                reservation = self._reserver.on(worker, queue, has_turn=has_turn, is_passed=is_passed)
-                if reservation is None and queue.is_step_before(later):
-                    # A step may stop engines once its own self-play holds the share, which that is about to again.
-                    with self._snapshot.shares.adding(later.kind, 1):
-                        reservation = self._reserver.on(worker, queue)
-                if reservation is not None:
-                    if reservation.awaits == Length.JOB and self._waits_for_long_turn(queue, worker):
-                        continue
-                    if self._fills_wait_of_gang(later, Hold(queue, reservation)):
-                        continue
-                    earlier = passed[:position]
-                    rest = passed[position + self._hold_in_turn(queue, reservation, earlier) :]
-                    passed[:] = *earlier, *rest
-                    return True
-        return False
-
-    def _gets_turn_of(self, first: Queue, later: Queue, worker: Worker) -> bool:
-        """Return whether an item has the turn that its owner's later one would get: a job's, or its self-play's.
-
-        A loop that plays during its trainings may always have one due, so its self-play keeps the free places.
-        """
-        if self._snapshot.shares.is_running(first):
-            return False
-        if first.is_step_before(later):
-            return plays_in_rounds(self._snapshot.tables, first.key.source) or not worker.room.fits(later.kind.demand)
-        return not (first.key.source or later.key.source)
-
-    def _is_ahead_and_larger_on(self, worker: Worker, job: Queue, rival: Queue) -> bool:
-        """A job has its turn for its usual size. Where it would count for more, it must also have had less."""
-        own, other, snapshot = job.kind.account, rival.kind.account, self._snapshot
-        if own == other or own[0] != other[0]:
-            return False
-        is_larger = worker.footprint_of(job) > job.kind.footprint
-        return is_larger and snapshot.memory.ledger.lead_over(*rivals_of(own, other)) > 0
-
-    def _fills_wait_of_gang(self, job: Queue, hold: Hold) -> bool:
-        """A gang behind a rival's gangs loses its place at each one's start, for as long as it owes them time."""
-        (gang, reservation), shares = hold, self._snapshot.shares
-        ahead = (one for name in reservation.workers for one in blocking_holds(self._snapshot.fleet[name], gang))
-        for rival in (one.queue for one in ahead if gang.members > 1 and one.queue.members > 1):
-            if rival.kind.account != gang.kind.account and rival.kind.account[0] == gang.kind.account[0]:
-                own, other = rivals_of(gang.kind.account, rival.kind.account)
-                owed_ms = self._snapshot.memory.ledger.lead_over(own, other) * shares.weights[other] / rival.size
-                if shares.expected_item_ms(job) <= min(owed_ms, rival.count * shares.expected_item_ms(rival)):
-                    return True
-        return False
-
-    def _waits_for_long_turn(self, engine: Queue, worker: Worker) -> bool:
-        smaller = (one for one in self._snapshot.fleet.engine_queues if one.size < engine.size and worker.suits(one))
-        return any(self._snapshot.shares.waits_for_turn_behind(engine, one) for one in smaller)
-
-    def _yields_to_gate(self, queue: Queue) -> bool:
-        """The leader is about to add a gate's matches, which would have to wait for self-play that starts now."""
-        if not queue.key.campaign or not is_loop(queue.key.source) or queue.is_loop_step:
-            return False
-        assert self._claimer is not None and self._claimer.open_claim is not None
-        work_types = self._claimer.open_claim.claim.work_types
-        if work_types is not None and "evaluation" not in work_types:
-            return False
-        reporting = map(purpose_of, self._claimer.about_to_report())
-        if queue.kind.length is Length.ENGINE and not {Purpose.TRAIN, Purpose.GATE}.isdisjoint(reporting):
-            return True  # A gate follows that training, and that match's result may ask for another round.
-        return is_gate_step_due(self._snapshot.tables)
-
-    def _shortlist(self, queues: list[Queue]) -> list[Queue]:
-        """Bound the work of a pass. Each submitter's first queues are kept."""
-        if len(queues) <= QUEUES_MAX:
-            return queues
-        standing, seen = self._snapshot.shares.standing, Counter[tuple[Account, bool]]()
-        ranks: dict[bool, dict[Queue, tuple[object, ...]]] = {True: {}, False: {}}
-        for queue in sorted(queues, key=lambda one: (standing(one.kind.account[:KIND]), one.rank)):
-            submitter, has_chance = queue.kind.account[:SUBMITTER], self._has_chance(queue)
-            seen[submitter, has_chance] += 1
-            ranks[has_chance][queue] = seen[submitter, has_chance], standing(submitter)
-        hopeful, others = (sorted(group, key=group.__getitem__) for group in ranks.values())
-        if self._claimer is None and len(hopeful) > QUEUES_MAX:
-            # No stop may help the first ones, so the later ones take turns in half of the list.
-            half = QUEUES_MAX // 2
-            start = half * (1 + self._snapshot.memory.rounds % ((len(hopeful) - 1) // half))
-            del hopeful[half:start]
-        return hopeful[:QUEUES_MAX] + others[:QUEUES_MAX]
-
-    # -- starting ----------------------------------------------------------------------------------------------
-
-    def _fits_claim(self, queue: Queue, reservation: Reservation | None = None) -> bool:
-        quotas = self._snapshot.quotas
-        has_lease = quotas.left(queue, is_reserved=reservation is not None) > 0
-        if reservation is not None and reservation.awaits and quotas.lacking(queue, is_reserved=True):
-            has_lease = False  # It was freed for an item that is about to start.
-        return (has_lease or bool(queue.key.copy_of)) and self._has_room(queue, reservation)
-
-    def _has_room(self, queue: Queue, reservation: Reservation | None = None) -> bool:
-        claimer = self._claimer
-        if claimer is None or self._wanted <= 0 or not claimer.asks_for(queue):
-            return False
-        return RoomSearch(self._snapshot, queue, reservation).can_start(claimer)
-
-    def _start(self, queue: Queue, reservation: Reservation | None = None) -> bool:
-        """Give the claiming worker an item that fits there. Return False if it has to wait after all."""
-        assert self._claimer is not None
-        snapshot, starts = self._snapshot, self._plan.starts
-        if not self._may_join_claim(queue, self._claimer, reservation):
-            return False
-        if (members := self._ready_members(queue, reservation)) is None:
-            return False
-        if queue.kind.length is Length.ENGINE:
-            passed = list(self._claimer.holds_before(reservation))
-            if any(self._ends_wait_before_backfill(hold, queue, self._claimer) for hold in passed):
-                return False
-            if not self._note_backfill(queue, self._claimer, passed):
-                self._wanted = 0
-                return False
-        self._plan.members, self._plan.gpu_name = members, self._claimer.model_for(queue, reservation)
-        self._plan.shared_gpu = self._claimer.demand_of(queue).shared_gpu
-        self._wanted = 0 if _needs_own_claim(queue, self._claimer, reservation) else self._wanted - 1
-        snapshot.start(queue, [self._claimer, *self._plan.members])
-        starts.append(queue)
-        return True
-
-    def _note_backfill(self, engine: Queue, claimer: Worker, holds: list[Hold]) -> bool:
-        """Return False if the engine must wait for the next claim: those of one claim count as the same backfill."""
-        backfill = None
-        if waiting := [hold for hold in holds if hold.reservation.awaits]:
-            passed = frozenset(hold.reservation.first_log_ms for hold in waiting)
-            is_in_way = any(claimer.would_delay(engine, hold.queue) for hold in waiting)
-            backfill = Backfill(passed, is_in_way, self._snapshot.log_ms)
-        if backfill != self._plan.backfill and any(one.kind.length is Length.ENGINE for one in self._plan.starts):
-            return False
-        self._plan.backfill = backfill
-        return True
-
-    def _may_join_claim(self, queue: Queue, claimer: Worker, reservation: Reservation | None = None) -> bool:
-        """A claim grants single items, or copies, or one gang, or one item with its GPU."""
-        if not self._plan.starts:
-            return True
-        is_alike = bool(self._plan.starts[0].key.copy_of) == bool(queue.key.copy_of)
-        return is_alike and not _needs_own_claim(queue, claimer, reservation)
-
-    def _ends_wait_before_backfill(self, hold: Hold, engine: Queue, worker: Worker) -> bool:
-        """Return whether a reservation has no wait here for an engine to fill, and would soon have it stopped.
-
-        It may move elsewhere. Or the engine's start would make stops fair, so it gets the others at once.
-        """
-        snapshot, (queue, before) = self._snapshot, hold
-        if not before.awaits or queue.kind.length is Length.ENGINE:
-            return False
-        snapshot.release(hold)
-        with snapshot.shares.adding(engine.kind, _count_in_room_of(queue, engine, worker)):
-            after = self._reserver.renewed(queue, before, search_number=snapshot.memory.rounds) or before
-        has_ended = not after.stops if worker.name not in after.workers else bool(after.stops)
-        has_ended = has_ended and worker.would_delay(engine, queue)
-        snapshot.hold(queue, after if has_ended else before)
-        return has_ended
-
-    def _ready_members(self, queue: Queue, reservation: Reservation | None = None) -> list[Worker] | None:
-        """Return a gang's workers besides the claiming one; None if too few could start it now."""
-        snapshot, held = self._snapshot, () if reservation is None else reservation.workers
-        if queue.is_returning:
-            return None
-        if not queue.key.shape.gang_size:
-            return []
-        if snapshot.quotas.left(queue, is_reserved=bool(held)) < queue.members:
-            return None
-        names = held or tuple(islice(snapshot.memory.contacts.claims, WORKERS_MAX + queue.members))
-        others = (worker for worker in map(snapshot.fleet.__getitem__, names) if worker is not self._claimer)
-        search = RoomSearch(snapshot, queue, reservation)
-        ready = [one for one in others if has_asked_since(one, queue) and search.can_start(one)]
-        earlier = () if held else self._reserver.earlier_elsewhere(queue)
-        ready = [one for one in ready if not one.would_delay_any(queue, earlier)]
-        return ready[: queue.members - 1] if len(ready) + 1 >= queue.members else None
-
-    def finish(self) -> Plan:
-        """Name the item of each reservation. A queue's first item gets the one that should have room first."""
-        reservations = []
-        for queue, reservation in sorted(self._snapshot.holds, key=_by_progress):
-            name = queue.first_name(self._snapshot.tables)
-            reservations.append(reservation if reservation.item == name else reservation._replace(item=name))
-            queue.skip()
-        self._plan.reservations = tuple(reservations)
-        self._plan.timed_out, self._plan.absent = self._reserver.timed_out, self._reserver.absent
+    def deal(self) -> Plan:
+        if not self._may_claim_more(self._snapshot.queues):
+            return self._plan
+        self._form_lines()
+        self._keep_places()
+        self._finish_stops()
+        while self._lines and len(self._plan.decisions) < DECISIONS_MAX:
+            if not self._may_claim_more(item.queue for line in self._lines.values() for item in line):
+                break
+            self._enter(self._decide(self._next_item()))
         return self._plan
 
+    def _may_claim_more(self, queues: Iterable[Queue]) -> bool:
+        claimer = self._claimer
+        if claimer is None:
+            return True
+        if claimer.open_claim is None or self._claimed >= claimer.open_claim.claim.max_items:
+            return False
+        return any(claimer.now.fits(queue.work) and claimer.suits(queue) for queue in queues)
 
-def _needs_own_claim(queue: Queue, worker: Worker, reservation: Reservation | None) -> bool:
-    if queue.key.shape.gang_size or worker.model_for(queue, reservation):
-        return True
-    return worker.demand_of(queue).shared_gpu is not None
+    # -- who goes next: rules 1, 2, 6, 8 and 9 -----------------------------------------------------------------
+
+    def _form_lines(self) -> None:
+        snapshot = self._snapshot
+        for queue in snapshot.queues:
+            position = snapshot.granted[queue.key]
+            if position < queue.count:
+                item = Candidate(queue, position, *queue.entry_at(position), is_first=not snapshot.is_running(queue))
+                self._lines.setdefault(queue.work.party, []).append(item)
+        self._loop_priorities: defaultdict[Party, int] = defaultdict(int)
+        for party, line in self._lines.items():
+            line.sort(key=_own_order)
+            first = next((item for item in line if snapshot.has_workers(item.queue, self._asking)), line[0])
+            if first.is_first:
+                self._credit_wait(first)
+            if is_loop(party[-1]):
+                self._loop_priorities[party[:KIND]] = max(self._loop_priorities[party[:KIND]], line[-1].priority)
+
+    def _credit_wait(self, item: Candidate) -> None:
+        snapshot, queue = self._snapshot, item.queue
+        waited_turns = snapshot.waited_ms(queue) / snapshot.turn_ms
+        head_start = min(1, snapshot.away_ms(queue) / snapshot.turn_ms)
+        if queue.key.copy_of and not queue.takes_only_free_room:
+            head_start = 2  # Neither a hung run nor its copy counts.
+        item.bonus = math.ceil(queue.work.size) * queue.members * (head_start + waited_turns / AGING_TURNS)
+        item.is_late = waited_turns >= 1
+
+    def _next_item(self) -> Candidate:
+        firsts = [line[0] for line in self._lines.values()]
+        return self._lowest_of([item for item in firsts if not self._preemptors_of(item, firsts)])
+
+    def _preemptors_of(self, item: Candidate, others: Iterable[Candidate]) -> list[Candidate]:
+        """Return those that could preempt the item as soon as it had started."""
+        job = self._tables.items.get(item.work_id) if self._tables.limits.preempt_margin else None
+        if job is None or item.queue.work.length is not Length.JOB or not has_checkpoint(job):
+            return []
+        return [other for other in others if self._outranks(other, job)]
+
+    def _lowest_of(self, items: list[Candidate]) -> Candidate:
+        """Each kind of work puts one item forward, and then each submitter."""
+        for level in (SOURCE, KIND, SUBMITTER):
+            families: defaultdict[Party, list[Candidate]] = defaultdict(list)
+            for item in items:
+                families[item.queue.work.party[: level - 1]].append(item)
+            order = partial(self._order, level)
+            items = [family[0] if len(family) == 1 else min(family, key=order) for family in families.values()]
+        return min(items, key=_tier_of)
+
+    def _order(self, level: int, item: Candidate) -> tuple[Tier, int, float, int]:
+        party = item.queue.work.party[:level]
+        urgency = self._priority_among_sources(party, item.priority) if level == SOURCE else 0
+        return _tier_of(item), -urgency, self._standing_for(item, party), item.place
+
+    def _standing_for(self, item: Candidate, party: Party, change: float = 0) -> float:
+        """Return the standing of one of the item's own parties, with the relief of rule 6."""
+        if item.bonus is not None:
+            change -= item.bonus + self._snapshot.memory.ledger.unwanted(party)
+        return self._snapshot.standing(party, change)
+
+    def _priority_among_sources(self, party: Party, priority: int) -> int:
+        """A variant's loops all rank as their most urgent one, so that they share its time."""
+        return self._loop_priorities.get(party[:KIND], priority) if is_loop(party[-1]) else priority
+
+    # -- what it gets: rules 3 to 5, and 7 ---------------------------------------------------------------------
+
+    def _keep_places(self) -> None:
+        for loop_id, work in self._snapshot.places_between_stages():
+            worker = self._snapshot.worker(work.worker)
+            worker.soon.add(work)
+            self._plan.kept[worker.name] = loop_id
+
+    def _finish_stops(self) -> None:
+        """Each item for which a stop has begun keeps its workers, as long as stops are enough there."""
+        for begun in self._snapshot.memory.begun:
+            waiting = (item for line in self._lines.values() for item in line)
+            if (item := next((item for item in waiting if item.queue.key == begun.queue), None)) is not None:
+                decision = self._decide_among(item, map(self._snapshot.worker, begun.workers), begun)
+                if decision.action in (Action.START, Action.STOP):
+                    self._enter(decision)
+
+    def _decide(self, item: Candidate) -> Decision:
+        snapshot, queue = self._snapshot, item.queue
+        trainer = snapshot.trainer_of(queue)
+        if trainer is not None and snapshot.waited_ms(queue) < TRAINER_WAIT_MS_MAX:
+            decision = self._decide_among(item, [trainer])
+            if decision.places and decision.awaits < Length.JOB:
+                decision.is_on_trainer = True
+                return decision
+        if queue.key.copy_of and queue.takes_only_free_room and self._claimer is not None:
+            return self._decide_among(item, [self._claimer])
+        if not snapshot.has_workers(queue, self._asking):
+            return Decision(item, Action.NO_WORKER)
+        return self._decide_among(item, snapshot.candidates_for(queue, self._asking))
+
+    def _decide_among(self, item: Candidate, workers: Iterable[Worker], begun: Reservation | None = None) -> Decision:
+        queue, (for_starts, for_stops) = item.queue, tee(workers)
+        places = self._find_free_places(queue, for_starts)
+        if len(places) < queue.members and (begun is not None or self._may_search(queue)):
+            others = [worker for worker in for_stops if all(worker is not place.worker for place in places)]
+            places += self._find_places_to_take(item, others, queue.members - len(places), is_begun=begun is not None)
+        in_way = [work for place in places for work in place.in_way]
+        if (for_leases := self._find_leases_to_take(item, in_way, is_begun=begun is not None)) is None:
+            return Decision(item, Action.NO_LEASE)
+        if len(places) < queue.members:
+            return Decision(item, Action.NO_ROOM)
+        has_leases = bool(queue.key.copy_of) or self._snapshot.leases_of(queue.key.shape.submitter).now >= queue.members
+        if any(place.awaits for place in places):
+            action = Action.RESERVE
+        elif has_leases and not for_leases and all(place.starting for place in places):
+            action = Action.START
+        else:
+            action = Action.STOP
+        return Decision(item, action, places, [*in_way, *for_leases], begun)
+
+    def _may_search(self, queue: Queue) -> bool:
+        has_time = self._searches < SEARCHES_MAX and self._waits[queue.work.party] < PARTY_WAITS_MAX
+        return has_time and not queue.takes_only_free_room
+
+    def _find_free_places(self, queue: Queue, workers: Iterable[Worker]) -> list[Place]:
+        """Rule 3. A gang prefers the workers that have asked since it was added."""
+        if queue.members > 1:
+            workers = sorted(workers, key=lambda worker: not worker.has_asked_for(queue))
+        places = []
+        for worker in workers:
+            if worker.now.fits(queue.work) and worker.suits(queue) and (work := self._start_on(worker, queue)):
+                places.append(Place(worker, starting=work))
+                if len(places) == queue.members:
+                    break
+        return places
+
+    def _start_on(self, worker: Worker, queue: Queue) -> Work | None:
+        """Return the item with GPUs that are free now, and that no earlier item is to get."""
+        may_name_model = not (queue.key.shape.gang_size or queue.key.copy_of)
+        for work in worker.ways_to_start(queue.work, may_name_model=may_name_model):
+            if all(room.fits(work) for room in _rooms_for(worker, work)):
+                return work
+        worker.has_refused = True
+        return None
+
+    def _find_places_to_take(
+        self, item: Candidate, workers: list[Worker], count: int, *, is_begun: bool
+    ) -> list[Place]:
+        """Rules 4 and 5. Return up to ``count`` places, where least is in the way."""
+        waiting = (decision.item for decision in self._plan.decisions if decision.action > Action.STOP)
+        urgent = [other.queue for other in self._preemptors_of(item, waiting)]
+        suitable = [worker for worker in workers if worker.suits(item.queue) and not any(map(worker.suits, urgent))]
+        self._searches += len(suitable)
+        found = filter(None, (self._place_on(worker, item, [], is_begun) for worker in suitable))
+        places: list[Place] = []
+        taken: list[Work] = []
+        for cheapest in sorted(found, key=lambda place: self._cost_of(place, item)):
+            # What a gang takes for its other members counts too.
+            place = self._place_on(cheapest.worker, item, taken, is_begun) if taken else cheapest
+            if place is not None:
+                places.append(place)
+                taken += place.in_way
+            if len(places) == count:
+                break
+        return places
+
+    def _place_on(self, worker: Worker, item: Candidate, taken: list[Work], is_begun: bool) -> Place | None:
+        """Return the cheapest work there whose room the item may take, and which would be enough."""
+        work, rooms = item.queue.work, _rooms_for(worker, item.queue.work)
+        if not worker.soon.fits(work) and any(self._preempts(item, other) for other in worker.running):
+            rooms = (worker.soon,)
+
+        def fits_without(leaving: list[Work]) -> bool:
+            return all(room.without(leaving).fits(work) for room in rooms)
+
+        if all(room.fits(work) for room in rooms):
+            return None if worker.now.fits(work) else Place(worker)
+        in_way: list[Work] = []
+        staying = (other for other in worker.running if other not in worker.soon.gone)
+        for victim in sorted(staying, key=lambda victim: self._price_of(victim, item)):
+            if self._may_take(item, victim, [*taken, *in_way], is_begun):
+                in_way.append(victim)
+                if fits_without(in_way):
+                    break
+        else:
+            return None
+        for victim in in_way[-2::-1]:
+            if fits_without(others := [other for other in in_way if other is not victim]):
+                in_way = others
+        return Place(worker, in_way, max(self._wait_for(victim, item) for victim in in_way))
+
+    def _find_leases_to_take(self, item: Candidate, in_way: list[Work], *, is_begun: bool) -> list[Work] | None:
+        """Return what else must stop, on any worker, for the item to be within its quota. None if no stops do."""
+        submitter = item.queue.key.shape.submitter
+        freed = sum(work.key.shape.submitter == submitter for work in in_way)
+        missing = item.queue.members - self._snapshot.leases_of(submitter).soon - freed
+        if missing <= 0 or item.queue.key.copy_of:
+            return []
+        if not (is_begun or self._may_search(item.queue)):
+            return None
+        workers = self._snapshot.busy_workers()
+        self._searches += len(workers)
+        running = (work for worker in workers for work in worker.running if work not in worker.soon.gone)
+        own = (work for work in running if work.key.shape.submitter == submitter and work not in in_way)
+        stoppable = (work for work in own if not self._wait_for(work, item))
+        victims: list[Work] = []
+        for victim in sorted(stoppable, key=lambda victim: self._price_of(victim, item)):
+            if self._may_take(item, victim, [*in_way, *victims], is_begun):
+                victims.append(victim)
+                if len(victims) >= missing:
+                    return victims
+        return None
+
+    # -- whose room it may take: rules 2, 4, 8 and 9 -----------------------------------------------------------
+
+    def _may_take(self, item: Candidate, victim: Work, taken: list[Work], is_begun: bool) -> bool:
+        """``taken`` is what the item takes besides."""
+        work = item.queue.work
+        if self._preempts(item, victim):
+            return True
+        if work.party == victim.party and victim.length is Length.ENGINE:
+            return work.length is not Length.ENGINE and (item.is_first or is_begun)
+        if work.party == victim.party or (is_begun and victim.length is Length.ENGINE):
+            return True
+        if work.party[0] != victim.party[0]:
+            return work.party[0] == GPU or item.is_late
+        own, other = rivals_of(work.party, victim.party)
+        if len(own) == SOURCE and not (is_loop(own[-1]) and is_loop(other[-1])):
+            assert victim.item is not None
+            urgency = self._priority_among_sources(own, item.priority)
+            if urgency != (rivals_urgency := self._priority_among_sources(other, victim.item.priority)):
+                return urgency > rivals_urgency
+        gained, lost = 0.0, 0.0
+        for leaving in (*taken, victim):
+            party = leaving.party[: len(own)]
+            if party == own:
+                gained -= leaving.size
+            elif party[0] == own[0]:
+                gained += leaving.size
+                lost += leaving.size * (party == other)
+        return self._standing_for(item, own, gained) <= self._snapshot.standing(other, -lost) + ROUNDING
+
+    def _preempts(self, item: Candidate, victim: Work) -> bool:
+        job = victim.item
+        if job is None or victim.length is Length.ENGINE or not self._outranks(item, job):
+            return False
+        return is_preemptible(job) and may_restart(job)
+
+    def _outranks(self, item: Candidate, job: Item) -> bool:
+        """A campaign, or a loop's self-play, preempts nothing. The job would take its place back by the shares."""
+        margin, work = self._tables.limits.preempt_margin, item.queue.work
+        return 0 < margin <= item.priority - job.priority and (work.is_loop_stage or not work.key.source)
+
+    def _wait_for(self, victim: Work, item: Candidate) -> Length:
+        return Length.ENGINE if self._preempts(item, victim) else victim.length
+
+    def _price_of(self, victim: Work, item: Candidate) -> tuple[object, ...]:
+        """Return a sort key among the work on one worker."""
+        assert victim.item is not None and victim.item.grant is not None
+        preempted_priority = victim.item.priority if self._preempts(item, victim) else -1
+        richness = round(self._snapshot.standing(victim.party))
+        is_silent = victim.item is not self._reporting
+        youth = victim.item.grant.token
+        return self._wait_for(victim, item), victim.length, preempted_priority, -richness, is_silent, -youth
+
+    def _cost_of(self, place: Place, item: Candidate) -> tuple[object, ...]:
+        """Return a sort key among workers. Only a stop depends on who asks, so a reservation stays where it is."""
+        awaited = sum(work.size for work in place.in_way if self._wait_for(work, item))
+        preempted = (work.item for work in place.in_way if self._preempts(item, work))
+        preempted_priority = max((job.priority for job in preempted if job is not None), default=-1)
+        taken = sum(work.size for work in place.in_way)
+        richness = max((round(self._snapshot.standing(work.party)) for work in place.in_way), default=0)
+        is_silent = bool(place.awaits) or all(work.item is not self._reporting for work in place.in_way)
+        cost = place.awaits, awaited, preempted_priority, taken, bool(place.in_way), -richness
+        return *cost, is_silent, place.worker.name
+
+    # -- entering a decision -----------------------------------------------------------------------------------
+
+    def _enter(self, decision: Decision) -> None:
+        item, queue = decision.item, decision.item.queue
+        self._plan.decisions.append(decision)
+        self._count_leases(decision)
+        line = self._lines[queue.work.party]
+        line.remove(item)
+        if decision.action in (Action.START, Action.STOP):
+            self._count_start(decision)
+            if (position := item.position + 1) < queue.count:
+                insort(line, Candidate(queue, position, *queue.entry_at(position), is_first=False), key=_own_order)
+        else:
+            self._waits[queue.work.party] += 1
+            for place in decision.places:
+                _reserve(place, queue.work, decision.awaits)
+        if not line:
+            del self._lines[queue.work.party]
+
+    def _count_start(self, decision: Decision) -> None:
+        snapshot, queue = self._snapshot, decision.item.queue
+        for victim in decision.in_way:
+            worker = snapshot.worker(victim.worker)
+            worker.soon = worker.soon.without([victim])
+            worker.later = worker.later and worker.later.without([victim])
+            for level in levels_of(victim.party):
+                snapshot.held[level] -= victim.size
+        for worker, _, _, starting in decision.places:
+            work = starting or worker.place(queue.work, worker.soon.shared_gpu_for(queue.work))
+            for room in _rooms_for(worker, work):
+                room.add(work)
+            if decision.action is Action.START:
+                worker.now.add(work)
+                self._claimed += worker is self._claimer
+            else:
+                worker.promised.append(work)
+        for level in levels_of(queue.work.party):
+            snapshot.held[level] += queue.members * queue.work.size
+
+    def _count_leases(self, decision: Decision) -> None:
+        """An item that waits keeps the leases that it needs from its submitter's later items."""
+        queue = decision.item.queue
+        if decision.action in (Action.NO_ROOM, Action.NO_WORKER):
+            return
+        leases, needed = self._snapshot.leases_of(queue.key.shape.submitter), queue.members
+        if decision.action in (Action.START, Action.STOP):
+            for victim in decision.in_way:
+                self._snapshot.leases_of(victim.key.shape.submitter).soon += 1
+            leases.soon -= needed
+        else:
+            needed -= sum(work.key.shape.submitter == queue.key.shape.submitter for work in decision.in_way)
+            leases.soon -= max(0, min(needed, leases.soon))
+        leases.now = min(leases.now - (decision.action is Action.START) * needed, leases.soon)
 
 
-def _count_in_room_of(item: Queue, engine: Queue, worker: Worker) -> int:
-    """Return how many engines would fill the room in which an item fits now; one if it does not fit."""
-    fits = item.kind.account[0] == engine.kind.account[0] and worker.room.fits(item.kind.demand)
-    return math.ceil(item.kind.size / engine.kind.size) if fits else 1
+def _own_order(item: Candidate) -> tuple[int, int]:
+    """Rule 2. A copy goes before all other work of its loop."""
+    key = item.queue.key
+    if key.copy_of:
+        return -1, STAGE_RANKS.get(key.shape.work_type, 1)
+    return STAGE_RANKS.get(key.shape.work_type, 1), item.place
 
 
-def _of_same_rivals(job: Queue, poorer: Iterable[Queue], queues: Iterable[Queue]) -> list[Queue]:
-    """A job gives its turn to accounts. Their own order decides which of their queues gets it."""
-    rivals = {rivals_of(job.kind.account, one.kind.account)[1] for one in poorer}
-    return [one for one in queues if not rivals.isdisjoint(levels_of(one.kind.account))]
+def _tier_of(item: Candidate) -> Tier:
+    """Rule 8. A held campaign gets only what nobody else wants."""
+    if item.queue.takes_only_free_room and item.queue.key.campaign:
+        return Tier.HELD
+    if item.queue.work.party[0] == CPU:
+        return Tier.LATE_CPU if item.is_late else Tier.CPU
+    return Tier.GPU
 
 
-def _by_progress(hold: Hold) -> tuple[object, ...]:
-    reservation = hold.reservation
-    return not reservation.is_stopping, reservation.awaits, reservation.first_log_ms, reservation.workers
+def _rooms_for(worker: Worker, work: Work) -> tuple[Room, ...]:
+    """Rule 5. Return the rooms that an item must fit into. Shorter work ignores a reservation."""
+    if worker.later is None or work.length < worker.awaits:
+        return (worker.soon,)
+    return worker.soon, worker.later
+
+
+def _reserve(place: Place, work: Work, awaits: Length) -> None:
+    worker = place.worker
+    worker.later = (worker.later or worker.soon).without(place.in_way)
+    reserved = worker.place(work, worker.later.shared_gpu_for(work))
+    worker.later.add(reserved)
+    worker.promised.append(reserved)
+    worker.awaits = min(worker.awaits, awaits)

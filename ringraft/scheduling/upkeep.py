@@ -5,12 +5,9 @@ from __future__ import annotations
 from ringraft.scheduling.copies import end_copies
 from ringraft.scheduling.hangs import time_out
 from ringraft.state.commands import Op
-from ringraft.state.queue.decide.copies import COPIES_SINCE
 from ringraft.state.tables import Tables
 
 
 def decide(tables: Tables, log_ms: int) -> list[Op]:
     """The commands that are due. Each can be lost or repeated."""
-    if tables.version < COPIES_SINCE:
-        return []
     return [*end_copies(tables, log_ms), *time_out(tables, log_ms)]

@@ -553,7 +553,7 @@ class StateMachine:
     ) -> Why | None:
         """Explain why an item is waiting (see ``explain.why``); None if there is no such item."""
         found = self._tables.item(work_id)
-        return None if found is None else explain.why(self._tables, found, per_s, unhealthy, standing)
+        return None if found is None else explain.why(self._tables, found, per_s, unhealthy, standing or Standing())
 
 
 class SnapshotRestore:

@@ -236,10 +236,6 @@ def _gpus_for(requirements: bytes, capabilities: bytes, version: int) -> int:
     return sum(1 << place for place, owned in enumerate(gpus) if gpu is not None and fits_gpu(gpu, owned, version))
 
 
-def count_suitable_gpus(requirements: bytes, capabilities: bytes, version: int) -> int:
-    return _gpus_for(requirements, capabilities, version).bit_count()
-
-
 def _gpus_for_all(sharers: Iterable[bytes], capabilities: bytes, version: int) -> int:
     """A bit mask of the node's GPUs that meet all of these requirements."""
     return reduce(and_, (_gpus_for(requirements, capabilities, version) for requirements in sharers))
@@ -258,12 +254,6 @@ def may_take_rarer_gpu(requirements: bytes, other: bytes, capabilities: bytes, v
     """Whether an item may run both on a GPU that another one could use, and on one that it could not."""
     own, others = _gpus_for(requirements, capabilities, version), _gpus_for(other, capabilities, version)
     return bool(own & others and own & ~others)
-
-
-def need_other_gpus(requirements: bytes, other: bytes, capabilities: bytes, version: int) -> bool:
-    """Whether both items can use some of the node's GPUs, but no GPU suits both."""
-    own, others = _gpus_for(requirements, capabilities, version), _gpus_for(other, capabilities, version)
-    return bool(own and others and not own & others)
 
 
 class Load:
@@ -345,15 +335,6 @@ class Load:
             is_suitable = not named & ~suitable and named.bit_count() >= need_of(requirements).gpus > 0
             if is_suitable and self.leaves_room(narrowed, capabilities, version):
                 yield name
-
-    def has_all_gpus_for(self, requirements: bytes, capabilities: bytes, version: int, *, with_shared: bool) -> bool:
-        """Whether each GPU that meets the requirements is surely leased: as a whole, or ``with_shared`` in part."""
-        own = _gpus_for(requirements, capabilities, version)
-        within = (other for other in self.gpus if not _gpus_for(other, capabilities, version) & ~own)
-        leased = sum(self.gpus[other] * need_of(other).gpus for other in within)
-        if with_shared:
-            leased += sum(not _gpus_for_all(sharers, capabilities, version) & ~own for sharers in self.shared.values())
-        return leased >= own.bit_count()
 
     def _left_of(self, shared_gpu: int) -> int:
         return WHOLE_GPU - sum(need_of(other).fraction * leases for other, leases in self.shared[shared_gpu].items())

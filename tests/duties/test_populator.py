@@ -17,7 +17,7 @@ from ringraft.duties.cron import InvalidSchedule, check, next_after
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.populator import Populator, elo_a_day, gpu_share
 from ringraft.duties.scheduler import Scheduler
-from ringraft.scheduling.shares import weights_of
+from ringraft.scheduling.weights import weights_of
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem

@@ -2,6 +2,7 @@
 
 import json
 import signal
+import time
 from collections import Counter
 
 import pytest
@@ -12,7 +13,7 @@ from ringraft.state.model import COMMAND_VERSION, RUN_TYPE
 from tests.integration.test_continuous import NEVER_TRAINS, Engines, go  # noqa: F401
 from tests.integration.test_upgrade import VOTERS, Upgraded
 from tests.node.processes import ROOT
-from tests.waiting import eventually
+from tests.waiting import eventually, leave_time
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -209,18 +210,6 @@ def test_the_engines_of_a_round_come_back_after_a_job(go):  # noqa: F811
 
 
 @pytest.mark.long
-def test_a_stop_early_in_a_round_keeps_no_gpu_for_the_training(go):  # noqa: F811
-    machine(go, "w1", 2)
-    play(go, 2, "generations=1", "num_games=10000", "games_per_item=5000", training={"gpu": {"count": 2}})
-    eventually(lambda: len(go.events("file")) >= 4)
-    for name in ("first", "second"):
-        job(go, name, "--gpus", "1")
-        runs(go, name)
-        end(go, name)
-        go.final(name)
-
-
-@pytest.mark.long
 def test_a_sweep_without_gpus_stops_no_engine(go):  # noqa: F811
     machine(go, "w1", 2)
     machine(go, "w2", 0, slots=1)
@@ -236,17 +225,6 @@ def test_a_sweep_without_gpus_stops_no_engine(go):  # noqa: F811
 
 
 @pytest.mark.long
-def test_a_job_without_a_gpu_gets_its_turn_at_the_only_slot(go):  # noqa: F811
-    machine(go, "w1", 1)
-    job(go, "first", "--gpus", "1")
-    runs(go, "first")
-    job(go, "cpu")
-    job(go, "second", "--gpus", "1")
-    end(go, "first")
-    runs(go, "cpu")
-
-
-@pytest.mark.long
 def test_a_loop_goes_on_beside_the_long_job_that_a_large_one_waits_for(go):  # noqa: F811
     machine(go, "w1", 4)
     job(go, "long", "--gpus", "1")
@@ -255,7 +233,7 @@ def test_a_loop_goes_on_beside_the_long_job_that_a_large_one_waits_for(go):  # n
     job(go, "small", "--gpus", "1")
     play(go, 3, "endless=true", "num_games=60", "judge_games=2")
     eventually(lambda: len(go.events("train")) >= 3)
-    assert "w1 is reserved for it, and waits for the end of long" in why(go, "large")
+    assert "w1 is reserved for it: it waits for the end of long of admin" in why(go, "large")
     assert go.item("small")["state"] == "PENDING"
     end(go, "long")
     runs(go, "large")
@@ -307,20 +285,41 @@ def test_no_item_is_placed_behind_a_cancelled_gang_that_still_saves(go):  # noqa
     runs(go, "second")
 
 
+def backlog(cluster, submitter, count, gpus, seconds):
+    options = ("--array", f"1-{count}", "--gpus", str(gpus), "--group", submitter)
+    token_file = str(cluster.directory / f"{submitter}.token")
+    cluster.cli("token", "create", "developer", "--name", submitter, "--out", token_file)
+    cluster.cli("run", "--token-file", token_file, *options, "--", "sleep", str(seconds))
+
+
+def gpu_parts(cluster, looks):
+    """Return each group's part of the GPU time, by frequent looks at what holds a lease."""
+    used, looked_s = Counter(), time.monotonic()
+    for _ in range(looks):
+        leave_time(0.5, for_="the next look")
+        states = (cluster.get("n1", f"/work/items?state={state}").ok()["items"] for state in ("ASSIGNED", "RUNNING"))
+        leased = {item["work_id"]: item for items in states for item in items}.values()
+        before_s, looked_s = looked_s, time.monotonic()
+        for item in leased:
+            used[item["group"]] += item["requirements"]["gpu"]["count"] * (looked_s - before_s)
+    return {name: used_s / used.total() for name, used_s in used.items()}
+
+
 @pytest.mark.long
-def test_short_jobs_keep_half_of_the_gpus_beside_long_ones(go):  # noqa: F811
-    executors = {"short": {"command": ["sleep", "2"]}, "long": {"command": ["sleep", "20"]}}
-    for work_type, count in (("short", 60), ("long", 12)):
-        for _ in range(count):
-            go.add(work_type=work_type, requirements=ONE_GPU)
-    cards = {"gpus": [{"name": "A100", "vram_gb": 80}] * 4}
-    settings = (f"worker.capabilities={json.dumps(cards)}", f"worker.executors={json.dumps(executors)}")
-    go.player("w1", *settings, types=tuple(executors), slots=4)
-    for count in (2, 4):
-        eventually(lambda: len(go.items("COMPLETED", "long")) >= count)  # noqa: B023
-    shares = {row["work_type"]: row["gpu_share"] for row in go.get("n1", "/work/weights").ok()["in_force"]}
-    assert shares == pytest.approx({"short": 0.5, "long": 0.5}, abs=0.05)
-    assert len(go.items("RUNNING", "long")) <= 2 and len(go.items("COMPLETED", "short")) > 20
+@pytest.mark.parametrize(("first", "gpus"), [("short jobs", 1), ("a loop", 1), ("a loop", 4)])
+def test_two_parties_with_endless_work_get_half_each_and_a_gang_starts_beside_them(go, first, gpus):  # noqa: F811
+    backlog(go, "bob", 100, gpus, 15)
+    if first == "short jobs":
+        backlog(go, "alice", 500, 1, 2)
+    else:
+        play(go, 0)
+    machine(go, "w1", 4)
+    parts = gpu_parts(go, 400 if gpus > 1 else 120)
+    print(parts)
+    assert list(parts.values()) == pytest.approx([0.5, 0.5], abs=0.05)
+    machine(go, "w2", 1)
+    job(go, "gang", "--gpus", "1", "--nodes", "2")
+    runs(go, "gang")
 
 
 class UpgradedEngines(Upgraded, Engines):

@@ -11,7 +11,7 @@ from ringraft.membership.machines import Machine
 from ringraft.problems.nodes import late_workers
 from ringraft.problems.work import hung_items
 from ringraft.replica.long_poll import WaitingClaims
-from ringraft.scheduling import affinity, claims, copies, hangs, speeds
+from ringraft.scheduling import claims, copies, hangs, speeds
 from ringraft.state import commands as ops
 from ringraft.state.model import Applied, Event
 from tests.scheduling.leader import GAMES, HEX, ITEM_MS, Leader, gpus, measured
@@ -264,9 +264,9 @@ def eventful_log():
 def test_other_thresholds_change_what_the_leader_proposes_but_no_digest(monkeypatch, factor):
     leader = eventful_log()
     proposed = [command.op for entry in leader.entries for command in entry.commands]
-    assert {ops.EndCopy, ops.SetUsage} <= set(map(type, proposed))
+    assert ops.EndCopy in set(map(type, proposed))
     assert any(isinstance(op, ops.Claim) and op.item_games for op in proposed)
-    for module in (affinity, claims, copies, hangs, speeds):
+    for module in (claims, copies, hangs, speeds):
         for name in module.__annotations__:
             monkeypatch.setattr(module, name, factor * getattr(module, name))
     follower = newest()

@@ -7,6 +7,7 @@ import pytest
 
 from chaos.sim.scheduling.leader import Leader
 from chaos.sim.scheduling.run import requirements
+from ringraft.scheduling.ledger import TURN_MS_MIN
 from ringraft.state import commands as ops
 from tests.state.support import new_item
 
@@ -21,8 +22,10 @@ def test_a_worker_that_names_no_slots_shares_its_only_one_with_work_without_a_gp
     for gpus in (0, 1) * 10:
         leader.do(ops.Add(new_item(work_type=f"with-{gpus}", requirements=requirements(gpus))))
     for _ in range(10):
+        leader.keep_up()
         [(work_id, token)] = leader.claim(ops.Claim("w", None, 1, None, CAPABILITIES))
         started[leader.tables.items[work_id].spec.new.work_type] += 1
-        leader.now_ms += 1000
+        leader.keep_up()
+        leader.now_ms += TURN_MS_MIN
         leader.do(ops.Complete(work_id, token))
     assert started == {"with-0": 5, "with-1": 5}

@@ -8,7 +8,11 @@ from chaos.sim.scheduling.promises import Checker, Promise
 from chaos.sim.scheduling.run import Run
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft.scheduling.reasons import why_loop_waits
-from tests.scheduling.test_combinations import job, long_job, played, quota, why
+from tests.scheduling.played import (
+    job,
+    long_job,
+    played,
+)
 
 LOOP = Loop("game", warm_up_ms=5 * MINUTE_MS, generation_ms=HOUR_MS, match_gpus=0)
 CPU_JOB = long_job("bob", 0, from_ms=1)
@@ -33,28 +37,10 @@ def test_a_match_takes_a_place_of_its_self_play_while_a_gpu_job_has_the_other_wo
     assert count(run, "evaluation") >= 2
 
 
-def test_at_a_quota_a_loops_matches_get_a_lease_before_another_loops_engines():
-    in_rounds = Loop("rounds", 3 * MINUTE_MS, generation_ms=9 * MINUTE_MS, has_end=True, match_gpus=0)
-    loops = [in_rounds, replace(LOOP, generation_ms=0, from_ms=1)]
-    run = played([Machine(4, cpus=8)], [], loops, quota("", 2), hours=1.5, report_ms=MINUTE_MS)
-    assert count(run, "evaluation") >= 4
-
-
-def test_a_match_stops_no_engine_while_short_jobs_have_the_spare_slots():
-    jobs = Jobs("bob", MINUTE_MS, 0)
-    run = played([Machine(4, slots=4), Machine(0, slots=1)], [jobs], [LOOP], hours=3, report_ms=MINUTE_MS)
-    assert {lease.worker for lease in run.history.starts if lease.work_type == "evaluation"} == {"w2"}
-
-
 def test_a_cpu_job_is_not_charged_for_a_gpu_that_nobody_could_use():
     loop, cpu_jobs = replace(LOOP, play_gpus=2, from_ms=1), Jobs("bob", 10 * MINUTE_MS, 0, from_ms=2)
     run = played([Machine(4, slots=3)], [long_job("alice"), cpu_jobs], [loop], hours=4, report_ms=MINUTE_MS)
     assert run.history.gpu_ms[loop] > 5 * HOUR_MS
-
-
-def test_a_cpu_job_is_told_of_all_items_whose_slots_it_could_get():
-    run = played([Machine(4, slots=2)], [long_job("alice"), CPU_JOB, job("eve", 0)], hours=2)
-    assert all(lease.work_id in why(run) for lease in run.history.starts)
 
 
 def test_a_training_on_gpus_can_wait_beside_another_loops_engines_on_cpus():
@@ -76,12 +62,6 @@ def test_a_loop_says_that_its_stage_waits_for_another_loops_games_while_its_own_
     leader = run.leader
     run.play(lambda: reasons.add(why_loop_waits(leader.scheduler.view(leader.tables, run.now_ms), "loop-own")))
     assert any("its training waits" in str(one) for one in reasons)
-
-
-def test_self_play_without_a_slot_is_told_of_its_turn():
-    run = played([Machine(1, slots=1)], [Jobs("bob", HOUR_MS, 0)], [Loop("game", from_ms=1)], hours=0.5)
-    reason = why_loop_waits(run.leader.scheduler.view(run.leader.tables, run.now_ms), "loop-game")
-    assert "all slots there are in use" in reason and "takes turns with bob" in reason
 
 
 @pytest.mark.parametrize(

@@ -31,6 +31,7 @@ def test_the_copy_of_a_hung_training_takes_the_slot_of_another_loops_engine():
     assert fleet.ask(engine) == "next"
 
     fleet.done(ops.Tick(), hangs.NEW_KIND_HUNG_MS_MIN)
+    fleet.done(ops.Tick(), 1000)
     assert fleet.ask(engine) == "stop"
 
 

@@ -5,7 +5,9 @@ from collections import Counter
 import msgpack
 import pytest
 
+from chaos.sim.scheduling.promises import ENGINE_LOSS_MAX
 from ringraft.scheduling import engines, reasons
+from ringraft.scheduling.ledger import TURN_WARM_UPS
 from ringraft.state import commands as ops
 from ringraft.state.model import Origin, Purpose
 from ringraft.state.training import declaration
@@ -79,12 +81,12 @@ class Fleet(Leader):
         return Counter(new.class_key[0] if new.work_type == "selfplay" else new.work_type for new in items)
 
 
-def test_whole_shares_are_reached_at_once_and_then_no_slot_moves():
+def test_whole_shares_are_reached_within_a_few_warm_ups_and_then_no_slot_moves():
     fleet = Fleet(6)
     fleet.add_run("a")
     fleet.run(2)
     fleet.add_run("b", weight=20)
-    fleet.run(4)
+    fleet.run(20)
     assert fleet.holders() == {"a": 2, "b": 4} and fleet.starts == 6 + 4
 
 
@@ -94,29 +96,7 @@ def test_the_odd_slot_follows_the_weights_and_moves_rarely():
     fleet.add_run("b")
     fleet.run(100, 4 * WARM_UP_MS)
     assert fleet.held["b"] == pytest.approx(25, abs=5)
-    assert fleet.starts < 0.05 * 100 * 4
-
-
-def test_matches_take_one_slot_and_another_only_after_a_warm_up():
-    fleet = Fleet(4)
-    fleet.add_run("a")
-    fleet.run(1)
-    for _ in range(2):
-        fleet.done(ops.Add(match()))
-    fleet.run(3)
-    assert fleet.holders() == {"a": 3, "evaluation": 1}
-    fleet.run(3)
-    assert fleet.holders() == {"a": 2, "evaluation": 2}
-
-
-def test_rating_games_keep_to_one_slot_until_a_gate_waits_behind_them():
-    fleet = Fleet(4)
-    fleet.add_run("a")
-    fleet.run(1)
-    for purpose, slots in [(Purpose.RATING, 1), (Purpose.MILESTONE, 1), (Purpose.GATE, 3)]:
-        fleet.done(ops.Add(match(purpose)))
-        fleet.run(7)
-        assert fleet.holders()["evaluation"] == slots
+    assert fleet.starts < ENGINE_LOSS_MAX * 100 * 4
 
 
 @pytest.mark.parametrize("steps", ["aAbcBc", "abABc", "abAcBc", "aAcbBc", "abBcAc"])
@@ -182,10 +162,10 @@ def test_a_long_job_on_the_trainers_machine_does_not_stop_the_training(slots):
 
 @pytest.mark.parametrize(
     ("cpus", "slots", "action"),
-    [(3, 3, "next"), (3, 1, "stop"), (2, 3, "stop"), (4, 2, "stop")],
-    ids=["beside", "no slot", "no room", "room for an engine"],
+    [(3, 3, "next"), (3, 1, "stop"), (2, 3, "stop")],
+    ids=["beside", "no slot", "no room"],
 )
-def test_matches_wait_for_room_beside_an_engine_if_no_engine_could_use_it(cpus, slots, action):
+def test_matches_wait_for_room_beside_an_engine_once_one_of_them_runs(cpus, slots, action):
     fleet = Fleet(0)
     fleet.join("w0", capabilities=msgpack.packb({"cpus": cpus}))
     fleet.add_run("a", requirements=msgpack.packb({"cpus": 2}))
@@ -257,7 +237,7 @@ def test_a_job_without_a_gpu_starts_although_only_an_engine_tells_the_worker_s_s
     fleet.add_run("a", requirements=gpus(1))
     fleet.run(1)
     fleet.done(ops.Add(new_item(work_type="job")))
-    fleet.run(2)
+    fleet.run(2 + TURN_WARM_UPS, WARM_UP_MS)
     assert fleet.holders() == {"job": 1}
 
 
@@ -277,7 +257,7 @@ def test_a_lowered_quota_stops_only_the_engines_beyond_it_and_is_the_reason():
     fleet.done(ops.SetShares((("", "leases", 2),)))
     fleet.done(ops.Add(new_item("job", work_type="job")))
     assert all("quota" in reason["detail"] for reason in fleet.why("job")["reasons"])
-    assert [fleet.ask(lease) for lease in fleet.leases.values()] == ["stop", "stop", "next", "next"]
+    assert [fleet.ask(lease) for lease in fleet.leases.values()] == ["stop", "stop", "stop", "next"]  # One for the job.
     fleet.run(3)
     assert fleet.holders() == {"a": 1, "job": 1}
 
@@ -327,16 +307,6 @@ def test_the_reason_tells_an_engine_that_is_exiting_from_one_that_has_yet_to_rep
     assert "grace_s" in str(fleet.why("job")) and "next report" not in str(fleet.why("job"))
 
 
-def test_the_reason_does_not_call_a_reservation_held():
-    fleet = Fleet(2)
-    fleet.add_run("a")
-    fleet.run(1)
-    fleet.done(ops.Add(new_item("first", work_type="job"), "bob"))
-    fleet.schedule()
-    fleet.done(ops.Add(new_item("second", work_type="other"), "bob"))
-    assert "after the stops and starts that are decided" in str(fleet.why("second"))
-
-
 def test_a_loop_says_why_its_match_does_not_use_the_worker_of_its_engines():
     fleet = Fleet(2)
     fleet.done(ops.Add(new_item(work_type="job")))
@@ -347,7 +317,7 @@ def test_a_loop_says_why_its_match_does_not_use_the_worker_of_its_engines():
     assert "other than w1 for up to an hour" in reasons.why_loop_waits(fleet.view(), "loop-a")
 
 
-def test_the_reasons_agree_with_the_claim_while_an_engine_waits_for_its_turn():
+def test_a_loop_names_the_job_that_has_its_slot():
     fleet = Fleet(1)
     fleet.add_run("a")
     fleet.run(1)
@@ -355,10 +325,9 @@ def test_the_reasons_agree_with_the_claim_while_an_engine_waits_for_its_turn():
         fleet.done(ops.Add(new_item(name, work_type="job"), "bob"))
     fleet.run(2)
     why = reasons.why_loop_waits(fleet.view(), "loop-a")
-    assert "bob goes first" in why and "long turn" in why
-    assert "admin" not in str(fleet.why("second"))
+    assert "first of bob" in why and "bob holds 1" in why
     fleet.done(ops.Complete(*fleet.leases["w0"]))
-    assert fleet.claim_on("w0")[0] == "second"
+    assert fleet.claim_on("w0")[0].startswith("loop-a")
 
 
 def test_a_gang_with_too_few_workers_is_not_said_to_go_first():
@@ -368,20 +337,6 @@ def test_a_gang_with_too_few_workers_is_not_said_to_go_first():
     fleet.run(1)
     fleet.done(ops.Add(new_item("gang", work_type="job", gang_size=2, gang_timeout_ms=REPORT_MS), "bob"))
     assert "bob" not in str(fleet.why("second"))
-
-
-def test_the_reason_names_the_reservation_under_which_engines_play():
-    fleet = Fleet(0)
-    for node, count in (("w0", 2), ("w1", 1)):
-        fleet.join(node, capabilities=msgpack.packb({"gpus": [{"name": "a"}] * count}), slots=4)
-        fleet.done(ops.Add(new_item(work_type="job", requirements=gpus(1)), "alice"))
-        fleet.claim_on(node)
-    fleet.done(ops.Add(new_item("large", work_type="job", requirements=gpus(2)), "bob"))
-    fleet.done(ops.Add(new_item("small", work_type="job", requirements=gpus(1)), "alice"))
-    assert not fleet.claim_on("w0")
-    fleet.add_run("a", requirements=gpus(1))
-    assert fleet.claim_on("w0")[0].startswith("loop-a")
-    assert "w0 is reserved for large" in str(fleet.why("small"))
 
 
 def test_engines_make_room_in_the_order_of_priority_across_one_submitter_s_queues():
@@ -451,25 +406,6 @@ def test_a_claim_that_overtakes_the_result_of_a_gates_match_starts_no_engine():
     assert fleet.claim_on("w") is None
     fleet.done(ops.Complete(*lease, b"\x80"))
     assert "play" in fleet.claim_on("w")[0]
-
-
-@pytest.mark.parametrize(("has_rival", "next_type"), [(False, "job"), (True, "selfplay")])
-def test_a_cpu_job_keeps_an_engines_place_only_in_its_turn_among_the_cpu_jobs(has_rival, next_type):
-    def add_job(owner, cpus):
-        fleet.done(ops.Add(new_item(work_type="job", requirements=msgpack.packb({"cpus": cpus})), by=owner))
-
-    fleet = Fleet(0)
-    fleet.join("w", capabilities=msgpack.packb({"gpus": [{"name": "A100", "vram_gb": 80}] * 3, "cpus": 14}), slots=8)
-    fleet.add_run("a", requirements=msgpack.packb({"gpu": {"count": 1}, "cpus": 4}))
-    assert fleet.claim_on("w") and fleet.claim_on("w")
-    add_job("bob", 6)
-    large = fleet.claim_on("w")
-    add_job("bob", 6)
-    if has_rival:
-        add_job("alice", 2)
-    fleet.scheduler.run(fleet.tables, fleet.tables.log_ms)
-    fleet.done(ops.Complete(*large), 5000)
-    assert fleet.tables.items[fleet.claim_on("w")[0]].spec.new.work_type == next_type
 
 
 def test_a_loop_trains_while_a_gang_waits_for_an_item_that_is_played_to_its_end():

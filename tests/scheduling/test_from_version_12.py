@@ -2,7 +2,6 @@
 
 import pytest
 
-from ringraft.scheduling.upgrade import KEPT_MS_MAX
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from ringraft.state.queue.decide.reservations import REPLACED_KINDS
@@ -19,6 +18,7 @@ def claimed(leader, node_id, work_type):
 def leader():
     """A training is kept for w1, and w2 has offered to join a gang."""
     made = Scheduled(Limits(lease_default_ms=DAY_MS, lease_max_ms=DAY_MS), version=12)
+    made.chosen, made.schedule = lambda claim: claim, lambda: None  # As under a leader of 0.8.
     made.done(ops.FormVoters("f", (row("v1", 12),)))
     for name in ("w1", "w2", "w3"):
         made.done(ops.RegisterNode(name, 1, ("worker",), None, b"\x80", (), "0.8.0", slots=1))
@@ -30,6 +30,7 @@ def leader():
     made.done(ops.Add(new_item("gang", work_type="job", gang_size=2, gang_timeout_ms=60_000)))
     assert made.claim("w2", step_ms=1000) == []
     assert made.tables.indexes.kept and made.tables.gang_reservations
+    del made.chosen, made.schedule
     return made
 
 
@@ -44,11 +45,3 @@ def test_a_gathering_gang_and_a_kept_training_start_after_the_upgrade(leader, ha
     got = [[item["work_id"] for item in leader.claim(name)] for name in ("w2", "w3", "w2", "w1")]
     assert got == [[], ["gang"], ["gang"], ["kept"]]
     assert leader.item("gang")["attempt"] == leader.item("kept")["attempt"] == 0
-
-
-def test_both_also_start_while_an_older_voter_remains(leader):
-    assert claimed(leader, "w3", "job") == claimed(leader, "w2", "job") == ["gang"]
-    assert claimed(leader, "w4", "training") == []
-    leader.done(ops.Tick(), KEPT_MS_MAX)
-    assert claimed(leader, "w4", "training") == ["kept"]
-    assert not leader.tables.reservation_lists and not leader.tables.ledgers

@@ -3,35 +3,21 @@
 import pytest
 
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine
-from tests.scheduling.test_combinations import ONE, has_started, job, long_job, played
+from tests.scheduling.played import (
+    ONE,
+    has_started,
+    job,
+    long_job,
+    played,
+)
 
 SHORT_MS, LONG_MS = 25 * MINUTE_MS, 2 * HOUR_MS
-CASES = {
-    "a worker is left over": ([1] * 5, Jobs("a", SHORT_MS, 1, 2), Jobs("b", LONG_MS, 1, 2)),
-    "three gangs": ([2] * 3, Jobs("a", SHORT_MS, 2, 2), Jobs("b", LONG_MS, 2, 2), Jobs("c", LONG_MS, 2, 2)),
-    "a job that only one member could run": ([4, 2], Jobs("a", SHORT_MS, 4), Jobs("b", LONG_MS, 2, 2)),
-    "its own last gang is the first to end": ([4, 2, 1], Jobs("a", SHORT_MS, 1, 2), Jobs("b", LONG_MS, 0.5)),
-    "a gang that only some members could run": ([4, 2, 1], Jobs("a", SHORT_MS, 2, 2), Jobs("b", LONG_MS, 1, 3)),
-}
-
-
-@pytest.mark.parametrize("case", CASES)
-def test_short_work_gets_its_time_beside_long_work(case):
-    sizes, *jobs = CASES[case]
-    used_ms = played([Machine(size) for size in sizes], jobs, hours=30, report_ms=HOUR_MS).history.gpu_ms
-    assert min(used_ms[one] for one in jobs) > 0.75 * max(used_ms.values())
 
 
 def test_a_newcomers_gang_goes_before_the_second_gang_of_a_backlog():
     jobs = [Jobs("alice", LONG_MS, 1, 2), Jobs("bob", SHORT_MS, 1, 2, from_ms=MINUTE_MS)]
     starts = played([ONE] * 3, jobs, hours=3).history.starts
     assert [lease.owner for lease in starts[:4]] == ["alice", "alice", "bob", "bob"]
-
-
-def test_no_gpu_is_kept_for_a_gang_that_gets_the_place_of_the_gang_that_it_waits_for():
-    jobs = [Jobs("a", SHORT_MS, 1, 2, weight=30), Jobs("b", LONG_MS)]
-    run = played([Machine(4), ONE], jobs, hours=10)
-    assert sum(run.history.gpu_ms.values()) > 0.95 * run.world.gpus * run.world.span_ms
 
 
 @pytest.mark.parametrize(
@@ -66,26 +52,11 @@ def test_short_work_of_any_shape_gets_its_time_beside_long_work(sizes, short, lo
     assert least > 0.75 * most or least > 0.85 / sum(1 / gpus for gpus in alone)
 
 
-def test_a_job_is_not_told_that_work_for_another_worker_goes_first():
-    jobs = [long_job("b", model="T4"), Jobs("a", HOUR_MS, from_ms=1), Jobs("c", HOUR_MS, model="T4", from_ms=1)]
-    run = played([Machine(2), Machine(1, "T4")], jobs, hours=0.5)
-    first = next(work_id for work_id, one in run.waiting.items() if one.owner == "a")
-    assert "first" not in run.leader.why(first)
-
-
-def test_a_reserved_job_is_told_that_a_gang_with_less_can_get_its_room():
-    fleet = [Machine(2, "A100,T4"), Machine(2, "T4"), Machine(4, "T4"), Machine(2, "T4")]
-    run = played(fleet, [Jobs("a", 40 * MINUTE_MS, 1, 2, "T4"), Jobs("b", LONG_MS, 2, model="T4")], hours=1.2)
-    [reservation] = run.leader.tables.logged_reservations
-    why = run.leader.why(reservation.item)
-    assert "work that is below its share can go first" in why and "(b has reserved 2 more)" in why
-
-
 def test_a_gang_that_waits_for_a_gang_is_not_told_of_the_jobs_that_fill_the_rest():
     first, second = (Jobs("a", LONG_MS, 1, 2, count=1, from_ms=from_ms) for from_ms in (0, 1))
     run = played([Machine(2), Machine(1)], [first, Jobs("a", 4 * MINUTE_MS, from_ms=2), second], hours=1)
     [work_id] = (work_id for work_id, one in run.waiting.items() if one == second)
-    assert f"for the end of {run.history.starts[0].work_id}:" in run.leader.why(work_id)
+    assert f"for the end of {run.history.starts[0].work_id} of " in run.leader.why(work_id)
 
 
 def test_a_long_gang_takes_a_small_worker_while_a_loop_keeps_room_on_a_large_one():

@@ -6,7 +6,7 @@ import pytest
 
 from ringraft.duties import weights
 from ringraft.scheduling import upkeep
-from ringraft.scheduling.shares import weights_of
+from ringraft.scheduling.weights import weights_of
 from ringraft.state import commands as ops
 from ringraft.state import invariants
 from tests.scheduling.leader import HEX, Leader, gpus

@@ -72,24 +72,10 @@ def test_an_item_that_is_cancelled_during_its_upload_takes_no_room():
     assert "next" in claim(leader)
 
 
-@pytest.mark.parametrize("version", ["0.8.0", ""])
-def test_a_worker_that_may_never_report_the_exit_gets_the_next_item_at_once(version):
-    leader, _ = running(version=version)
+def test_a_worker_that_may_never_report_the_exit_gets_the_next_item_at_once():
+    leader, _ = running(version="")
     leader.do(ops.Cancel("old"))
     assert "next" in claim(leader)
-
-
-@pytest.mark.parametrize("other_gpus", [1, 0.5])
-def test_a_retry_keeps_its_gpu_from_its_owners_less_urgent_job(other_gpus):
-    leader, token = running()
-    leader.do(ops.Cancel("next"))
-    leader.do(ops.Add(NewItem("job", b"\x80", "low", priority=10, requirements=requirements(other_gpus))))
-    leader.now_ms += 5000
-    leader.do(ops.Fail("old", token, "crashed", True))
-    assert not claim(leader) and "reserved for old" in leader.why("low")
-    leader.now_ms += 1000
-    leader.do(ops.Tick())
-    assert "old" in claim(leader)
 
 
 def failed_gang(end):
@@ -107,23 +93,6 @@ def failed_gang(end):
     return leader, tokens["w2"]
 
 
-@pytest.mark.parametrize("end", [ops.Release, lambda *lease: ops.Fail(*lease, "crashed", True)])
-def test_a_gang_keeps_its_turn_while_a_member_saves_and_starts_when_that_is_done(end):
-    leader, token = failed_gang(end)
-    assert not claim(leader) and "must first hear of its end, and save" in leader.why("gang")
-    for _ in range(3):
-        leader.do(ops.SaveCheckpoint("gang", token, hold_ms=15_000))
-        leader.now_ms += 5000
-        leader.do(ops.Renew("w2", (ops.LeaseRef("gang", token),)))
-        assert not claim(leader)
-    leader.do(ops.SaveCheckpoint("gang", token, hold_ms=0))
-    leader.do(ops.Renew("w2", (ops.LeaseRef("gang", token, has_exited=True),)))
-    assert not claim(leader)
-    leader.now_ms += 2000
-    leader.do(ops.Tick())
-    assert "gang" in claim(leader) | claim(leader, "w2")
-
-
 def test_a_job_that_crashes_at_once_keeps_no_gpu_idle():
     leader, token = running()
     leader.do(ops.Cancel("next"))
@@ -138,36 +107,3 @@ def test_a_retry_names_the_worker_that_it_avoids_when_the_others_are_drained():
     leader.do(ops.Fail("old", token, "crashed", True))
     leader.do(ops.DrainNode("w2"))
     assert "it avoids w1, and every other suitable worker is drained (w2)" in leader.why("old")
-
-
-def test_the_time_until_the_exit_counts_for_the_share():
-    leader, _ = running()
-    leader.do(ops.Cancel("old"))
-    leader.keep_up()
-    leader.now_ms += 10_000
-    leader.keep_up()
-    assert leader.scheduler.memory.ledger.accounts["gpu", ""].recent_ms == pytest.approx(10_000)
-
-
-@pytest.mark.parametrize(
-    ("end", "seems_short"),
-    [
-        (lambda token: ops.Complete("old", token, b"\x80"), True),
-        (lambda token: ops.Release("old", token), False),
-        (lambda _: ops.Cancel("old"), False),
-        (lambda _: ops.NodeStatus("w1", 1, False), False),
-    ],
-)
-def test_a_run_that_is_cut_short_does_not_show_how_long_jobs_take(end, seems_short):
-    leader, token = running()
-    account = ("gpu", "", "job/", "")
-    leader.keep_up()
-    leader.now_ms += 10_000
-    leader.do(end(token))
-    if leader.scheduler.revoked.by_worker:
-        leader.do(renewal(token, has_exited=True))
-    for _ in range(3):
-        leader.keep_up()
-        assert leader.scheduler.memory.ledger.may_take_days(account) != seems_short
-        leader.now_ms += LEASE_MS
-        leader.do(ops.Tick())

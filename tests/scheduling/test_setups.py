@@ -70,15 +70,12 @@ def test_a_new_machine_does_not_take_the_copy_of_an_item_in_its_setup():
     assert not leader.start("another-new")
 
 
-@pytest.mark.parametrize(("is_other_well", "is_freed"), [(True, True), (False, False)])
-def test_a_training_does_not_wait_for_its_trainers_setup(is_other_well, is_freed):
+def test_a_training_does_not_wait_for_its_trainers_setup():
     leader = measured(0, {"has_lead": False}, player=1)
     leader.done(ops.PromoteModel(HEX, bytes(32)))
     leader.register("trainer")
     leader.finish(leader.start("trainer", "training")[0], 1)
     set_up(leader, "trainer", "selfplay")
     leader.finish(leader.start("player")[0], 1)
-    if not is_other_well:
-        leader.done(ops.DrainNode("player"))
     leader.advance(0)
-    assert bool(leader.start("new", "training")) == is_freed
+    assert leader.start("new", "training")

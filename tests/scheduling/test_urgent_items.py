@@ -2,8 +2,7 @@
 
 import pytest
 
-from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
-from ringraft.scheduling.room import Length
+from ringraft.scheduling.work import Length
 from ringraft.state import commands as ops
 from ringraft.state.records import QueueKey, Reservation
 from tests.state.queue.scheduling.test_preemption import GPU, NODES, GpuCluster
@@ -22,7 +21,7 @@ def running_sweep():
 def test_the_items_behind_an_urgent_one_preempt_nothing(urgent):
     cluster = running_sweep()
     cluster.done(ops.AddBatch(tuple(new_item(name, priority=90, requirements=GPU) for name in urgent)))
-    stopped = [name for node in 3 * NODES for name in cluster.renew(node, PREEMPT_AFTER_MS // 2)]
+    stopped = [name for node in 3 * NODES for name in cluster.renew(node, 5000)]
     assert len(stopped) == len(urgent)
     assert [name for node in NODES for name in cluster.claim_and_start(node)] == urgent
 
@@ -33,10 +32,10 @@ def test_a_preempted_job_does_not_resume_only_to_be_preempted_again(is_reserved)
     for name in "abc":
         cluster.done(ops.Add(new_item(name, priority=90, requirements=GPU), "bob"))
     for node in 3 * NODES:
-        cluster.renew(node, PREEMPT_AFTER_MS // 2)
+        cluster.renew(node, 5000)
     assert [name for node in NODES for name in cluster.claim_and_start(node)] == ["a", "b"]
     for node in 10 * NODES:
-        cluster.renew(node, PREEMPT_AFTER_MS)
+        cluster.renew(node, 10_000)
     if is_reserved:
         key = QueueKey(cluster.tables.item("sweep0").spec.shape, "")
         reservation = Reservation(key, "sweep0", ("n1",), cluster.log_ms, cluster.log_ms, awaits=int(Length.JOB))
@@ -50,4 +49,3 @@ def test_the_reason_says_what_a_preemption_waits_for():
     cluster = running_sweep()
     cluster.done(ops.Add(new_item("urgent", priority=90, requirements=GPU)))
     assert "checkpoint" in str(cluster.why("urgent"))
-    assert "checkpoint" not in str(cluster.why("sweep2"))

@@ -15,7 +15,6 @@ import pytest
 from ringraft.client import Client, Unreachable
 from ringraft.config import load_settings
 from ringraft.node.app import Node
-from ringraft.scheduling import preemption
 from ringraft.training.stages.executors import built_in_executors
 from ringraft.worker.runtime import Worker
 from tests.waiting import HANG_S, LONG_POLL_S, until
@@ -131,7 +130,6 @@ async def test_a_cancelled_item_is_stopped(client: Client, tmp_path: Path) -> No
 async def test_preempted_item_resumes_from_its_checkpoint(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(preemption, "PREEMPT_AFTER_MS", 0)
     async with working(client, tmp_path / "w1", Config(WORKLOADS, lease_s=LEASE_S, slots=1)):
         await client.post("/work/add", {"work_type": "resume", "work_id": "low", "until": str(tmp_path / "go")})
         await item_when(client, "low", lambda item: item["progress"])
@@ -149,7 +147,6 @@ async def test_preempted_item_resumes_from_its_checkpoint(
 async def test_items_preempted_for_a_gang_resume_after_it(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(preemption, "PREEMPT_AFTER_MS", 0)
     config = Config(WORKLOADS, lease_s=LEASE_S, slots=1)
     async with working(client, tmp_path / "w1", config), working(client, tmp_path / "w2", config, node_id="w2"):
         for name, node_id in (("a", "w1"), ("b", "w2")):

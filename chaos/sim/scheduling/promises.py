@@ -1,4 +1,8 @@
-"""The scheduler's six promises, checked against what a run's workers did."""
+"""The scheduler's promises, checked against what a run's workers did.
+
+The limits on shares and waits are a matter of degree. A scheduler that cannot know run times exceeds them in a few
+worlds, so look at how many those are, and at ``scorecard.py``, before you change a rule for one.
+"""
 
 from __future__ import annotations
 
@@ -61,10 +65,23 @@ class Checker:
         return self._violations
 
     def _watch(self) -> None:
+        self._assert_limits()
         self._note(Promise.NO_IDLE_GPU, self._idle_gpus())
         self._note(Promise.STARTS, self._starved_jobs())
         self._note(Promise.STOPS, self._vain_starts())
         self._note(Promise.REASON, self._wrong_reasons())
+
+    def _assert_limits(self) -> None:
+        """These hold in every world."""
+        run = self.run
+        for worker, leases in run.running.items():
+            machine = run.machines[worker]
+            assert len(leases) <= run.slots_of(worker), f"{worker} has too few slots"
+            assert sum(lease.gpus for lease in leases) <= machine.gpus, f"{worker} has too few GPUs"
+            assert sum(lease.cpus for lease in leases) <= machine.cpus, f"{worker} has too few CPUs"
+        counts = Counter(lease.owner for leases in run.running.values() for lease in leases if not lease.is_copy)
+        for owner, quota in self._world.quotas.items():
+            assert counts[owner] <= quota, f"{owner} exceeds its quota"
 
     def _note(self, promise: Promise, violations: Iterator[str]) -> None:
         for violation in violations:
@@ -310,8 +327,8 @@ class Checker:
             if jobs.count != 1 and not is_due:
                 continue
             why = run.leader.why(work_id)
-            is_about_another = "whose turn it is" in why or "which goes first" in why
-            is_stopping = "for it: it takes the place" in why or "for it: the stops have begun" in why
+            is_about_another = "which goes first" in why
+            is_stopping = "for it: it takes the place" in why
             if ("next claim" in why and not is_about_another) or is_stopping:
                 self._announced_ms.setdefault(work_id, run.now_ms)
             since_ms = self._announced_ms.get(work_id, run.now_ms)

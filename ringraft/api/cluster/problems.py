@@ -51,10 +51,10 @@ def of_loops(service: Service, tables: Tables) -> Iterator[Problem]:
 
 def of_work(service: Service, tables: Tables) -> Iterator[Problem]:
     yield from work.hung_items(tables, service.node.replica.log_now_ms())
-    snapshot = service.node.replica.scheduling_view()
-    yield from work.long_reservations(snapshot)
-    yield from work.stuck_programs(snapshot)
-    yield from work.waiting_loops(snapshot)
+    plan = service.node.replica.scheduling_view()
+    yield from work.long_reservations(plan)
+    yield from work.stuck_programs(plan)
+    yield from work.waiting_loops(plan)
     yield from work.small_quotas(tables)
     yield from work.quarantines(tables)
     yield from work.restarting_items(tables)

@@ -26,7 +26,8 @@ from ringraft.responses.scheduling import (
     Weights,
 )
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.usage import CPU, GPU, KIND, SUBMITTER, Account
+from ringraft.scheduling.usage import recent_shares, weights_in_force
+from ringraft.scheduling.work import CPU, GPU, KIND, SUBMITTER, Party
 from ringraft.state.commands import LiftQuarantine, Op, PauseType, ResumeType, SetNodeLimits, SetShares, SetWeights
 from ringraft.state.queue.decide.control import WEIGHT_MAX, WEIGHTS_MAX
 from ringraft.state.queue.decide.node_limit import NODE_LIMIT_MAX
@@ -109,16 +110,16 @@ async def weights(call: Call) -> Weights:
         found[record.of][record.name] = record.weight
     types, configs = (dict(sorted(of.items())) for of in found.values())
     answer = Weights(types=types, configs=configs, default=WEIGHT_DEFAULT)
-    if in_force := _weights_in_force(call.node.replica.scheduling_view()):
+    if in_force := _weights_in_force(call.node.replica.scheduling_view().snapshot):
         answer["in_force"] = in_force
     return cast(Weights, _with_warnings(variants.with_warnings(answer, configs), names.type_warnings(tables, types)))
 
 
 def _weights_in_force(snapshot: Snapshot) -> list[WeightInForce]:
     """Return a row for each submitter's work types and variants with work or recent usage. Weights are for GPUs."""
-    rows: dict[Account, WeightInForce] = {}
-    parts = snapshot.recent_shares(KIND)
-    for account, weight in snapshot.weights_in_force().items():
+    rows: dict[Party, WeightInForce] = {}
+    parts = recent_shares(snapshot, KIND)
+    for account, weight in weights_in_force(snapshot).items():
         if len(account) == KIND:
             work_type, _, variant = account[-1].partition("/")
             rows[account[1:]] = {
@@ -131,7 +132,7 @@ def _weights_in_force(snapshot: Snapshot) -> list[WeightInForce]:
     return [rows[key] for key in sorted(rows)]
 
 
-def _resource_shares(parts: Mapping[Account, float], *path: str) -> ResourceShares:
+def _resource_shares(parts: Mapping[Party, float], *path: str) -> ResourceShares:
     shown: ResourceShares = {}
     if (GPU, *path) in parts:
         shown["gpu_share"] = round(parts[GPU, *path], 3)
@@ -363,7 +364,7 @@ async def shares(call: Call) -> Shares:
     """Return the usage and quotas of every submitter that has unfinished items or its own quota."""
     tables = call.node.replica.machine.tables
     live, leased = tables.indexes.live_of, tables.indexes.leased_of
-    parts = call.node.replica.scheduling_view().recent_shares(SUBMITTER)
+    parts = recent_shares(call.node.replica.scheduling_view().snapshot, SUBMITTER)
     items: list[Share] = [
         {
             "submitter": name or OPERATOR,

@@ -48,7 +48,6 @@ from ringraft.responses.work import (
 )
 from ringraft.scheduling.reasons import standing_of
 from ringraft.state.model import WorkState
-from ringraft.state.records import SCHEDULER_SINCE
 from ringraft.state.times import rfc3339
 from ringraft.state.waiting.explain import capable_workers
 from ringraft.state.waiting.unmet_demand import unmet_demands
@@ -246,7 +245,7 @@ async def why(call: Call) -> Why:
     per_s = call.node.rates().get("claimed_per_minute", 0) / 60
     unhealthy = closed_workers(call.node.membership.members())
     replica, standing = call.node.replica, None
-    if (item := replica.tables.item(work_id)) is not None and replica.tables.version >= SCHEDULER_SINCE:
+    if (item := replica.tables.item(work_id)) is not None:
         standing = standing_of(replica.scheduling_view(), item)
     found: Why | None = replica.machine.why(work_id, per_s, unhealthy, standing)
     if found is None and (old := await find_item(call, work_id)) is not None:

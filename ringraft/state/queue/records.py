@@ -773,15 +773,14 @@ class Reservation(NamedTuple):
     since_log_ms: int
     """When it was made, and when it last moved to another worker."""
     awaits: int = 0
-    """The longest kind of work that must end by itself first (``scheduling.room.Length``); 0 if there is none."""
+    """The longest kind of work that must end by itself first (``scheduling.work.Length``); 0 if there is none."""
     stops: tuple[int, ...] = ()
     """The tokens of the engines and jobs to stop. There are none while it ``awaits`` anything."""
     is_stopping: bool = False
     """Whether a stop has begun. The item then starts on no other worker."""
     free_log_ms: int | None = None
-    """Since when it has waited only for the claims of workers that have room."""
+    """Only leaders of 0.9 set this and ``gpu_name``."""
     gpu_name: Annotated[str, Since(13)] = ""
-    """The model on which it gets its room, if an earlier reservation waits for the worker's other GPUs."""
 
 
 @stored("reservations", since=13)
@@ -792,7 +791,10 @@ class ReservationsRecord(Stored):
 
 
 class AccountUsage(NamedTuple):
-    """One account of ``scheduling.usage``, which explains the fields."""
+    """One party's account in ``scheduling.ledger``. ``lead_ms`` is its debt, and ``item_ms`` the longest recent run.
+
+    Only leaders of 0.9 fill in ``largest``, ``warm_up_ms`` and ``earlier_leads_ms``.
+    """
 
     account: tuple[str, ...]
     lead_ms: int
@@ -804,7 +806,7 @@ class AccountUsage(NamedTuple):
 
 
 class QueueWait(NamedTuple):
-    """How long a queue has waited with nothing running, and how long it has had ready items."""
+    """How long a queue has waited with nothing running. ``queued_ms`` is the time since an item like its own ran."""
 
     queue: QueueKey
     waited_ms: int

@@ -1,7 +1,7 @@
 """Where a training runs: on the machine of the last one, which has the trainer's state and the window.
 
 Any other machine would first download both. The leader decides how long a training waits for that one
-(``ringraft.scheduling.affinity``). A worker whose copy wins becomes the trainer.
+(``ringraft.scheduling.plan``). A worker whose copy wins becomes the trainer.
 """
 
 from __future__ import annotations

@@ -10,12 +10,6 @@ FIRST_WITH_STATES: Final = 3
 """It also brought models that are directories."""
 FIRST_WITH_OWN_GAMES: Final = 6
 """Earlier workers fail a training that has no games."""
-FIRST_THAT_ASKS_EARLY: Final = 9
-"""Earlier workers play each item of a round to its last game before they ask whether the engine must stop."""
-FIRST_THAT_REPORTS_ALL_EXITS: Final = 9
-"""Earlier workers may not report the exit of a program that has lost its lease."""
-FIRST_THAT_TAKES_NAMED_GPUS: Final = 9
-"""Earlier workers ignore a lease's ``gpu_name``."""
 _VERSION: Final = re.compile(r"0\.([1-9][0-9]{0,3})\.")
 
 

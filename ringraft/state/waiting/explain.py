@@ -9,7 +9,6 @@ from itertools import islice
 
 from ringraft.responses.cluster import OutOfService
 from ringraft.responses.work import CapableWorker, Why
-from ringraft.state.legacy.reservations import reserved_workers
 from ringraft.state.matching import need_of
 from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.queue.decide.checkpoint import may_have_savers
@@ -54,7 +53,6 @@ from ringraft.state.training.games import release_needed, state_holder
 from ringraft.state.training.loops import HELD_WALL_MS, loop_of, why_delayed
 from ringraft.state.training.releases import FIRST_WITH_STATES
 from ringraft.state.view import rfc3339
-from ringraft.state.waiting import version_12
 from ringraft.state.waiting.standing import (
     AVOIDED,
     BUSY,
@@ -116,8 +114,7 @@ def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY)
         elif substate in substates:
             found[substates[substate]] += count
     checks_left, free = NODE_CHECKS_MAX, Counter[ClassKey]()
-    reserved = reserved_workers(tables)
-    reserved |= {name: one.queue.shape for one in tables.logged_reservations for name in one.workers}
+    reserved = {name: one.queue.shape for one in tables.logged_reservations for name in one.workers}
     for key, shape in tables.indexes.shapes.items():
         if not shape.ready or key.work_type in tables.paused:
             continue
@@ -149,12 +146,11 @@ def _blocked_by(
 ) -> tuple[str | None, int]:
     """Why no worker can take items with these requirements now (None if one can), and how many workers were checked."""
     codes: set[str] = set()
-    held = version_12.held_for_a_gang(tables, None) if tables.gang_reservations and not shape.gang_size else None
     examined = 0
     for node in tables.nodes.values():
         if node.is_worker:
             examined += 1
-            code = _rejection(tables, shape, node, held, unhealthy) or _reservation(tables, shape, node, reserved)
+            code = _rejection(tables, shape, node, unhealthy) or _reservation(tables, shape, node, reserved)
             if code is None:
                 return None, examined
             codes.add(code)
@@ -162,48 +158,45 @@ def _blocked_by(
         return "NoMatchingWorker", examined
     if not codes & TEMPORARY:
         return "Unsatisfiable", examined
-    if codes & {BUSY, RESERVED, GANG}:
-        return "WorkersBusy" if codes & {BUSY, RESERVED} else "GangWait", examined
+    if codes & {BUSY, RESERVED}:
+        return "WorkersBusy", examined
     return "QuotaExceeded" if codes & {LEASES, NODE_LIMIT} else "WorkersUnhealthy", examined
 
 
-def why(
-    tables: Tables, one: Item, grants_per_s: float | None, unhealthy: UnhealthyWorkers, standing: Standing | None = None
-) -> Why:
+def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: UnhealthyWorkers, standing: Standing) -> Why:
     """The reasons why an item is waiting, in the order of ``REASON_ORDER``, and why each worker would not get it.
 
     A leased item has a reason only while its worker is down or cannot go on. Ready is never combined with another one.
 
     ``grants_per_s`` is the measured grant rate, from which the waiting time is estimated. The estimate is None if there
-    is no rate, or if the item waits for more than its turn. There is no ``standing`` before version 13.
+    is no rate, or if the item waits for more than its turn.
     """
     is_waiting = one.state in (WorkState.PENDING, WorkState.BLOCKED)
     rejections = _rejections(tables, one, unhealthy) if is_waiting else {}
-    if standing is not None:
-        for name, code in standing.rejections.items():
-            if name in tables.nodes:
-                rejections.setdefault(tables.nodes[name].node_id, code)
+    for name, code in standing.rejections.items():
+        if name in tables.nodes:
+            rejections.setdefault(tables.nodes[name].node_id, code)
     fitting = [
         node for node in tables.nodes.values() if node.is_worker and rejections.get(node.node_id) in (None, *TEMPORARY)
     ]
     serving = [node for node in fitting if rejections.get(node.node_id) not in (DOWN, DRAINING)]
-    position = _position(tables, one, serving or fitting, standing) if one.is_ready else None
+    position = _position(tables, one, serving or fitting) if one.is_ready else None
     reasons = list(_reasons(tables, one, rejections, unhealthy, standing))
-    estimate_s, is_full = None, standing is not None and standing.is_full
+    estimate_s, is_full = None, standing.is_full
     if one.is_ready:
-        competitors = version_12.competitors_of(tables, one, fitting) if standing is None else standing.ahead
+        competitors = standing.ahead
         # The rate of grants says little about an item that some suitable workers would not get.
-        is_usual = not reasons and not one.spec.shape.gang_size and not (standing and standing.rejections)
+        is_usual = not reasons and not one.spec.shape.gang_size and not standing.rejections
         if is_usual and position is not None and grants_per_s:
             grants = _grants_ahead(tables, one, fitting, position, len(competitors)) + int(is_full)
             # Nor does it hold any longer once those workers have started nothing for the whole of that time.
-            if standing is None or standing.full_ms <= 1000 * grants / grants_per_s:
+            if standing.full_ms <= 1000 * grants / grants_per_s:
                 estimate_s = round(grants / grants_per_s, 1)
         is_explained = any(code != "QuotaExceeded" for code, _ in reasons)
-        of_gang = list(_gang_reasons(tables, one, standing, is_explained=is_explained))
-        is_runnable = standing is None or all(code != "Unsatisfiable" for code, _ in reasons)
+        of_gang = list(_gang_reasons(one, standing, is_explained=is_explained))
+        is_runnable = all(code != "Unsatisfiable" for code, _ in reasons)
         of_turn = [*_turn_reasons(one, competitors), *of_gang, *(_order_reasons(position) if is_runnable else ())]
-        if standing is not None and is_full and of_turn and not reasons and not of_gang:
+        if is_full and of_turn and not reasons and not of_gang:
             code, detail = of_turn[0]
             of_turn[0] = code, f"{detail}; {standing.why}"
         reasons += of_turn
@@ -216,17 +209,15 @@ def why(
             spent += ", and a program that is still saving puts the next one off"
         elif one.grant is not None and may_have_savers(tables, one):
             spent += ", and the gang's other programs must first hear of its end, and save"
-        elif one.spec.shape.gang_size and not one.attempt and standing is None:
-            spent = f"its {one.spec.shape.gang_size} workers were not all available in time"
         reasons.append(("RetryBackoff", f"{spent}; the next attempt can start at {rfc3339(one.wake_wall_ms)}"))
     if not reasons and is_waiting and is_for_leader(one.spec):
         reasons.append(("Ready", one.error or "it is next: the leader computes this step"))
     elif not reasons and is_waiting:
         detail = "it is next: the first suitable worker with a free slot gets it"
-        if standing is not None and standing.is_contested:
-            detail = "it is next among its submitter's work of this kind"
-        reasons.append(("Ready", f"{detail}; {standing.why}" if standing is not None and is_full else detail))
-    if one.spec.shape.target_node and not (one.spec.retries and one.spec.retries.kept_for):
+        reasons.append(
+            ("Ready", f"it is next among its submitter's work of this kind; {standing.why}" if is_full else detail)
+        )
+    if one.spec.shape.target_node:
         advice = f"add it again {'without a' if one.spec.shape.gang_size > 1 else 'with another'} target_node"
         reasons = [(code, MORE_WORKERS.sub(advice, why)) for code, why in reasons]
     return {
@@ -240,7 +231,7 @@ def why(
 
 
 def _reasons(
-    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing | None
+    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing
 ) -> Iterator[Reason]:
     """The reasons that do not depend on other waiting items."""
     if one.state in FINAL:
@@ -272,11 +263,8 @@ def _reasons(
     if is_for_leader(one.spec):
         return
     of_workers = list(_worker_reasons(tables, one, rejections, unhealthy, standing))
-    if standing is not None and KEPT in standing.rejections.values():
+    if KEPT in standing.rejections.values():
         of_workers = [("WorkersBusy", standing.why)]
-    if one.is_ready and (retries := one.spec.retries) is not None and retries.kept_for:
-        message = f"it is kept for {retries.kept_for}, which gets it before other work"
-        of_workers = [("WorkersBusy", f"{message}; to move it to another worker now, drain that one")]
     if (holder := state_holder(tables, one.spec.shape)) is not None:
         message = f"it waits for the trainer's state, which {tables.items[holder].spec.work_id} has"
         yield "DependencyWait", f"{message}: trainings that share a state run one at a time"
@@ -287,7 +275,7 @@ def _reasons(
     if max(1, one.spec.shape.gang_size) > (share_of(tables, one.spec.submitter, "leases") or 0):
         hidden.append("WorkersBusy")
     yield from (reason for reason in of_workers if reason[0] not in hidden)
-    yield "QuotaExceeded", _lease_reason(tables, one, "" if standing is None else standing.next_lease)
+    yield "QuotaExceeded", _lease_reason(tables, one, standing.why if standing.is_making_room else "")
 
 
 def _lease_reason(tables: Tables, one: Item, next_lease: str) -> str:
@@ -306,9 +294,7 @@ def _lease_reason(tables: Tables, one: Item, next_lease: str) -> str:
         left = max(0, leases_left(tables, one.spec.submitter, shape))
         advice = next_lease or "wait for other items to end"
         return f"{message} with {left} free, but the item needs {size}: {advice}, or raise the quota"
-    is_reserved = any(tables.items[name].spec.submitter == shape.submitter for name in tables.gang_reservations)
-    how = "all in use or reserved for its gang" if is_reserved else "all in use"
-    return f"{message}, {how}: {next_lease or 'wait for one to end'}, or raise the quota"
+    return f"{message}, all in use: {next_lease or 'wait for one to end'}, or raise the quota"
 
 
 def _held_until_wall_ms(tables: Tables, one: Item) -> int | None:
@@ -340,7 +326,7 @@ def _dependency_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
 
 
 def _worker_reasons(
-    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing | None
+    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers, standing: Standing
 ) -> Iterator[Reason]:
     """The reason why no registered worker can take the item now, if there is one."""
     workers = [node for node in tables.nodes.values() if node.is_worker]
@@ -378,11 +364,9 @@ def _worker_reasons(
         message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
         yield "Unsatisfiable", f"{message}: start a suitable worker, or add the item with other requirements{of_pools}"
     elif codes & {BUSY, RESERVED}:
-        yield "WorkersBusy", version_12.why_busy(tables, one, rejections) if standing is None else standing.why
+        yield "WorkersBusy", standing.why
     elif GANG in codes:
-        held = [node_id for node_id, code in rejections.items() if code == GANG]
-        message = f"every suitable free worker ({listed(held)}) is reserved for a gang that waits for more workers"
-        yield "GangWait", message if standing is None else standing.why
+        yield "GangWait", standing.why
     elif LEASES in codes:
         limit = tables.limits.node_leases_max
         message = f"every suitable worker that is up has reached its lease limit (node_leases_max of {limit})"
@@ -392,11 +376,8 @@ def _worker_reasons(
         message = f"every suitable worker that is up ({listed(full)}) has reached its limit for {new.work_type}"
         most = limit_of(tables, full[0].lower(), new.work_type)
         advice = "raise the limit, or start another worker" if most else "raise it with ringraft work limits"
-        if standing and standing.is_making_room:
+        if standing.is_making_room:
             advice = standing.why
-        elif standing and standing.lacks_resources:
-            yield "WorkersBusy", standing.why
-            advice = "a higher limit alone would not start it"
         yield "QuotaExceeded", f"{message} ({most} at {full[0]}): {advice}"
     else:
         yield "WorkersUnhealthy", _why_unavailable(tables, new.work_type, rejections, unhealthy)
@@ -456,10 +437,8 @@ def _turn_reasons(one: Item, competitors: Sequence[ClassKey]) -> Iterator[Reason
         yield "FairShare", f"fair-share scheduling serves other work types or variants first: {names}"
 
 
-def _gang_reasons(tables: Tables, one: Item, standing: Standing | None, *, is_explained: bool) -> Iterator[Reason]:
-    if standing is None:
-        yield from version_12.gang_reasons(tables, one)
-    elif size := one.spec.shape.gang_size:
+def _gang_reasons(one: Item, standing: Standing, *, is_explained: bool) -> Iterator[Reason]:
+    if size := one.spec.shape.gang_size:
         yield "GangWait", f"it needs {size} workers at once" + ("" if is_explained else f"; {standing.why}")
 
 
@@ -531,31 +510,22 @@ def capable_workers(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> l
         {"node_id": node.node_id, "leases": len(tables.indexes.leases.get(name, ()))}
         for name, node in sorted(tables.nodes.items())
         if node.is_worker
-        and _rejection(tables, one.spec.shape, node, None, unhealthy) in (None, LEASES, NODE_LIMIT, BUSY, STATE_TAKEN)
+        and _rejection(tables, one.spec.shape, node, unhealthy) in (None, LEASES, NODE_LIMIT, BUSY, STATE_TAKEN)
     ]
 
 
 def _rejections(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> dict[str, str]:
     """node id -> the first reason why that worker would not get the item. Workers without a reason are omitted."""
-    held = version_12.held_for_a_gang(tables, one) if tables.gang_reservations else None
     workers = [node for node in tables.nodes.values() if node.is_worker]
-    shape, reserved = one.spec.shape, reserved_workers(tables)
-    codes = {
-        node.node_id: _rejection(tables, shape, node, held, unhealthy) or _reservation(tables, shape, node, reserved)
-        for node in workers
-    }
+    codes = {node.node_id: _rejection(tables, one.spec.shape, node, unhealthy) for node in workers}
     avoided = () if one.spec.retries is None else one.spec.retries.avoided
     asked = one.spec.new.avoided_nodes
     codes |= {name: AVOIDED if name.lower() in asked else FAILED_IT for name in codes if name.lower() in avoided}
-    if one.spec.retries is not None and one.spec.retries.kept_for:
-        codes |= {name: KEPT for name, code in codes.items() if code == "target_node"}
     return {node_id: code for node_id, code in sorted(codes.items()) if code is not None}
 
 
-def _rejection(
-    tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str] | None, unhealthy: UnhealthyWorkers
-) -> str | None:
-    """The first reason why a worker would not get such an item. ``held`` are the workers reserved for a gang."""
+def _rejection(tables: Tables, shape: ShapeKey, node: NodeRecord, unhealthy: UnhealthyWorkers) -> str | None:
+    """The first reason why a worker would not get such an item."""
     name = node.node_id.lower()
     code = worker_refused_because(tables, shape, node)
     if code is not None:
@@ -572,8 +542,6 @@ def _rejection(
         return LEASES
     if not has_room(tables, name, shape.work_type):
         return NODE_LIMIT
-    if held is not None and name in held:
-        return GANG
     if state_holder(tables, shape) is not None:
         return STATE_TAKEN
     return None if FreeCapacity(tables, name, node.capabilities).has(shape) else BUSY
@@ -586,7 +554,7 @@ def _is_too_large(tables: Tables, gang: ShapeKey) -> bool:
     return len(workers) < gang.gang_size or (quota is not None and quota < gang.gang_size)
 
 
-def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord], standing: Standing | None) -> int | None:
+def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
     """The number of ready items of the same work type, variant and submitter that go first.
 
     Returns None above ``POSITION_SCAN_MAX``.
@@ -597,11 +565,9 @@ def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord], standing
     own = sort_key(one)
     shapes = tables.indexes.classes[class_of_shape(one.spec.shape)].shapes
     do_ask = 0 < len(fitting) * len(shapes) <= PAIR_CHECKS_MAX
-    goes_before_cpu_work = standing is not None and need_of(one.spec.new.requirements).gpus > 0
+    goes_before_cpu_work = need_of(one.spec.new.requirements).gpus > 0
     ahead = 0
     for key, shape in shapes.items():
-        if standing is not None and key in standing.apart:
-            continue
         if do_ask and not can_take(tables, key, fitting):
             continue
         if key.gang_size and key != one.spec.shape and _is_too_large(tables, key):

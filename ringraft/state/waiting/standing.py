@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from ringraft.state.queue.scheduling.policy import (
@@ -37,26 +37,18 @@ Reason = tuple[str, str]
 class Standing(NamedTuple):
     """The scheduler's part of why an item waits (``ringraft.scheduling.reasons``)."""
 
-    rejections: Mapping[str, str]
-    """By lower-case id: why a suitable worker would not get it now."""
-    why: str
+    why: str = "it gets a worker by the shares"
     """Why no worker has room for it, and what would change that."""
-    ahead: Sequence[ClassKey]
+    rejections: Mapping[str, str] = {}
+    """By lower-case id: why a suitable worker would not get it now."""
+    ahead: Sequence[ClassKey] = ()
     """The classes that go before it."""
-    next_lease: str = ""
-    """At a quota: how it gets a lease, unless that is by the end of another item."""
     is_full: bool = False
     """Whether all slots of the suitable workers are in use."""
-    is_making_room: bool = False
-    """Whether stops for it are decided, or are about to be."""
-    is_contested: bool = False
-    """Whether other kinds of work wait for those slots. Who gets the next one can depend on which item ends."""
     full_ms: int = 0
     """For how long none of those slots has changed hands."""
-    lacks_resources: bool = False
-    """Whether too few workers would have its GPUs, CPUs and memory, unreserved, even if no engine ran."""
-    apart: Collection[ShapeKey] = ()
-    """The items of its class that wait for other room, and so do not go before it."""
+    is_making_room: bool = False
+    """Whether stops for it are decided."""
 
 
 def listed(names: Sequence[str]) -> str:

@@ -191,7 +191,9 @@ async def test_weights_and_shares_show_the_time_that_each_got() -> None:
             await api.post("/work/add", {"work_type": work_type, "requirements": {"gpu": {"count": 1}}})
         cards = {"gpus": [{"name": "H100", "vram_gb": 80}] * 4}
         await api.post("/work/claim", {"node_id": "w1", "max_items": 4, "capabilities": cards})
-        node.clock.advance_ms(10_000)
+        for _ in range(2):
+            node.replica.scheduler.run(node.replica.tables, node.replica.log_now_ms())
+            node.clock.advance_ms(10_000)
         own = {"submitter": "admin", "variant": ""}
         assert (await api.get("/work/weights"))[1]["in_force"] == [
             own | {"work_type": "selfplay", "weight": 10, "gpu_share": 0.25},

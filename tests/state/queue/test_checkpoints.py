@@ -4,7 +4,6 @@ import msgpack
 import pytest
 
 from ringraft.problems.work import restarting_items
-from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
@@ -85,7 +84,7 @@ def test_a_stored_checkpoint_makes_an_item_preemptible():
     queue, token = running(Scheduled)
     queue.done(ops.Add(new_item("high", priority=90, requirements=CPU)))
     renew = ops.Renew("n1", (ops.LeaseRef("a", token, None),))
-    assert queue.done(renew, PREEMPT_AFTER_MS)["leases"][0]["ok"]
+    assert queue.done(renew, 10_000)["leases"][0]["ok"]
     queue.done(save(token))
     assert queue.done(renew, 1000)["leases"][0]["code"] == "preempted"
     queue.done(ops.Cancel("high"))

@@ -7,7 +7,8 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from ringraft.scheduling.affinity import UNREADY_MS_MAX, WAIT_MS_MAX
+from ringraft.scheduling.plan import TRAINER_WAIT_MS_MAX
+from ringraft.scheduling.scheduler import CLAIM_MS_MAX
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from ringraft.state.records import EndlessOrder
@@ -86,7 +87,7 @@ def test_a_trainer_full_of_self_play_makes_room_for_its_training(queue):
         play(queue, name, requirements=gpus(1))
     running = queue.claim("W1", 2)
     train(queue, "t", requirements=gpus(2))
-    wait(queue, 2 * UNREADY_MS_MAX)
+    wait(queue, 2 * CLAIM_MS_MAX)
     finish(queue, running[0])
     assert not queue.would_wake("W1") and claimed(queue, "W1") == []
     assert claimed(queue, "w2", 2) == ["c"]
@@ -125,9 +126,8 @@ def test_after_a_failure_the_retry_and_the_next_training_run_elsewhere(queue):
 @pytest.mark.parametrize(
     ("held", "wait_ms"),
     [
-        (None, UNREADY_MS_MAX),
-        ({"work_type": "run"}, UNREADY_MS_MAX),
-        ({"class_key": HEX}, WAIT_MS_MAX),
+        (None, CLAIM_MS_MAX),
+        ({"class_key": HEX}, TRAINER_WAIT_MS_MAX),
     ],
 )
 def test_the_wait_for_a_trainer_that_does_not_claim_is_bounded(queue, held, wait_ms):

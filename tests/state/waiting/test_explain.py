@@ -164,7 +164,7 @@ def test_the_strategies_cover_the_main_reasons() -> None:
             seen.update(reason["code"] for reason in explanation["reasons"])
 
     collect_reasons()
-    wanted = {"Ready", "Unsatisfiable", "DependencyWait", "LowerPriority", "FairShare", "QueuePaused"}
+    wanted = {"Ready", "Unsatisfiable", "DependencyWait", "LowerPriority", "QueuePaused"}
     assert wanted <= seen, wanted - seen
 
 

@@ -28,9 +28,6 @@ from ringraft.state.queue.tables import QueueTables
 KEY_RECHECK_MS = 1_000
 """Delay before rechecking an idempotency key whose leases are overdue but not yet expired."""
 
-TIME_OUT_SINCE = 10
-"""The command version that introduced ``TimeOut``."""
-
 LAST_TIMEOUT_SINCE = 14
 """Since this version, a job that runs out of time is tried again only if that attempt has saved a checkpoint."""
 NOT_TRIED_AGAIN = "it saved no checkpoint, so it is not tried again: rerun it with a longer --timeout-s"

@@ -6,7 +6,6 @@ import msgpack
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
@@ -70,7 +69,7 @@ def test_a_gang_preempts_once_all_its_workers_are_available() -> None:
     cluster = Cluster()
     cluster.begin("a", "b", "c", priority=30)
     cluster.done(ops.Add(new_item("g", gang_size=3, gang_timeout_ms=60_000, priority=50, requirements=GPU)))
-    cluster.done(ops.Tick(), PREEMPT_AFTER_MS)
+    cluster.done(ops.Tick(), 10_000)
     assert "takes the place of a, b, c" in cluster.why("g")["reasons"][0]["detail"]
     assert cluster.run_round(0) == dict.fromkeys("abc", "preempted")
     assert cluster.run_round() == {}
@@ -112,7 +111,7 @@ def test_a_gang_is_preempted_as_a_whole_and_resumes_from_its_checkpoint() -> Non
         cluster.claim_and_start(node_id)
     cluster.done(ops.Renew("n1", (ops.LeaseRef(*cluster.held("n1"), CHECKPOINT),)))
     cluster.done(ops.Add(new_item("high", priority=50, requirements=GPU, target_node="n2")))
-    assert cluster.run_round(PREEMPT_AFTER_MS) == {"g": "preempted"}
+    assert cluster.run_round(10_000) == {"g": "preempted"}
     assert cluster.item("g")["history"][-1]["outcome"] == "preempted" and cluster.item("g")["attempt"] == 0
     cluster.run_round()
     assert cluster.held("n2")[0] == "high"

@@ -180,9 +180,11 @@ def test_a_fraction_joins_the_gpu_that_the_leader_names_while_that_has_room():
     cluster.add(0.75, 0.5)
     fuller, named = (item["lease"]["shared_gpu"] for item in cluster.granted())
     cluster.add(0.25, 0.25, 0.25)
-    [queue], joined = cluster.scheduler.view(cluster.tables, cluster.log_ms).queues, []
+    [queue], joined = cluster.view().snapshot.queues, []
     for _ in range(3):
-        [work_id] = cluster.done(ops.Claim("w1", None, 1, None, None, picks=((queue, 1),), shared_gpu=named))["claimed"]
+        [work_id] = cluster.done(ops.Claim("w1", None, 1, None, None, picks=((queue.key, 1),), shared_gpu=named))[
+            "claimed"
+        ]
         joined.append(cluster.machine.item(work_id)["lease"]["shared_gpu"])
         invariants.check(cluster.machine)
     assert joined == [named, named, fuller]
@@ -214,6 +216,8 @@ async def _add_and_end(cards, steps):
             (cluster.exit if step % 2 else cluster.end)(item)
         for item in cluster.granted():
             wanted, lease = item["requirements"]["gpu"], item["lease"]
+            if "gpu_name" in lease:
+                wanted = wanted | {"names": [lease["gpu_name"]]}
             assert gpus.reserve(lease["token"], wanted, lease.get("shared_gpu"))
             ids = await gpus.take(lease["token"], wanted)
             assert len(set(ids)) == max(1, wanted["count"]) and all(fits_gpu(wanted, cards[int(one)]) for one in ids)

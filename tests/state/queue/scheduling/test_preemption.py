@@ -7,8 +7,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.scheduling.preemption import PREEMPT_AFTER_MS
-from ringraft.scheduling.reserving import SAVE_MS_MAX
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
@@ -63,7 +61,7 @@ def test_preemption_is_off_by_default() -> None:
     cluster.claim_and_start("n1")
     cluster.renew("n1")
     cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU, target_node="n1")))
-    assert cluster.renew("n1", PREEMPT_AFTER_MS) == {}
+    assert cluster.renew("n1", 10_000) == {}
 
 
 def test_an_item_whose_program_has_exited_is_not_preempted() -> None:
@@ -73,22 +71,22 @@ def test_an_item_whose_program_has_exited_is_not_preempted() -> None:
     cluster.done(ops.Renew("n1", (ops.LeaseRef("low", cluster.runs["n1"]["low"], has_exited=True),)))
     cluster.renew("n1")
     cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU, target_node="n1")))
-    assert cluster.renew("n1", PREEMPT_AFTER_MS) == {}
+    assert cluster.renew("n1", 10_000) == {}
     assert cluster.claim_and_start("n1") == ["high"]
 
 
-def test_an_item_preempts_again_only_after_its_reservation_expires() -> None:
+def test_an_item_preempts_again_only_if_its_worker_falls_silent() -> None:
     cluster = GpuCluster(10)
     cluster.done(ops.AddBatch(tuple(new_item(name, requirements=GPU) for name in ("a", "b"))))
     assert cluster.claim_and_start("n1") + cluster.claim_and_start("n2") == ["a", "b"]
     assert cluster.renew("n1") == cluster.renew("n2") == {}
     cluster.done(ops.Add(new_item("high", priority=60, requirements=GPU, work_type="training")))
-    assert cluster.renew("n1", PREEMPT_AFTER_MS) == {"a": "preempted"}
+    assert cluster.renew("n1", 10_000) == {"a": "preempted"}
     assert cluster.renew("n2") == {}, "one preemption is enough"
-    for _ in range(SAVE_MS_MAX // 20_000 - 1):
-        assert cluster.renew("n2", 20_000) == {}, "the first job may still be saving"
-    cluster.renew("n2", 20_000)
-    assert not cluster.runs["n2"], "the reservation of n1 has expired"
+    assert cluster.renew("n2", 20_000) == {}, "the first job may still be saving"
+    for _ in range(4):
+        cluster.renew("n2", 20_000)
+    assert not cluster.runs["n2"], "n1 has neither named that job nor claimed"
     assert cluster.claim_and_start("n2") == ["high"]
 
 
@@ -100,7 +98,7 @@ def test_a_preempted_item_can_complete_until_it_is_granted_again() -> None:
     assert cluster.renew("n1") == {}
     tokens = {**cluster.runs["n1"], **cluster.runs["n2"]}
     cluster.done(ops.AddBatch(tuple(new_item(name, priority=60, requirements=GPU) for name in ("c", "d"))))
-    assert cluster.renew("n1", PREEMPT_AFTER_MS) | cluster.renew("n2") == {"a": "preempted"}
+    assert cluster.renew("n1", 10_000) | cluster.renew("n2") == {"a": "preempted"}
     cluster.done(ops.Complete("a", tokens["a"]))
     assert cluster.item("a")["state"] == "COMPLETED"
 
@@ -112,7 +110,7 @@ def test_two_items_preempt_at_the_next_renewals_in_either_order(order) -> None:
     for node_id in NODES:
         assert cluster.claim_and_start(node_id) and not cluster.renew(node_id)
     cluster.done(ops.AddBatch(tuple(new_item(name, priority=60, requirements=GPU) for name in ("c", "d"))))
-    cluster.done(ops.Tick(), PREEMPT_AFTER_MS)
+    cluster.done(ops.Tick(), 10_000)
     for node_id, urgent in zip(order, "cd", strict=True):
         [(victim, token)] = cluster.runs[node_id].items()
         assert cluster.renew(node_id) == {victim: "preempted"}
@@ -120,11 +118,22 @@ def test_two_items_preempt_at_the_next_renewals_in_either_order(order) -> None:
         assert cluster.claim_and_start(node_id) == [urgent]
 
 
+@pytest.mark.parametrize(("max_attempts", "lost"), [(1, {}), (2, {"low": "preempted"})])
+def test_an_item_with_one_attempt_is_never_preempted(max_attempts, lost) -> None:
+    cluster = GpuCluster(10)
+    cluster.done(ops.Add(new_item("low", priority=0, requirements=GPU, max_attempts=max_attempts)))
+    cluster.claim_and_start("n1")
+    cluster.renew("n1")
+    cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU, target_node="n1")))
+    assert cluster.renew("n1", 10_000) == lost
+    assert ("max_attempts" in str(cluster.why("high"))) == (max_attempts == 1)
+
+
 steps = st.lists(
     st.tuples(
         st.sampled_from(["claim", "renew", "renew", "complete", "add", "add"]),
         st.sampled_from(NODES),
-        st.sampled_from([0, 1_000, PREEMPT_AFTER_MS, PREEMPT_AFTER_MS]),
+        st.sampled_from([0, 1_000, 10_000, 10_000]),
         st.sampled_from([10, 50, 60, 90]),
     ),
     min_size=10,
@@ -171,28 +180,7 @@ def test_a_reservation_for_less_urgent_work_prevents_no_preemption() -> None:
     cluster.renew("n1")
     add("other", 50, "bob")
     add("high", 100, "alice")
-    assert cluster.renew("n1", PREEMPT_AFTER_MS) == {"low": "preempted"}
+    assert cluster.renew("n1", 10_000) == {"low": "preempted"}
     assert cluster.claim_and_start("n1") == ["high"]
     cluster.done(ops.Complete("high", cluster.runs["n1"]["high"], b"\x80"))
     assert cluster.claim_and_start("n1") == ["other"]
-
-
-def test_a_preempted_gang_keeps_its_turn_while_its_members_save() -> None:
-    cluster = GpuCluster(10)
-    cluster.done(
-        ops.Add(new_item("gang", priority=0, requirements=GPU, gang_size=2, gang_timeout_ms=60_000, grace_ms=2000))
-    )
-    assert [cluster.claim_and_start(name) for name in ("n1", "n2", "n1")].count(["gang"]) == 2
-    cluster.done(ops.Add(new_item("younger", priority=0, requirements=GPU)))
-    cluster.renew("n1")
-    cluster.done(ops.Add(new_item("high", priority=100, requirements=GPU, target_node="n1")))
-    cluster.renew("n2", PREEMPT_AFTER_MS)
-    cluster.renew("n1")
-    assert cluster.claim_and_start("n1") == ["high"]
-    assert cluster.claim_and_start("n2") == []
-    assert "it was preempted" in cluster.machine.why("gang")["reasons"][-1]["detail"]
-
-    cluster.done(ops.Complete("high", cluster.runs["n1"]["high"]), 1000)
-    assert cluster.claim_and_start("n1") == cluster.claim_and_start("n2") == []
-    cluster.done(ops.Add(new_item("later", priority=0, requirements=GPU)), 15_000)
-    assert {work_id for name in NODES for work_id in cluster.claim_and_start(name)} == {"gang"}

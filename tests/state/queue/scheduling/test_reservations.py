@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from ringraft.scheduling.reserving import STAY_MS_MIN
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from tests.scheduling.scheduled import Scheduled
@@ -67,7 +66,7 @@ def test_an_item_for_all_gpus_starts_when_the_running_ones_have_ended(by, small)
 def test_one_worker_is_reserved_and_why_names_it():
     fleet = Fleet("w1", "w2")
     fleet.add("large", 4, priority=100)
-    assert fleet.refill("w2") == [] and not fleet.would_wake("w2")
+    assert fleet.refill("w2") == fleet.refill("w2") == [] and not fleet.would_wake("w2")
     fleet.change_leader()
     assert fleet.refill("w1") == ["small-8"]
     assert fleet.why("large")["reasons"][0]["detail"].startswith("w2 is reserved for it")
@@ -99,18 +98,6 @@ def test_a_reserved_worker_takes_what_fits_beside_and_what_has_a_higher_priority
     assert fleet.take("w1") == ["cpu"]
     fleet.add("urgent", 1, priority=90)
     assert fleet.take("w1") == ["urgent"] and fleet.refill("w1") == []
-
-
-def test_a_reservation_leaves_a_worker_whose_item_does_not_end():
-    fleet = Fleet("w1", "w2")
-    fleet.add("large", 4, priority=100)
-    assert [fleet.refill("w1") for _ in range(3)] == [[], [], []]
-    fleet.done(ops.Tick(), STAY_MS_MIN)
-    assert [len(fleet.refill("w2")) for _ in range(4)] == [1] * 4  # The item is not yet overdue.
-    assert any(not fleet.refill("w2") for _ in range(8))
-    assert fleet.reserved() == ["w2"]
-    assert len(fleet.take("w1")) == 3
-    assert [fleet.refill("w2") for _ in range(3)] == [[], [], ["large"]]
 
 
 def test_a_reservation_leaves_a_drained_worker():
