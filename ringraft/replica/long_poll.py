@@ -56,6 +56,9 @@ The claims of a thousand idle workers in one entry would block every voter for s
 CREDITS_MAX = 64
 """The most claims that one entry wakes. The others follow in a wave."""
 
+SHAPES_READ_MAX = 256
+"""With more sets of requirements, asking for each waiting claim is cheaper than looking for one that fits."""
+
 RECLAIM_PAUSE_S = 0.02
 """Delay before retrying a claim that returned empty although work seemed ready."""
 
@@ -196,7 +199,7 @@ class WaitingClaims:
     def pass_on(self, replica: Ready, op: Claim) -> None:
         """After a successful claim, wake another if more work of its kind is ready."""
         # The scheduler is not asked, because it would take this claim as one that still waits.
-        if self._claims and (self._has_wave or replica.machine.could_claim(op)):
+        if self._claims and (self._has_wave or _may_have_more(replica, op)):
             self._has_wave_moved = self._has_wave
             self.sweep(replica, 1)
 
@@ -238,3 +241,7 @@ class WaitingClaims:
             if claim.is_asleep:
                 claim.wake()
                 return
+
+
+def _may_have_more(replica: Ready, op: Claim) -> bool:
+    return len(replica.tables.indexes.shapes) > SHAPES_READ_MAX or replica.machine.could_claim(op)

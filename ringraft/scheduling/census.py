@@ -28,6 +28,8 @@ WORKERS_MAX: Final = 128
 CHECKS_MAX: Final = 5000
 """One census compares about this many new pairs of a shape and a worker. The next one goes on with the rest."""
 SHAPES_MAX: Final = 8192
+SORTED_SHAPES_MAX: Final = 256
+"""A class with more shapes is sorted only once a second, so a new one can wait that long for its place."""
 
 
 @dataclass(slots=True, eq=False)
@@ -86,14 +88,22 @@ class AbleWorkers:
 
 
 class Census:
-    def __init__(self, tables: Tables, able: AbleWorkers, hung: Iterable[Item], *, has_unlisted: bool) -> None:
-        """``has_unlisted`` says whether workers claim of which ``able`` knows nothing."""
+    def __init__(
+        self, tables: Tables, able: AbleWorkers, hung: Iterable[Item], earlier: Census | None, *, has_unlisted: bool
+    ) -> None:
+        """``earlier`` is a census of the same second.
+
+        ``has_unlisted`` says whether workers claim of which ``able`` knows nothing.
+        """
         self.tables, self.able = tables, able
         able.refresh(tables)
         self._campaigns = list(campaigns.productive_campaigns(tables)) if tables.campaigns else []
         self._gpu_loops = set(self._find_gpu_loops())
         self._works: dict[tuple[ShapeKey, str], Work] = {}
-        self._sorted_shapes: dict[ClassIndex, list[ShapeKey]] = {}
+        known = () if earlier is None else earlier._sorted_shapes.items()
+        self._sorted_shapes: dict[ClassIndex, list[ShapeKey]] = {
+            of_class: keys for of_class, keys in known if len(keys) > SORTED_SHAPES_MAX
+        }
         self.limited_types = {work_type for _, work_type in (*tables.node_limits, *tables.worker_faults)}
 
         self.held: defaultdict[Party, float] = defaultdict(float)
@@ -145,7 +155,7 @@ class Census:
         if of_class not in self._sorted_shapes:
             by_first_item = {shape.ready.top(): key for key, shape in of_class.shapes.items()}
             self._sorted_shapes[of_class] = [by_first_item[first] for first in sorted(filter(None, by_first_item))]
-        for key in filter(is_wanted, self._sorted_shapes[of_class]):
+        for key in filter(is_wanted, filter(of_class.shapes.__contains__, self._sorted_shapes[of_class])):
             shape = of_class.shapes[key]
             for source in ("", *shape.by_source):
                 if count := self._startable(key, shape.count_of(source)):

@@ -16,7 +16,7 @@
 8. CPUs. Work without GPUs is dealt last, by the same rules and in CPUs. After a turn with nothing like it running, it
    goes first, and may take room from GPU work.
 9. Preemption. With ``preempt_margin``, anybody so much more urgent may stop a job that has a checkpoint like an engine,
-   whoever has reserved its room. Such a job is dealt after that item, and takes no room where that one waits.
+   also past a less urgent reservation. Such a job is dealt after that item, and takes no room where that one waits.
 """
 
 from __future__ import annotations
@@ -355,7 +355,8 @@ class _Pass:
     def _place_on(self, worker: Worker, item: Candidate, taken: list[Work], is_begun: bool) -> Place | None:
         """Return the cheapest work there whose room the item may take, and which would be enough."""
         work, rooms = item.queue.work, _rooms_for(worker, item.queue.work)
-        if not worker.soon.fits(work) and any(self._preempts(item, other) for other in worker.running):
+        may_pass = item.priority > worker.reserved_priority and not worker.soon.fits(work)
+        if may_pass and any(self._preempts(item, other) for other in worker.running):
             rooms = (worker.soon,)
 
         def fits_without(leaving: list[Work]) -> bool:
@@ -477,7 +478,7 @@ class _Pass:
         else:
             self._waits[queue.work.party] += 1
             for place in decision.places:
-                _reserve(place, queue.work, decision.awaits)
+                _reserve(place, item, decision.awaits)
         if not line:
             del self._lines[queue.work.party]
 
@@ -541,8 +542,9 @@ def _rooms_for(worker: Worker, work: Work) -> tuple[Room, ...]:
     return worker.soon, worker.later
 
 
-def _reserve(place: Place, work: Work, awaits: Length) -> None:
-    worker = place.worker
+def _reserve(place: Place, item: Candidate, awaits: Length) -> None:
+    worker, work = place.worker, item.queue.work
+    worker.reserved_priority = max(worker.reserved_priority, item.priority)
     worker.later = (worker.later or worker.soon).without(place.in_way)
     reserved = worker.place(work, worker.later.shared_gpu_for(work))
     worker.later.add(reserved)

@@ -330,7 +330,8 @@ class Scheduler:
             return self._census
         memory = self.memory
         hung = filter(None, map(tables.items.get, memory.hung))
-        census = Census(tables, memory.able, hung, has_unlisted=bool(memory.unlisted))
+        earlier = self._census if self._moment is not None and self._moment[1] == moment[1] else None
+        census = Census(tables, memory.able, hung, earlier, has_unlisted=bool(memory.unlisted))
         self._census, self._moment, self._whole_plan, self._refusals = census, moment, None, 0
         memory.proposals = [proposal for proposal in memory.proposals if log_ms - proposal.log_ms < PROPOSAL_MS_MAX]
         memory.ending = {token: item for token, item in memory.ending.items() if _still_runs(tables, item)}

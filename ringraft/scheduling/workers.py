@@ -49,6 +49,7 @@ class Worker:
         """What is left once the items that have reserved it have started; None without a reservation."""
         self.awaits = Length.JOB
         """The shortest work that a reservation here waits for."""
+        self.reserved_priority = -1
         self.promised: list[Work] = []
         """The items that are to start here after a stop or a wait."""
         self.has_refused = False

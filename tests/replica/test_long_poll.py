@@ -10,7 +10,7 @@ from ringraft.state.commands import Claim
 async def test_a_new_campaign_reaches_all_idle_workers_a_few_at_a_time():
     served, waiting = set(), WaitingClaims()
     replica = SimpleNamespace(could_claim=lambda op: op.node_id not in served, reserved_workers=set())
-    replica.machine = replica
+    replica.machine, replica.tables = replica, SimpleNamespace(indexes=SimpleNamespace(shapes={}))
     with ExitStack() as stack:
         claims = [stack.enter_context(waiting.register(Claim(f"w{n}", None, 8, None, None))) for n in range(100)]
         entry = SimpleNamespace(events=[SimpleNamespace(type="CAMPAIGN_CREATED", data={})])

@@ -4,9 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.sim.scheduling.run import Run
+from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
+from ringraft.scheduling.census import QUEUES_MAX, SORTED_SHAPES_MAX
 from ringraft.state import commands as ops
+from ringraft.state.model import NewItem
 from tests.scheduling.played import BACKLOG, ENGINES, FOUR, H100, ONE, TWO, count_starts, job, long_job, played
 
 
@@ -118,6 +120,16 @@ def test_a_new_leader_goes_on_counting_a_wait():
     cpu_job = job("bob", 0)
     world = World((Machine(1, slots=1),), (BACKLOG, cpu_job), (), 5 * HOUR_MS, faults=((170 * MINUTE_MS, "leader"),))
     assert any(lease.work == cpu_job for lease in Run(world).play().starts)
+
+
+def test_a_job_that_fits_starts_behind_more_queues_than_a_pass_deals():
+    leader = played([Machine(1, cpus=1000)], [long_job("alice")], hours=0.1).leader
+    for cpus in range(1, 2 * SORTED_SHAPES_MAX):
+        leader.do(ops.Add(NewItem("job", b"\x80", requirements=requirements(1, cpus=cpus))))
+    leader.do(ops.Add(NewItem("job", b"\x80", "small", requirements=requirements(0))))
+    assert len(leader.scheduler.view(leader.tables, leader.now_ms).decisions) <= QUEUES_MAX
+    claim = leader.scheduler.choose(leader.tables, ops.Claim("w1", None, 1, None, None), leader.now_ms)
+    assert leader.do(claim)["claimed"] == ["small"]
 
 
 def test_a_changed_weight_counts():

@@ -70,7 +70,7 @@ def test_a_gang_preempts_once_all_its_workers_are_available() -> None:
     cluster.begin("a", "b", "c", priority=30)
     cluster.done(ops.Add(new_item("g", gang_size=3, gang_timeout_ms=60_000, priority=50, requirements=GPU)))
     cluster.done(ops.Tick(), 10_000)
-    assert "takes the place of a, b, c" in cluster.why("g")["reasons"][0]["detail"]
+    assert "takes the place of a of admin, b of admin, c" in cluster.why("g")["reasons"][0]["detail"]
     assert cluster.run_round(0) == dict.fromkeys("abc", "preempted")
     assert cluster.run_round() == {}
     assert {run and run[0] for run in cluster.runs.values()} == {"g"}
