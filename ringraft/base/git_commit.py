@@ -8,8 +8,6 @@ from typing import Any, Final
 
 from ringraft.base.schema import Boolean, Checker, Field, Object, String
 
-GIT_SINCE: Final = 13
-"""Voters of earlier command versions do not know the field."""
 COMMIT: Final = String(64, 40, r"^[0-9a-f]+$", "a git commit's hash")
 GIT: Final = Object(
     {

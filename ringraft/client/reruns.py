@@ -24,7 +24,6 @@ from ringraft.client.files import Files
 from ringraft.client.items import Items
 from ringraft.client.records import FINAL
 
-RERUNS_SINCE: Final = 12
 STOPPED: Final = ("FAILED", "CANCELLED")
 KEPT_FIELDS: Final = (
     "work_type",
@@ -105,12 +104,9 @@ async def rerun(
         raise ValueError("the items have different commands, which the new one would all replace; rerun each by its id")
     if "work_id" in changes.fields and len(earlier) > 1:
         raise ValueError(f"--id names one item, and {len(earlier)} are to run again; leave it out")
-    if old := await runs.voters_before(client, RERUNS_SINCE):
-        detail = f"a rerun is possible once every voter is upgraded; upgrade {', '.join(old)}, then try again"
-        raise ApiError(409, {"code": "upgrading", "detail": detail, "outcome": "not_applied"})
     for item in earlier if resume else ():
         await _check_checkpoint(client, item)
-    new_git = await runs.commit_of(client, changes.workdir)
+    new_git = await runs.commit_of(changes.workdir)
     configs, warnings = await _configs(client, earlier, changes, progress)
     by_id = await _related(client, earlier)
     new_ids = _new_ids(earlier, by_id, changes.fields.get("work_id"))

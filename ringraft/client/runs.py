@@ -23,7 +23,7 @@ import msgpack
 from ringraft.base import approval, packed_directory, run_config, secret_values
 from ringraft.base.bundle import BundleError, pack
 from ringraft.base.byte_sizes import format_bytes
-from ringraft.base.git_commit import GIT_SINCE, read_commit
+from ringraft.base.git_commit import read_commit
 from ringraft.base.rows import Commas, Rows, as_argument, read_rows
 from ringraft.base.schema import ID, Checker, nearest, shown
 from ringraft.client.batches import add_items
@@ -39,8 +39,6 @@ ARRAY_ITEMS_MAX: Final = 10_000
 CONFIG_BYTES_MAX: Final = 65_536
 LARGE_INPUT_BYTES: Final = 8 << 20
 LARGE_INPUT_FILES: Final = 1000
-CODE_SINCE: Final = 6
-"""The version of the Raft log's command format that added users' games and ``ringraft run`` items."""
 SUBMIT_STEP: Final = "items"
 _RANGE: Final = re.compile(r"([0-9]{1,15})(?:-([0-9]{1,15})(?::([1-9][0-9]{0,14}))?)?")
 _NAME: Final = re.compile(r"[^\W\d][\w./-]*")
@@ -312,8 +310,7 @@ def with_resources(
 async def check_may_upload_code(client: Client, action: str) -> None:
     """Raise ApiError if the cluster would refuse uploaded code, so that a long upload is not wasted.
 
-    The credential needs the role developer or admin. Every voter must also be upgraded, because a voter of the previous
-    release would accept the command as an ordinary item. ``action`` starts the error message.
+    The credential needs the role developer or admin. ``action`` starts the error message.
     """
     role = (await client.get("/whoami"))["role"]
     if role not in ("admin", "developer"):
@@ -322,9 +319,6 @@ async def check_may_upload_code(client: Client, action: str) -> None:
             "an admin makes a token with: ringraft token create developer"
         )
         raise ApiError(403, {"code": "forbidden", "detail": detail, "outcome": "not_applied"})
-    if old := await voters_before(client, CODE_SINCE):
-        detail = f"{action} is possible once every voter is upgraded; upgrade {', '.join(old)}, then try again"
-        raise ApiError(409, {"code": "upgrading", "detail": detail, "outcome": "not_applied"})
 
 
 async def voters_before(client: Client, command_version: int) -> list[str]:
@@ -336,10 +330,9 @@ async def voters_before(client: Client, command_version: int) -> list[str]:
     ]
 
 
-async def commit_of(client: Client, directory: Path | None) -> dict[str, Any] | None:
-    """Return the git commit of a directory, if it has one and the voters can record it."""
-    git = None if directory is None else await asyncio.to_thread(read_commit, directory)
-    return git if git and not await voters_before(client, GIT_SINCE) else None
+async def commit_of(directory: Path | None) -> dict[str, Any] | None:
+    """Return the git commit of a directory, if it has one."""
+    return None if directory is None else await asyncio.to_thread(read_commit, directory)
 
 
 async def submit(client: Client, submission: Submission, fields: dict[str, Any], progress: StepProgress | None) -> Job:
@@ -351,7 +344,7 @@ async def submit(client: Client, submission: Submission, fields: dict[str, Any],
     if faults := Checker(ID).faults(name + max(suffixes, key=len)):
         raise ValueError(f"--id: {faults[0].message}")
     await check_may_upload_code(client, "running a command")
-    if git := await commit_of(client, submission.workdir):
+    if git := await commit_of(submission.workdir):
         fields = fields | {"workdir_git": git}
     files = await upload(client, submission, report)
     items = [

@@ -75,17 +75,6 @@ class Subject:
         return done
 
 
-async def since_release(release: str, asked: Awaitable[T]) -> T:
-    """Return the answer of a route that this release has added. An older voter's 404 says so."""
-    try:
-        return await asked
-    except ApiError as error:
-        if error.status != 404 or not error.detail.startswith("unknown path"):
-            raise
-        problem = {"code": "upgrading", "detail": f"this needs release {release} on the voters; upgrade them"}
-        raise ApiError(error.status, error.problem | problem, error.headers) from None
-
-
 def given(**fields: Any) -> Json:
     """The fields that are not None."""
     return {name: value for name, value in fields.items() if value is not None}

@@ -84,7 +84,7 @@ async def add(target: Target, directory: Path) -> None:
         approved = await asyncio.to_thread(approval_directory, target.addresses)
         if approved is not None:
             approval.approve(approved, bundle.sha256)
-        git = await commit_of(target.client, directory)
+        git = await commit_of(directory)
         await put_file(target.client, archive, label="the bundle")
         added = await _register(target.client, bundle.sha256, git)
     warn(added["warnings"])

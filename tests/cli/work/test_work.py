@@ -466,7 +466,6 @@ def test_a_rerun_with_no_gpus_drops_that_requirement(node: FakeNode, run: Any, m
     earlier = item("a", "FAILED", requirements=needs, gang=None, group=None, depends_on=[])
     node.answers["GET", "/work/item/a"] = (200, earlier)
     added = AsyncMock(return_value=[{"status": "added", "work_id": "a.2"}])
-    monkeypatch.setattr("ringraft.client.runs.voters_before", AsyncMock(return_value=[]))
     monkeypatch.setattr("ringraft.client.reruns.add_items", added)
     assert run("rerun", "a", "--gpus", "0")[0] == 0
     assert added.call_args.args[1][0]["requirements"] == {"cpus": 4}
