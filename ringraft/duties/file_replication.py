@@ -225,7 +225,7 @@ class FileReplicator(Duty):
         if not await self._is_current():
             return None
         tables = self._tables
-        if why_not_live(self._replica.voter_table) or any(one.awaits_recall for one in tables.configs.values()):
+        if why_not_live(self._replica.machine.voter_table) or any(one.awaits_recall for one in tables.configs.values()):
             log.info("no files are deleted until the former best models are recalled action=keeper_waits")
             return None
         found = await referenced(tables, after_seq)
