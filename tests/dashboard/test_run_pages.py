@@ -146,4 +146,4 @@ async def test_the_first_screen_counts_failed_items_and_names_one_to_reproduce(l
         assert (await boxes(page, "#trouble .notice"))[0]["top"] < FIRST_SCREEN
     await lab.add(agents="[random, greedy]")
     await page.shows("#trouble", "Failed: 3 of 3 self-play items, but none lately")
-    assert await page.column("#trouble .badge.gray") == ["Minor"]
+    assert "none lately" in await page.text("#trouble .notice.gray")

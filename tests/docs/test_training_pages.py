@@ -133,8 +133,9 @@ def test_a_generation_of_the_tutorial_has_games_and_statistics_to_take_away(read
     assert [row["generation"] for row in rows[:4]] == ["1", "2", "3", "4"]
     assert 14 <= float(rows[0]["stats.moves"]) <= 60 and rows[0]["settings.params.sweeps"] == "6"
     assert f"moves {float(rows[0]['stats.moves']):.4g}" in reader.type("ringraft model show nim@1")
+    assert "ringraft model games nim_2p@4" in reader.type("ringraft model show nim@4"), "the best has only matches"
     reader.type("ringraft dataset export nim --to exported")
-    path, _ = (reader.directory / "exported/records/1").glob("*/games.viewer.jsonl")
+    path = next((reader.directory / "exported/records/1").glob("*/games.viewer.jsonl"))
     assert "X" not in "".join(json.loads(path.read_text())["moves"][-1]["board"])
     assert not list((reader.directory / "exported/games").rglob("games.viewer.jsonl"))
 
