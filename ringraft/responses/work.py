@@ -240,8 +240,11 @@ class Why(TypedDict):
     state: ItemState
     reasons: list[Reason]
     rejections: dict[str, str]
+    rejection_texts: NotRequired[dict[str, str]]
+    """What each code in `rejections` means."""
     position: int | None
     estimate_s: float | None
+    """Always null: the cluster does not know how long the items before it will run."""
 
 
 class QueueCounts(TypedDict):

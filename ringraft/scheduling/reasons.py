@@ -11,7 +11,6 @@ from typing import Final
 from ringraft.scheduling.census import QUEUES_MAX, Queue
 from ringraft.scheduling.plan import TRAINER_WAIT_MS_MAX, Action, Decision, Plan
 from ringraft.scheduling.snapshot import Snapshot
-from ringraft.scheduling.speeds import ran_ms
 from ringraft.scheduling.work import CPU, KIND, SOURCE, SUBMITTER, Length, Party, Work, is_loop, rivals_of
 from ringraft.scheduling.workers import Worker
 from ringraft.state.matching import is_suspect
@@ -46,13 +45,11 @@ def standing_of(plan: Plan, item: Item) -> Standing:
     if item.spec.retries is not None and item.spec.retries.avoided:
         why = f"it waits for {_wanted_worker(snapshot, item)}: {why}"
     is_full = bool(workers) and decision.action is not Action.START and not any(map(_has_free_slot, workers))
-    ages_ms = (_age_ms(snapshot, work) for worker in workers for work in worker.running)
     return Standing(
         why,
         _rejections(plan, decision, workers),
         tuple(dict.fromkeys(_classes_ahead(plan, decision, workers))),
         is_full=is_full,
-        full_ms=min(ages_ms, default=0) if is_full else 0,
         is_making_room=decision.action is Action.STOP,
     )
 
@@ -91,10 +88,6 @@ def _suitable_workers(snapshot: Snapshot, queue: Queue) -> list[Worker]:
 
 def _has_free_slot(worker: Worker) -> bool:
     return worker.room_before_pass.slots > 0
-
-
-def _age_ms(snapshot: Snapshot, work: Work) -> int:
-    return 0 if work.item is None or work.item.grant is None else ran_ms(work.item.grant, snapshot.log_ms)
 
 
 def _rejections(plan: Plan, decision: Decision, workers: list[Worker]) -> dict[str, str]:

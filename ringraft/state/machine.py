@@ -547,13 +547,12 @@ class StateMachine:
     def why(
         self,
         work_id: str,
-        per_s: float | None = None,
         unhealthy: explain.UnhealthyWorkers = explain.ALL_HEALTHY,
         standing: Standing | None = None,
     ) -> Why | None:
         """Explain why an item is waiting (see ``explain.why``); None if there is no such item."""
         found = self._tables.item(work_id)
-        return None if found is None else explain.why(self._tables, found, per_s, unhealthy, standing or Standing())
+        return None if found is None else explain.why(self._tables, found, unhealthy, standing or Standing())
 
 
 class SnapshotRestore:

@@ -9,7 +9,10 @@ from contextlib import closing
 import pytest
 import pytest_asyncio
 
+from ringraft.auth.principals import ADMIN
 from ringraft.membership.base import Member, MemberState
+from ringraft.state.commands import Add
+from ringraft.state.model import Command
 from tests import forking
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, finish, ok
@@ -83,6 +86,22 @@ async def test_only_a_worker_is_offered_a_drain_and_back_closes_its_dialog(page,
     await page.evaluate("history.back()")
     await page.until("location.hash === '#/campaigns' && !document.querySelector('#dialog').open")
     assert not api.node.replica.machine.tables.drained
+
+
+@pytest.mark.parametrize("slots", [1, 4])
+async def test_a_job_behind_a_colleagues_names_that_job_and_has_no_estimate(page, api, slots):
+    worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "slots": slots}
+    await ok(api.post("/nodes/register", worker | {"capabilities": {"gpus": [{"name": "T4"}]}}))
+    job = {"work_type": "job", "requirements": {"gpu": {"count": 1}}}
+    theirs = api.node.service.submission.new_item(job | {"work_id": "long"}, ADMIN, "", [])
+    api.node.cluster.append(Command(Add(theirs, "ada")))
+    assert (await ok(api.post("/work/claim", {"node_id": "w1"})))["work"]["work_id"] == "long"
+    await ok(api.post("/work/add", job | {"work_id": "mine"}))
+    await page.go("#/item/mine")
+    text = await page.text("#why")
+    assert "long of ada" in text and "Expected" not in text
+    assert slots == 1 or "Not on w1\nthe worker's resources are in use" in text
+    assert (await ok(api.get("/work/why/mine")))["estimate_s"] is None
 
 
 async def test_a_time_in_a_sentence_is_in_the_browsers_time_zone(page, api):

@@ -8,7 +8,7 @@ from chaos.sim.scheduling.run import requirements
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Machine
 from ringraft.problems.work import waiting_loops, work_without_workers
 from ringraft.scheduling.engines import Engine
-from ringraft.scheduling.reasons import standing_of, why_loop_waits
+from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.records import CAMPAIGN_SOURCE
@@ -113,14 +113,6 @@ def test_an_item_that_avoids_a_worker_by_request_is_not_said_to_have_failed():
     leader = played([ONE, H100], [long_job("alice", model="H100")], hours=1).leader
     leader.do(ops.Add(NewItem("job", b"\x80", "picky", requirements=requirements(1), avoided_nodes=("w1",))))
     assert "other than w1, because of its avoided_nodes, for up to ten minutes" in leader.why("picky")
-
-
-def test_the_rate_of_starts_gives_no_estimate_behind_a_job_that_has_outlasted_it():
-    run = played([Machine(0, slots=1)], [long_job("alice", 0), job("alice", 0)], hours=2)
-    leader, [work_id] = run.leader, run.waiting
-    standing = standing_of(leader.scheduler.view(leader.tables, run.now_ms), leader.tables.items[work_id])
-    assert leader.machine.why(work_id, 0.25, standing=standing)["estimate_s"] is None
-    assert leader.machine.why(work_id, 0.0001, standing=standing)["estimate_s"] == 10_000
 
 
 def test_the_reason_names_only_the_job_whose_end_makes_room():

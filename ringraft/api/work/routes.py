@@ -22,6 +22,7 @@ from ringraft.archive.store import BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
+from ringraft.base.rejections import rejection_text
 from ringraft.base.schema import ID, NAME, NODE_ID, Array, Boolean, Choice, Fault, Field, Integer, Number
 from ringraft.membership.base import closed_workers
 from ringraft.pools.fit import why_no_pool_rents
@@ -242,12 +243,11 @@ async def for_node(call: Call) -> ItemsOfNode:
 async def why(call: Call) -> Why:
     """Explain why an item is not running."""
     work_id = call.params["id"]
-    per_s = call.node.rates().get("claimed_per_minute", 0) / 60
     unhealthy = closed_workers(call.node.membership.members())
     replica, standing = call.node.replica, None
     if (item := replica.tables.item(work_id)) is not None:
         standing = standing_of(replica.scheduling_view(), item)
-    found: Why | None = replica.machine.why(work_id, per_s, unhealthy, standing)
+    found: Why | None = replica.machine.why(work_id, unhealthy, standing)
     if found is None and (old := await find_item(call, work_id)) is not None:
         detail = f"it is {old['state']}" + (f": {old['error']}" if old["error"] else "")
         return {
@@ -264,6 +264,7 @@ async def why(call: Call) -> Why:
         for reason in found["reasons"]:
             if reason["code"] in ("NoMatchingWorker", "Unsatisfiable"):
                 reason["detail"] += f"; {advice}"
+    found["rejection_texts"] = {code: rejection_text(code) or code for code in found["rejections"].values()}
     return found
 
 

@@ -318,10 +318,7 @@ def _print_reasons(answer: Answer) -> None:
     for node, code in (answer.get("rejections") or {}).items():
         echo(f"  {node} cannot run it: {mismatch(code)}")
     if answer.get("position") is not None and NO_WORKER_CODES.isdisjoint(r["code"] for r in answer["reasons"]):
-        estimate = format_duration(answer.get("estimate_s"))
-        ahead = plural(answer["position"], "similar item")
-        to_go = f", about {estimate} to go if items start at the recent rate" if estimate else ""
-        echo(f"  {ahead} ahead of it in the queue{to_go}")
+        echo(f"  {plural(answer['position'], 'similar item')} ahead of it in the queue")
 
 
 @work.command()

@@ -19,8 +19,6 @@ from ringraft.state.queue.scheduling.policy import (
     OPERATOR,
     FreeCapacity,
     able_workers,
-    cost_of,
-    cost_of_submitter,
     due_at,
     has_leases,
     has_room,
@@ -28,7 +26,6 @@ from ringraft.state.queue.scheduling.policy import (
     is_quarantined,
     leases_left,
     limit_of,
-    offered_classes,
     room_for,
     share_of,
     unsatisfiable_because,
@@ -163,13 +160,10 @@ def _blocked_by(
     return "QuotaExceeded" if codes & {LEASES, NODE_LIMIT} else "WorkersUnhealthy", examined
 
 
-def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: UnhealthyWorkers, standing: Standing) -> Why:
+def why(tables: Tables, one: Item, unhealthy: UnhealthyWorkers, standing: Standing) -> Why:
     """The reasons why an item is waiting, in the order of ``REASON_ORDER``, and why each worker would not get it.
 
     A leased item has a reason only while its worker is down or cannot go on. Ready is never combined with another one.
-
-    ``grants_per_s`` is the measured grant rate, from which the waiting time is estimated. The estimate is None if there
-    is no rate, or if the item waits for more than its turn.
     """
     is_waiting = one.state in (WorkState.PENDING, WorkState.BLOCKED)
     rejections = _rejections(tables, one, unhealthy) if is_waiting else {}
@@ -182,16 +176,9 @@ def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: Unheal
     serving = [node for node in fitting if rejections.get(node.node_id) not in (DOWN, DRAINING)]
     position = _position(tables, one, serving or fitting) if one.is_ready else None
     reasons = list(_reasons(tables, one, rejections, unhealthy, standing))
-    estimate_s, is_full = None, standing.is_full
+    is_full = standing.is_full
     if one.is_ready:
         competitors = standing.ahead
-        # The rate of grants says little about an item that some suitable workers would not get.
-        is_usual = not reasons and not one.spec.shape.gang_size and not standing.rejections
-        if is_usual and position is not None and grants_per_s:
-            grants = _grants_ahead(tables, one, fitting, position, len(competitors)) + int(is_full)
-            # Nor does it hold any longer once those workers have started nothing for the whole of that time.
-            if standing.full_ms <= 1000 * grants / grants_per_s:
-                estimate_s = round(grants / grants_per_s, 1)
         is_explained = any(code != "QuotaExceeded" for code, _ in reasons)
         of_gang = list(_gang_reasons(one, standing, is_explained=is_explained))
         is_runnable = all(code != "Unsatisfiable" for code, _ in reasons)
@@ -226,7 +213,7 @@ def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: Unheal
         "reasons": [{"code": code, "detail": detail} for code, detail in reasons],
         "rejections": rejections,
         "position": position,
-        "estimate_s": estimate_s,
+        "estimate_s": None,
     }
 
 
@@ -463,27 +450,6 @@ def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) 
             if can_take(tables, shape_of(tables, order), fitting):
                 yield "LowerPriority", f"items of the campaign {campaign.campaign_id} have priority {order.priority}"
                 return
-
-
-def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], position: int, competitors: int) -> float:
-    """Estimate how many items the suitable workers will be granted before this one under fair-share scheduling."""
-    own = class_of_shape(one.spec.shape)
-    own_cost, turns = cost_of(tables, own), 0.0
-    ready_of: dict[str, int] = {}
-    checks_left = PAIR_CHECKS_MAX
-    for key, of_class in offered_classes(tables, None):
-        checks_left -= len(of_class.shapes) * len(fitting)
-        if checks_left < 0:
-            break
-        if key != own and any(can_take(tables, shape, fitting) for shape in of_class.shapes):
-            if key.submitter == own.submitter:
-                turns += min(of_class.ready, position * own_cost / cost_of(tables, key))
-            else:
-                ready_of[key.submitter] = ready_of.get(key.submitter, 0) + of_class.ready
-    account_cost, of_own = cost_of_submitter(tables, own.submitter), position + turns
-    for submitter, ready in ready_of.items():
-        turns += min(ready, of_own * account_cost / cost_of_submitter(tables, submitter))
-    return position + max(turns, competitors)
 
 
 def out_of_service(tables: Tables, node_id: str | None = None) -> list[OutOfService]:

@@ -45,8 +45,6 @@ class Standing(NamedTuple):
     """The classes that go before it."""
     is_full: bool = False
     """Whether all slots of the suitable workers are in use."""
-    full_ms: int = 0
-    """For how long none of those slots has changed hands."""
     is_making_room: bool = False
     """Whether stops for it are decided."""
 

@@ -149,7 +149,7 @@ function errorNotice({ state, error }) {
   return h("div", { id: "error" }, notice(color, h("strong", text), h("code", error)));
 }
 
-function whyCard({ reasons, rejections, position, estimate_s: estimate }) {
+function whyCard({ reasons, rejections, rejection_texts: texts = {}, position }) {
   const byCause = Map.groupBy(Object.entries(rejections ?? {}), ([, code]) => code);
   return card(
     "Why it waits",
@@ -162,14 +162,7 @@ function whyCard({ reasons, rejections, position, estimate_s: estimate }) {
     ),
     facts(
       ["Ahead of it", position > 0 && plural(position, "item")],
-      ["Expected start", estimate !== null && `in about ${duration(estimate)}, at the recent rate`],
-      ...[...byCause].map(([code, nodes]) => [
-        `Ruled out: ${words(code).toLowerCase()}`,
-        someOf(
-          nodes.map(([id]) => id),
-          8,
-        ),
-      ]),
+      ...[...byCause].map(([code, nodes]) => [`Not on ${someOf(nodes.map(([id]) => id))}`, texts[code] ?? code]),
     ),
   );
 }

@@ -174,10 +174,10 @@ def test_an_item_is_not_ready_if_all_workers_are_unhealthy() -> None:
     register = [ops.RegisterNode(name, 1, ("worker",), None, b"\x80", (), "1") for name in ("W1", "w2")]
     commands = tuple(Command(op) for op in (*register, ops.Add(NewItem("selfplay", b"\x80", work_id="a"))))
     machine.apply(1, Entry(0, WALL_START_MS, machine.epoch, commands))
-    explanation = machine.why("a", None, {"w1": "the disk is full"})
+    explanation = machine.why("a", {"w1": "the disk is full"})
     assert explanation is not None and explanation["rejections"] == {"W1": "unhealthy"}
     assert [reason["code"] for reason in explanation["reasons"]] == ["Ready"]
-    explanation = machine.why("a", None, {"w1": "the disk is full", "w2": "a GPU is gone"})
+    explanation = machine.why("a", {"w1": "the disk is full", "w2": "a GPU is gone"})
     assert explanation is not None
     [reason] = explanation["reasons"]
     assert reason["code"] == "WorkersUnhealthy"
