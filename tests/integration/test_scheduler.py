@@ -293,28 +293,32 @@ def backlog(cluster, submitter, count, gpus, seconds):
 
 
 def gpu_parts(cluster, looks):
-    """Return each group's part of the GPU time, by frequent looks at what holds a lease."""
-    used, looked_s = Counter(), time.monotonic()
+    """Return each group's part of the GPU time, by looks at what holds a lease. Of turns, only whole rounds count."""
+    samples, looked_s = [], time.monotonic()
     for _ in range(looks):
         leave_time(0.5, for_="the next look")
         states = (cluster.get("n1", f"/work/items?state={state}").ok()["items"] for state in ("ASSIGNED", "RUNNING"))
-        leased = {item["work_id"]: item for items in states for item in items}.values()
-        before_s, looked_s = looked_s, time.monotonic()
-        for item in leased:
+        before_s, looked_s, used = looked_s, time.monotonic(), Counter()
+        for item in {item["work_id"]: item for items in states for item in items}.values():
             used[item["group"]] += item["requirements"]["gpu"]["count"] * (looked_s - before_s)
+        samples += [used] if used else []
+    changes = [at for at in range(1, len(samples)) if "bob" in samples[at] and "bob" not in samples[at - 1]]
+    takes_turns = len(changes) > 1 and all(len(used) == 1 for used in samples)
+    used = sum(samples[changes[0] : changes[-1]] if takes_turns else samples, Counter())
+    print("".join("b" if "bob" in used else "." for used in samples))
     return {name: used_s / used.total() for name, used_s in used.items()}
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("first", "gpus"), [("short jobs", 1), ("a loop", 1), ("a loop", 4)])
 def test_two_parties_with_endless_work_get_half_each_and_a_gang_starts_beside_them(go, first, gpus):  # noqa: F811
-    backlog(go, "bob", 100, gpus, 15)
+    backlog(go, "bob", 100, gpus, 15 if gpus == 1 else 8)
     if first == "short jobs":
         backlog(go, "alice", 500, 1, 2)
     else:
         play(go, 0)
     machine(go, "w1", 4)
-    parts = gpu_parts(go, 400 if gpus > 1 else 120)
+    parts = gpu_parts(go, 480 if gpus > 1 else 120)
     print(parts)
     assert list(parts.values()) == pytest.approx([0.5, 0.5], abs=0.05)
     machine(go, "w2", 1)
