@@ -12,7 +12,7 @@ from heapq import nlargest
 from typing import Final, NamedTuple
 
 from ringraft.scheduling.census import AbleWorkers
-from ringraft.scheduling.ledger import TURN_MS_MAX, Ledger
+from ringraft.scheduling.ledger import Ledger
 from ringraft.scheduling.work import Work
 from ringraft.state.commands import Claim
 from ringraft.state.records import Item, LedgerRecord, QueueKey, QueueWait, Reservation
@@ -109,7 +109,11 @@ class Memory:
             since_log_ms=log_ms,
             ledger=Ledger(recorded.accounts, log_ms),
             waiting_since_ms={wait.queue: log_ms - wait.waited_ms for wait in recorded.waits},
-            ran_log_ms={QueueKey(*wait.queue[:2]): log_ms - wait.queued_ms for wait in recorded.waits},
+            ran_log_ms={
+                QueueKey(*wait.queue[:2]): log_ms - wait.queued_ms
+                for wait in recorded.waits
+                if wait.queued_ms > wait.waited_ms
+            },
             begun=[reservation for reservation in reservations if reservation.is_stopping],
             reservations=reservations,
             hung=[reservation.queue.copy_of for reservation in reservations if reservation.queue.copy_of],
@@ -118,6 +122,7 @@ class Memory:
     def waits_to_record(self, log_ms: int) -> tuple[QueueWait, ...]:
         waits = []
         for key, since_ms in self.waiting_since_ms.items():
-            ran_log_ms = self.ran_log_ms.get(QueueKey(*key[:2]), since_ms - TURN_MS_MAX)
-            waits.append(QueueWait(key, log_ms - since_ms, log_ms - ran_log_ms))
+            ran_log_ms = self.ran_log_ms.get(QueueKey(*key[:2]))
+            from_ms = since_ms if ran_log_ms is None else min(since_ms - 1, ran_log_ms)
+            waits.append(QueueWait(key, log_ms - since_ms, log_ms - from_ms))
         return tuple(nlargest(RECORDED_WAITS_MAX, waits, key=lambda wait: wait.waited_ms))

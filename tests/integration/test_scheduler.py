@@ -318,7 +318,7 @@ def test_two_parties_with_endless_work_get_half_each_and_a_gang_starts_beside_th
     else:
         play(go, 0)
     machine(go, "w1", 4)
-    parts = gpu_parts(go, 480 if gpus > 1 else 120)
+    parts = gpu_parts(go, 480 if gpus > 1 else 240)
     print(parts)
     assert list(parts.values()) == pytest.approx([0.5, 0.5], abs=0.05)
     machine(go, "w2", 1)

@@ -132,6 +132,12 @@ def test_a_job_that_fits_starts_behind_more_queues_than_a_pass_deals():
     assert leader.do(claim)["claimed"] == ["small"]
 
 
+def test_a_first_gang_keeps_its_head_start_under_a_new_leader():
+    first, gang = job("alice", from_ms=0), job("alice", 2, members=2, from_ms=2)
+    run = played([TWO, TWO], [first, gang], [replace(ENGINES[0], from_ms=1)], faults=((30 * MINUTE_MS, "leader"),))
+    assert first_lease(run, gang).start_ms - first_lease(run, first).end_ms <= 10 * MINUTE_MS
+
+
 def test_a_changed_weight_counts():
     jobs = [Jobs("alice", HOUR_MS), Jobs("bob", HOUR_MS)]
     run = played([FOUR], jobs, hours=12, later_commands=[(4 * HOUR_MS, ops.SetShares((("alice", "weight", 30),)))])

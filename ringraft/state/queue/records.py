@@ -806,7 +806,10 @@ class AccountUsage(NamedTuple):
 
 
 class QueueWait(NamedTuple):
-    """How long a queue has waited with nothing running. ``queued_ms`` is the time since an item like its own ran."""
+    """How long a queue has waited with nothing running.
+
+    ``queued_ms`` is the longer time since an item like its own ran, or equals ``waited_ms`` if none is known to have.
+    """
 
     queue: QueueKey
     waited_ms: int
