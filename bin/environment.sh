@@ -26,7 +26,21 @@ find_python() {
     return 1
 }
 
-base=$(find_python) || exit 1
-python=$("$base" "$root/bin/environment.py" "$needs") || exit 1
+# Prints all that the choice of a finished environment depends on. Fails if there is none.
+fingerprint() {
+    echo "${RINGRAFT_PYTHON:-}" && uname -m && ls -Li "$venv/bin/python" &&
+        cksum "$venv/ringraft-environment.json" "$root/requirements/build.txt" "$root/requirements/$needs.txt"
+} 2>/dev/null
+
+# The search starts Python twice, which takes longer than most commands. So it is repeated only after a change.
+venv=${RINGRAFT_VENV:-$root/.venv}
+chosen=$venv/chosen-for-$needs
+if ! { read -r python && [ "$(cat)" = "$(fingerprint)" ]; } 2>/dev/null <"$chosen"; then
+    base=$(find_python) || exit 1
+    python=$("$base" "$root/bin/environment.py" "$needs") || exit 1
+    if [ "${python%/bin/*}" -ef "$venv" ] && found=$(fingerprint); then
+        printf '%s\n' "$python" "$found" 2>/dev/null >"$chosen" || true
+    fi
+fi
 PYTHONPATH=$root${PYTHONPATH:+:$PYTHONPATH}
 export PYTHONPATH

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib.util
 import json
+import os
 import re
 import runpy
 import shutil
@@ -144,6 +145,36 @@ def test_scripts_prefer_a_python_that_runs_the_demo(tmp_path: Path, installed, n
         subprocess.check_output(command, env={"PATH": str(tmp_path), "RINGRAFT_PYTHON": named}, text=True)
         == f"{chosen}\n"
     )
+
+
+@pytest.mark.parametrize("changed", ["requirements/run.txt", ".venv/ringraft-environment.json", "python", "named"])
+def test_scripts_search_for_python_again_only_after_a_change(tmp_path: Path, changed: str) -> None:
+    for name in ("requirements/run.txt", "requirements/build.txt", ".venv/ringraft-environment.json", "python"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text("old")
+    for name in ("bin", ".venv/bin"):
+        (tmp_path / name).mkdir()
+    python, searches = tmp_path / ".venv/bin/python", tmp_path / "searches"
+    python.symlink_to(tmp_path / "python")
+    script = shutil.copy(ROOT / "bin/environment.sh", tmp_path / "bin")
+    (tmp_path / "bin/environment.py").write_text(f"open('{searches}', 'a').write('.'); print('{python}')")
+    variables = {"PATH": os.defpath, "RINGRAFT_PYTHON": sys.executable}
+
+    def count_after_two_starts() -> int:
+        for _ in range(2):
+            command = ["sh", "-euc", 'needs=run; . "$0"; echo $python', script]
+            done = subprocess.run(command, env=variables, text=True, capture_output=True, check=True)
+            assert (done.stdout, done.stderr) == (f"{python}\n", "")
+        return len(searches.read_text())
+
+    assert count_after_two_starts() == 1
+    if changed == "named":
+        (tmp_path / "other").symlink_to(sys.executable)
+        variables["RINGRAFT_PYTHON"] = str(tmp_path / "other")
+    else:
+        (tmp_path / "new").write_text("new")
+        (tmp_path / "new").replace(tmp_path / changed)
+    assert count_after_two_starts() == 2
 
 
 @pytest.mark.parametrize("runner", [["sh"], [sys.executable], []])
