@@ -364,6 +364,10 @@ def _candidates(tables: Tables, wanted: Filter, after: int) -> Iterator[tuple[in
     names: dict[str, None] | None = None
     if wanted.node_id is not None:
         names = indexes.leases.get(wanted.node_id.lower(), {})
+    elif wanted.state in LEASED:
+        names = {name: None for held in indexes.leases.values() for name in held}
+    elif wanted.state not in (None, PENDING) and all(state != wanted.state for _, state in indexes.counts):
+        names = {}
     elif wanted.group is not None:
         names = indexes.groups.get(wanted.group, {})
     if names is None:

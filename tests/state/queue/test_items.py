@@ -88,3 +88,18 @@ def test_a_page_decodes_only_candidates_and_a_bounded_number_of_them(monkeypatch
     page, cursor = queue.machine.items(state="PENDING", cursor=None, limit=100)
     assert len(page) == len(decoded) == 10
     assert queue.machine.items(cursor=cursor, limit=1)[0][0]["work_id"] == "i10"
+
+
+def test_running_items_and_absent_states_are_listed_without_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
+    queue = Queue()
+    queue.done(ops.AddBatch(tuple(new_item(f"i{number}") for number in range(30))))
+    for name in ("i29", "i20"):
+        queue.done(ops.SetPriority(90, name))
+        queue.claim()
+    monkeypatch.setattr(view, "PAGE_SCAN_MAX", 5)
+    page, cursor = queue.machine.items(state="ASSIGNED", cursor=None, limit=1)
+    assert [item["work_id"] for item in page] == ["i20"]
+    page, cursor = queue.machine.items(state="ASSIGNED", cursor=cursor, limit=1)
+    assert ([item["work_id"] for item in page], cursor) == (["i29"], None)
+    for state in ("RUNNING", "BLOCKED", "FAILED"):
+        assert queue.machine.items(state=state, cursor=None, limit=100) == ([], None)
