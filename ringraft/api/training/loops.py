@@ -37,10 +37,9 @@ from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, 
 from ringraft.run_key import RunKey
 from ringraft.scheduling.reasons import why_loop_waits
 from ringraft.state.commands import Add, ChangeLoop, ControlLoop, Op, StartLoop
-from ringraft.state.matching import WHOLE_GPU, share_of
 from ringraft.state.model import Command, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
-from ringraft.state.queue.scheduling.policy import able_workers
+from ringraft.state.queue.scheduling.policy import places_by_worker
 from ringraft.state.records import ACTIVE, CANCELLED, DONE, FAILED, PAUSED, LoopRecord, StopCause
 from ringraft.state.tables import Tables
 from ringraft.state.training.decide.loop import STAGES
@@ -195,11 +194,8 @@ class Loops(plans.Plans):
 
     def _size_warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
         tables = call.node.replica.machine.tables
-        items_at_once = 0
-        for shape in self._shapes(call, config):
-            if shape.work_type == GAMES:
-                for node in (tables.nodes[node_id] for node_id in able_workers(tables, shape)):
-                    items_at_once += WHOLE_GPU // max(1, share_of(shape.requirements, node.capabilities, node.slots))
+        shapes = (shape for shape in self._shapes(call, config) if shape.work_type == GAMES)
+        items_at_once = sum(sum(places_by_worker(tables, shape)) for shape in shapes)
         settings, game = LoopSettings.of(config), game_catalog.of_config(tables, config)
         if call.request.path.endswith("/start") and not _takes_earlier_settings(call.body):
             origins = default_origins(settings, game.loop_defaults, call.body)

@@ -30,7 +30,14 @@ from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.training.books import Books
 from ringraft.state.training.campaign_items import next_item, work_id_of
 from ringraft.state.training.campaign_workers import campaigns_awaiting_trainer, campaigns_for_worker
-from ringraft.state.training.campaigns import class_of, has_room_for_shape, shape_of, tally_of, units_wanted
+from ringraft.state.training.campaigns import (
+    awaits_first_model,
+    class_of,
+    has_room_for_shape,
+    shape_of,
+    tally_of,
+    units_wanted,
+)
 from ringraft.state.training.continuous import SELFPLAY
 from ringraft.state.training.declaration import STAGES_WITH_GAMES
 from ringraft.state.training.games import game_of
@@ -41,6 +48,7 @@ SHARE_TURN = 1 << 16
 """The virtual time that one item costs a campaign with share 1, among the campaigns of its class."""
 LOOP_TURNS_SINCE = 11
 FULL_ITEMS_SINCE = 11
+SMALL_FIRST_ITEMS_SINCE = 14
 
 
 def could_create_item(tables: TrainingTables, op: Claim, spare: FreeCapacity) -> bool:
@@ -162,11 +170,15 @@ class CampaignItemFactory:
             return 0
         if order.is_training or self._is_one_unit_per_item(order):
             return 1
-        if wanted is None and order.is_loop_play and order.item_units:
-            # Only a loop without a lead has smaller items, because the lead is counted in whole ones.
+        if order.is_loop_play and order.item_units and (wanted is None or self._is_before_first_model(order)):
+            # A lead is counted in whole items, so those cannot be smaller.
             return self._loop_item_games(order, order.item_units)
         units = order.item_units or self._units_by_speed(order)
         return units if wanted is None else min(units, wanted)
+
+    def _is_before_first_model(self, order: CampaignOrder) -> bool:
+        tables = self._tables
+        return tables.version >= SMALL_FIRST_ITEMS_SINCE and awaits_first_model(tables, tables.loops[order.loop])
 
     def _has_room(self, order: CampaignOrder) -> bool:
         """Return whether the cluster's limits and the worker's capacity allow an item beside those created so far."""
@@ -184,7 +196,7 @@ class CampaignItemFactory:
         return not order.unit
 
     def _loop_item_games(self, order: CampaignOrder, usual_games: int) -> int:
-        """Return the games of a loop's self-play item. The leader asks for fewer in the claim of a slow worker."""
+        """Return the games of a loop's self-play item. The leader may ask for fewer in the claim."""
         asked_games = dict(self._op.item_games).get(order.loop, usual_games)
         return min(usual_games, max(1, asked_games))
 

@@ -9,6 +9,7 @@ from ringraft.games.item_sizes import default_generation
 from ringraft.games.loop_settings import LoopSettings, with_defaults
 from ringraft.scheduling import claims, hangs
 from ringraft.state.commands import Claim
+from ringraft.state.payloads import unpacked_map
 from ringraft.training.controller.sizes import default_origins, size_warnings
 from ringraft.training.history.loops import settings_of
 from ringraft.training.requests import game_catalog
@@ -112,6 +113,28 @@ async def test_only_an_engine_without_batches_gets_smaller_items_on_a_slow_worke
         await run.finish(item)
     advised = claims.advise(run.tables, Claim("slow", None, 1, None, None), run.tables.log_ms)
     assert [games for _, games in advised.item_games] == asked
+
+
+@pytest.mark.parametrize(
+    ("gpus", "fields", "sizes"),
+    [
+        ((1, 1, 1, 1), {}, [750] * 4),
+        ((3, 1), {}, [750] * 4),
+        ((1,), {}, [3000]),
+        ((8, 8), {}, [PARALLEL] * 12),
+        ((1, 1, 1, 1), {"games_per_item": 2000}, [2000] * 2),
+    ],
+)
+async def test_the_games_before_the_first_model_are_divided_between_the_gpus(run, gpus, fields, sizes):
+    await run.add(selfplay=selfplay("requirements: {gpu: {count: 1}}"))
+    for number, count in enumerate(gpus):
+        await run.join(f"gpu{number}", slots=count, gpus=count)
+    await run.post("/loop/start", **TOY, **ENDLESS, num_games=3000, **fields)
+    await control(run.api.node)
+    for number, count in list(enumerate(gpus)) * max(gpus):
+        await run.post("/work/claim", node_id=f"gpu{number}", work_types=["selfplay"], max_items=count, lease_s=3600)
+    items = (item.spec.new for item in run.tables.items.values())
+    assert [unpacked_map(new.config)["num_games"] for new in items if new.work_type == "selfplay"] == sizes
 
 
 async def test_a_first_item_may_take_an_hour_for_each_batch(run):

@@ -9,7 +9,8 @@ import hashlib
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ringraft.state.matching import GPU_FRACTIONS_SINCE, Load, mismatch, need_of, with_gpu_name
+from ringraft.state.matching import GPU_FRACTIONS_SINCE, WHOLE_GPU, Load, mismatch, need_of, with_gpu_name
+from ringraft.state.matching import share_of as node_share_of
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
 from ringraft.state.queue.records import (
     SCHEDULER_SINCE,
@@ -138,6 +139,12 @@ def able_workers(tables: QueueTables, shape: ShapeKey) -> Iterator[str]:
     if tables.version < SCHEDULER_SINCE or not tables.node_limits:
         return workers
     return (name for name in workers if limit_of(tables, name, shape.work_type) != 0)
+
+
+def places_by_worker(tables: QueueTables, shape: ShapeKey) -> Iterator[int]:
+    """How many such items each of the ``able_workers`` could run at once, if it ran nothing else."""
+    for node in (tables.nodes[name] for name in able_workers(tables, shape)):
+        yield WHOLE_GPU // max(1, node_share_of(shape.requirements, node.capabilities, node.slots))
 
 
 def suitable_workers(tables: QueueTables, shape: ShapeKey) -> Iterator[str]:
