@@ -1296,8 +1296,11 @@ class NaiveQueue:
             self._cancel_one(item)
         held = sorted(self.held_by(op.node_id), key=lambda item: item.seq)
         for item in held:
-            self._note(item, "released")
-            self._free(item, "released")
+            if item.state is WorkState.RUNNING and item.new.max_attempts == 1:
+                self._spend(item, "released")
+            else:
+                self._note(item, "released")
+                self._free(item, "released")
             item.grant.answers["release"] = Done({"status": "released"})
             item.progress = None
         return Done({"status": "distrusted", "released": len(held), "cancelled": len(added)})

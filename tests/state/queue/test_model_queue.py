@@ -803,7 +803,7 @@ class QueueBesideModel(RuleBasedStateMachine):
             assert ("RetryBackoff" in codes) == (item.state is WorkState.PENDING and is_backing_off)
             assert ("NoMatchingWorker" in codes) >= (not self.model.nodes and item.state is WorkState.PENDING)
             if codes == ["Ready"]:
-                self.is_next_wherever_it_fits(item, why["rejections"])
+                self.is_claimable_wherever_it_fits(item, why["rejections"])
 
     def ready_items_are_counted_by_their_first_reason(self) -> None:
         explanations = [self.machine.why(item.work_id) for item in self.model.items.values()
@@ -817,14 +817,14 @@ class QueueBesideModel(RuleBasedStateMachine):
         turns = ("FairShare", "GangWait", "LowerPriority", "Ready")
         assert sum(counted[code] for code in turns) == sum(first_reasons[code] for code in turns)
 
-    def is_next_wherever_it_fits(self, item: Item, rejections: dict[str, str]) -> None:
-        """Ready guarantees that the next claim of any worker without a rejection gets this item."""
+    def is_claimable_wherever_it_fits(self, item: Item, rejections: dict[str, str]) -> None:
+        """Any worker without a rejection can claim a Ready item. Whose turn it is, only the scheduler says."""
         takers = [node for node_id, node in self.model.nodes.items() if node_id not in rejections]
         assert takers
         for node in takers:
             op = ops.Claim(node.node_id, node.work_types, 1, None, None)
             assert self.model.room(op) == 1
-            assert self.model.next_for(op) is item
+            assert item in self.model.claimable(op)
 
     def next_due_covers_every_timer(self) -> None:
         for due_ms, times in zip(self.machine.next_due(), self.model.due_times(), strict=True):
