@@ -20,9 +20,11 @@ TOO_LONG: Final = {
 }
 """Stands for an answer over that limit."""
 COMPLETION_FIELDS: Final = frozenset({"result", "artifacts", "spawn", "then"})
-_LINE: Final = re.compile(rb"[^\r\n]*[\r\n]|[^\r\n]+")
 _PADDING: Final = b" \t\xef\xbb\xbf"
 """Blanks and the bytes of a UTF-8 byte order mark."""
+_MAY_BE_ANSWER: Final = re.compile(rb"\n[%b]*+\{(?!')[^\n]*" % _PADDING)
+"""A line, after the line break before it. Trainers often print Python's dictionaries, which begin with ``{'``."""
+_LAST_THAT_MAY_BE_ANSWER: Final = re.compile(rb".*(%b)" % _MAY_BE_ANSWER.pattern, re.DOTALL)
 NOT_FINITE: Final = re.compile(r"[+-]?\b(?:nan(?:\(\w*\))?|inf(?:inity)?)(?!\w)", re.IGNORECASE)
 _STRING_OR_NOT_FINITE: Final = re.compile(rf""""(?:[^"\\]|\\.)*+"?|({NOT_FINITE.pattern})""", re.IGNORECASE)
 
@@ -41,7 +43,8 @@ def parse_json(text: str) -> Any:
 class Answers:
     """Separates the answers in a program's standard output from its other lines, which go to ``log``."""
 
-    def __init__(self, log: Callable[[bytes], None]) -> None:
+    def __init__(self, log: Callable[[bytes], None] | None) -> None:
+        """Without ``log``, only the last answer counts, so that earlier ones need not be parsed."""
         self.found: list[dict[str, Any]] = []
         """The answers that the caller has not removed yet."""
         self._log = log
@@ -52,27 +55,45 @@ class Answers:
         self._follows_answer = False
 
     def feed(self, data: bytes) -> None:
-        if not self._line and not self._follows_answer and b"{" not in data and data.endswith(b"\n"):
-            self._is_text = False
-            self._log(data)  # Most output is plain text, which needs no loop over its lines.
+        # A loop over all lines would take longer than the program needs to print them.
+        lines = data.replace(b"\r", b"\n")
+        at, end = lines.find(b"\n") + 1, lines.rfind(b"\n") + 1
+        text = [self._take_piece(data[:at])]
+        if self._log is None:
+            count, before = len(self.found), end
+            while len(self.found) == count and (line := _LAST_THAT_MAY_BE_ANSWER.match(lines, 0, before)):
+                self._take_piece(line[1][1:] + b"\n")
+                before = line.start(1)
+            self._take_piece(data[end:])
             return
-        text = bytearray()
-        for piece in _LINE.findall(data):
-            is_whole, follows_answer = piece.endswith((b"\n", b"\r")), self._follows_answer
-            self._follows_answer = False
-            if self._is_text:
-                text += piece
-            elif piece != b"\n" or not follows_answer:  # The second half of an answer's CRLF is dropped.
-                self._line += piece
-                text += self._take_line(is_whole=is_whole)
-            self._is_text &= not is_whole
-        if text:
-            self._log(bytes(text))
+        for line in _MAY_BE_ANSWER.finditer(lines, 0, end):
+            text.append(self._take_text(data[at : line.start() + 1]))
+            at = line.end() + 1
+            text.append(self._take_piece(data[line.start() + 1 : at]))
+        if joined := b"".join((*text, self._take_text(data[at:end]), self._take_piece(data[end:]))):
+            self._log(joined)
 
     def finish(self) -> None:
         """Handle a last line without a line break, after the program has exited."""
         if self._line:
             self.feed(b"\n")
+
+    def _take_text(self, text: bytes) -> bytes:
+        """Return the next output without the second half of an answer's CRLF."""
+        if text and self._follows_answer:
+            self._follows_answer = False
+            return text.removeprefix(b"\n")
+        return text
+
+    def _take_piece(self, piece: bytes) -> bytes:
+        """Take a line or a part of one, and return the log output that is certain by now."""
+        piece = self._take_text(piece)
+        is_whole = piece.endswith((b"\n", b"\r"))
+        if piece and not self._is_text:
+            self._line += piece
+            piece = self._take_line(is_whole=is_whole)
+        self._is_text &= not is_whole
+        return piece
 
     def _take_line(self, *, is_whole: bool) -> bytes:
         """Classify the buffered line as an answer or as log output, if possible yet. Return it if it is log output."""

@@ -74,7 +74,7 @@ class Session:
         self._context = context
         self._is_warm = is_warm
         self._listener = listener
-        self._answers = Answers(self._write_log if is_warm else listener.on_text if listener else lambda text: None)
+        self._answers = Answers(self._write_log if is_warm else listener.on_text if listener else None)
         self._changed = asyncio.Event()
         """Set when the process exits, or a warm one answers."""
         self._requests: PipeWriter | None = None

@@ -207,6 +207,16 @@ def test_answers_are_found_regardless_of_chunk_boundaries(size):
     assert b"".join(logged) == b"10%\r{'loss': 1}\n\ntext {\"c\": 1}\n[1]\n"
 
 
+@pytest.mark.parametrize("size", [1, 7, 1000])
+def test_without_a_log_the_last_answer_is_found(size):
+    data = b'go\n{"a": 1}\n10%\r {"b": 2}\r\n{broken\n{\'loss\': 1}\ntext {"c": 1}\nend'
+    answers = Answers(None)
+    for start in range(0, len(data), size):
+        answers.feed(data[start : start + size])
+    answers.finish()
+    assert answers.found[-1] == {"b": 2}
+
+
 def test_oversized_answer_is_refused():
     answers = Answers(lambda data: None)
     answers.feed(b'{"a": "' + b"x" * ANSWER_BYTES_MAX)
