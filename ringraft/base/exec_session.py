@@ -15,8 +15,10 @@ ABANDONED_S: Final = 60.0
 """A session ends after this long without a request, as when its client was killed or its token revoked."""
 POLL_S: Final = 10.0
 CHUNK_BYTES: Final = 64 << 10
-"""The most input in one request. A command is also held up once this much of its output is unread."""
-OUTPUT_BYTES_PER_S: Final = 1 << 20
+"""The most input in one request. A terminal is held up once this much output is unread, so that Ctrl-C acts soon."""
+UNREAD_BYTES_MAX: Final = 512 << 10
+"""A command without a terminal is held up once this much of its output is unread."""
+OUTPUT_BYTES_PER_S: Final = 16 << 20
 """The output passes through a voter, which must keep its time for Raft."""
 REQUEST_GAP_S: Final = 0.02
 """The least time between two answers with output."""

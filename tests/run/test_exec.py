@@ -13,7 +13,7 @@ from contextlib import suppress
 import psutil
 import pytest
 
-from ringraft.base.exec_session import CHUNK_BYTES, SESSIONS_MAX
+from ringraft.base.exec_session import CHUNK_BYTES, SESSIONS_MAX, UNREAD_BYTES_MAX
 from ringraft.base.run_config import RUN_TYPE
 from tests.run.secured import SecuredCluster, private
 from tests.waiting import HANG_S, eventually
@@ -115,7 +115,7 @@ def test_sessions_and_their_unread_output_are_bounded(cluster):
     assert [session.started.status for session in sessions] == [200] * SESSIONS_MAX + [409]
     for session in sessions[:-1]:
         with session:
-            assert len(session.read_until("stdout")) <= 2 * CHUNK_BYTES
+            assert len(session.read_until("stdout")) <= UNREAD_BYTES_MAX + CHUNK_BYTES
 
 
 def test_a_session_ends_with_its_attempt_and_none_starts_after_it(cluster):

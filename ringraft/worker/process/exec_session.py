@@ -14,7 +14,14 @@ import termios
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
-from ringraft.base.exec_session import ABANDONED_S, CHUNK_BYTES, IDLE_S, OUTPUT_BYTES_PER_S, REQUEST_GAP_S
+from ringraft.base.exec_session import (
+    ABANDONED_S,
+    CHUNK_BYTES,
+    IDLE_S,
+    OUTPUT_BYTES_PER_S,
+    REQUEST_GAP_S,
+    UNREAD_BYTES_MAX,
+)
 from ringraft.worker.process.launcher import Child
 from ringraft.worker.process.session import Session
 from ringraft.worker.reporting.redaction import Redactor
@@ -64,7 +71,7 @@ class _Stream:
         self._changed.set()
         if not data:
             self.close()
-        elif len(self.unread) >= CHUNK_BYTES:
+        elif len(self.unread) >= (CHUNK_BYTES if self._is_terminal else UNREAD_BYTES_MAX):
             self._loop.remove_reader(self._descriptor)
         elif self._is_terminal:
             self._flushing = self._loop.call_later(HELD_S, self._flush)
