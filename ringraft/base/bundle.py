@@ -79,6 +79,7 @@ def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files
             fix = notes[0] if min(missing) in walk.credentials else fix
             raise BundleError(f"the setup file {min(missing)} is not in the bundle; {fix}")
         with tarfile.open(to, "w", format=tarfile.GNU_FORMAT, encoding="utf-8") as archive:
+            archive.copybufsize = CHUNK_BYTES  # type: ignore[attr-defined]
             for member in members:
                 if member.isreg():
                     _add_file(archive, member, root / member.name)
@@ -182,7 +183,7 @@ def _walk(walk: _Walk, prefix: str, rules: _Rules, *, is_ignored: bool) -> Itera
             continue
         if verdict is False:
             walk.wanted.add(relative)
-        if any(os.path.exists(path / marker) for marker in ENVIRONMENT_MARKERS):
+        if not stat.S_ISREG(found.st_mode) and any(os.path.exists(path / marker) for marker in ENVIRONMENT_MARKERS):
             continue
         if name in IGNORE_FILES:
             is_kept = True  # The usual way to keep an otherwise empty directory in git.
