@@ -185,7 +185,7 @@ def backup(rig: Rig, size: int) -> Ways:
     return Ways(
         lambda: _store(model, rig.outputs),
         command=create,
-        before=lambda: [path.unlink() for path in copies.rglob(sha256)],
+        before=lambda: (copies / sha256[:2] / sha256).unlink(),
     )
 
 
