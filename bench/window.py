@@ -29,9 +29,9 @@ from bench.cluster import plan_nodes
 from chaos.machine import machine_line
 from ringraft.base.address import split_address
 from ringraft.client import Client
+from ringraft.client.small_files import SMALL_FILE_BYTES_MAX
 from ringraft.data.download import Peer
 from ringraft.data.files import Files
-from ringraft.data.small_files import SMALL_FILE_BYTES_MAX
 from ringraft.data.store import NAMES, Store
 from ringraft.data.transfer import Transfers
 from ringraft.worker.files.staging import Staging

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import os
+import secrets
 import shutil
 import tarfile
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -17,12 +19,16 @@ from ringraft.base.mac_files import path_key
 from ringraft.base.outcomes import first_few
 from ringraft.base.saved_output import SavedFile, listing_hash
 from ringraft.base.scratch import scratch_directory
+from ringraft.client import presigned
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, TransferError
 from ringraft.client.items import Items
+from ringraft.client.small_files import SMALL_FILE_BYTES_MAX, fetch_many, read_batches
 from ringraft.client.transfer import SHA256, Progress, get_file, hash_file
 
 MISSING_SHOWN: Final = 5
+DOWNLOADS_AT_ONCE: Final = 32
+"""Each has a file and a connection open, and macOS allows a process 256."""
 SAVES_TRIED: Final = 5
 """A running job may replace its saved output during a download, which then goes on with the new one."""
 
@@ -241,7 +247,7 @@ class _OutputDownload:
         for file in files:
             name = names[file.name, file.sha256]
             artifact = Artifact(self.item["work_id"], name, file.sha256, file.size_bytes, self.paths.take(name))
-            _make_parent(artifact.path, self._to)
+            _make_parents([artifact.path], self._to)
             if _is_downloaded(artifact):
                 self.saved.append(artifact)
             else:
@@ -272,33 +278,17 @@ async def download(client: Client, wanted: list[Artifact], to: Path, progress: P
 
     Files that no node has are reported after the others are saved.
     """
-    total, done = sum(artifact.size_bytes for artifact in wanted), 0
+    await asyncio.to_thread(_make_parents, [artifact.path for artifact in wanted], to)
+    arrived = await _ArtifactDownload(client, wanted, progress).run()
     saved: list[Artifact] = []
     missing: list[Artifact] = []
-
-    def report(part: int, _size: int = 0) -> None:
-        if progress is not None:
-            progress(done + part, max(total, done + part))
-
-    await asyncio.to_thread(to.mkdir, parents=True, exist_ok=True)
     for artifact in wanted:
-        await asyncio.to_thread(_make_parent, artifact.path, to)
-        has_replaced = False
-        try:
-            if not await asyncio.to_thread(_is_downloaded, artifact):
-                has_replaced = await asyncio.to_thread(artifact.path.exists)
-                await get_file(client, artifact.sha256, artifact.path, report)
-        except ApiError as error:
-            if error.status != 404:
-                raise
+        if artifact.path not in arrived:
             missing.append(artifact)
+        elif artifact.unpack_to:
+            saved += await asyncio.to_thread(_unpack, artifact, to)
         else:
-            if artifact.unpack_to:
-                saved += await asyncio.to_thread(_unpack, artifact, to)
-            else:
-                saved.append(replace(artifact, has_replaced=has_replaced))
-        done += artifact.size_bytes
-        report(0)
+            saved.append(replace(artifact, has_replaced=True) if arrived[artifact.path] else artifact)
     if missing:
         names = ", ".join(f"{one.name} of {one.work_id}" for one in missing[:MISSING_SHOWN])
         raise TransferError(
@@ -308,17 +298,101 @@ async def download(client: Client, wanted: list[Artifact], to: Path, progress: P
     return saved
 
 
-def _make_parent(path: Path, to: Path) -> None:
-    """Create the parent directory of ``path``. An existing symbolic link in ``to`` must not lead out of ``to``."""
-    if not path.parent.resolve().is_relative_to(to.resolve()):
-        raise TransferError(f"{path.parent} leads out of {to} by a symbolic link; download into another directory")
-    if path.is_dir():
+class _ArtifactDownload:
+    """Downloads the small artifacts in batches, and then several of the others at a time."""
+
+    def __init__(self, client: Client, wanted: list[Artifact], progress: Progress | None) -> None:
+        self._client = client
+        self._wanted = wanted
+        self._progress = progress
+        self._arrived: dict[Path, bool] = {}
+        self._done_bytes, self._total_bytes = 0, sum(artifact.size_bytes for artifact in wanted)
+
+    async def run(self) -> dict[Path, bool]:
+        """Return the paths that have their artifacts now, and for each whether it had other content."""
+        small = await asyncio.to_thread(self._find_small)
+        async for files in read_batches(self._client, {sha256: same[0].size_bytes for sha256, same in small.items()}):
+            await asyncio.to_thread(self._write, [(one, data) for name, data in files.items() for one in small[name]])
+            self._report(0)
+        if others := _by_hash(artifact for artifact in self._wanted if artifact.path not in self._arrived):
+            has_store = await presigned.has_store(self._client)
+            try:
+                await fetch_many(others, lambda sha256: self._fetch(others[sha256], has_store), DOWNLOADS_AT_ONCE)
+            except ExceptionGroup as errors:
+                raise errors.exceptions[0] from errors.exceptions[0].__cause__
+        self._report(0)
+        return self._arrived
+
+    def _find_small(self) -> dict[str, list[Artifact]]:
+        """Return the small artifacts that are not on disk yet."""
+        small = [artifact for artifact in self._wanted if artifact.size_bytes <= SMALL_FILE_BYTES_MAX]
+        for artifact in filter(_is_downloaded, small):
+            self._arrived[artifact.path] = False
+            self._done_bytes += artifact.size_bytes
+        return _by_hash(artifact for artifact in small if artifact.path not in self._arrived)
+
+    def _write(self, contents: Iterable[tuple[Artifact, bytes]]) -> None:
+        name = f".ringraft-{secrets.token_hex(8)}.part"
+        for artifact, data in contents:
+            partial = os.path.join(os.path.dirname(artifact.path), name)
+            try:
+                with open(partial, "xb") as file:
+                    file.write(data)
+                self._arrived[artifact.path] = os.path.exists(artifact.path)
+                os.replace(partial, artifact.path)
+            except OSError:
+                Path(partial).unlink(missing_ok=True)
+                raise
+            self._done_bytes += artifact.size_bytes
+
+    async def _fetch(self, same: list[Artifact], has_store: bool) -> bool:
+        """Artifacts with one hash take turns, because in one directory they share their partial file."""
+        counted_bytes = 0
+
+        def report(done_bytes: int, _size: int = 0) -> None:
+            nonlocal counted_bytes
+            self._report(done_bytes - counted_bytes)
+            counted_bytes = done_bytes
+
+        for artifact in same:
+            counted_bytes, exists = 0, await asyncio.to_thread(artifact.path.exists)
+            is_there = exists and await asyncio.to_thread(_is_downloaded, artifact)
+            try:
+                if not is_there:
+                    await get_file(self._client, artifact.sha256, artifact.path, report, has_store=has_store)
+                self._arrived[artifact.path] = exists and not is_there
+            except ApiError as error:
+                if error.status != 404:
+                    raise
+            report(artifact.size_bytes)
+        return True
+
+    def _report(self, more_bytes: int) -> None:
+        self._done_bytes += more_bytes
+        if self._progress is not None:
+            self._progress(self._done_bytes, max(self._total_bytes, self._done_bytes))
+
+
+def _by_hash(artifacts: Iterable[Artifact]) -> dict[str, list[Artifact]]:
+    found: dict[str, list[Artifact]] = {}
+    for artifact in artifacts:
+        found.setdefault(artifact.sha256, []).append(artifact)
+    return found
+
+
+def _make_parents(paths: Collection[Path], to: Path) -> None:
+    """Create ``to`` and the directories of ``paths``. An existing symbolic link in ``to`` must not lead out of it."""
+    to.mkdir(parents=True, exist_ok=True)
+    for parent in map(Path, dict.fromkeys(map(os.path.dirname, paths))):
+        if not parent.resolve().is_relative_to(to.resolve()):
+            raise TransferError(f"{parent} leads out of {to} by a symbolic link; download into another directory")
+        parent.mkdir(parents=True, exist_ok=True)
+    for path in filter(os.path.isdir, paths):
         raise TransferError(f"{path} is a directory, and an artifact has that name; download into another directory")
-    path.parent.mkdir(parents=True, exist_ok=True)
 
 
 def _is_downloaded(artifact: Artifact) -> bool:
-    if not artifact.path.is_file() or artifact.path.stat().st_size != artifact.size_bytes:
+    if not os.path.isfile(artifact.path) or artifact.path.stat().st_size != artifact.size_bytes:
         return False
     return _hash_of(artifact.path) == artifact.sha256
 
@@ -339,7 +413,7 @@ def _unpack(archive: Artifact, to: Path) -> list[Artifact]:
                 if content is None:
                     raise tarfile.ReadError(f"{member.name!r} is not a regular file")
                 path = archive.unpack_to.take(member.name)
-                _make_parent(path, to)
+                _make_parents([path], to)
                 old_hash = _hash_of(path) if path.is_file() else None
                 path.unlink(missing_ok=True)
                 with path.open("x+b") as file:

@@ -318,11 +318,12 @@ async def get_file(
     progress: Progress | None = None,
     *,
     on_replaced: Callable[[Path], None] | None = None,
+    has_store: bool | None = None,
 ) -> Path:
     """Download a file to ``to``, or under its original name into the directory ``to``. Returns its path.
 
     The data goes into a hidden file in the same directory, which is renamed once it matches the hash.
-    ``on_replaced`` gets the path if a file with other content was there.
+    ``on_replaced`` gets the path if a file with other content was there. ``has_store`` saves a request.
     """
     if not SHA256.match(sha256 := sha256.lower()):
         raise ValueError(f"{sha256[:80]!r} is not a SHA-256; expected 64 hexadecimal digits")
@@ -330,7 +331,8 @@ async def get_file(
     partial = (to if is_directory else to.parent) / f".ringraft-{sha256}.part"
     with await _lock_partial(client, partial) as file:
         try:
-            name = await _get_verified(client, sha256, file, progress or (lambda done, total: None))
+            has_store = await presigned.has_store(client) if has_store is None else has_store
+            name = await _get_verified(client, sha256, file, progress or (lambda done, total: None), has_store)
         except BaseException:
             if not os.fstat(file.fileno()).st_size:
                 partial.unlink()
@@ -380,11 +382,13 @@ def _is_directory(to: Path) -> bool:
     return to.is_dir()
 
 
-async def _get_verified(client: Client, sha256: str, file: BinaryIO, progress: Progress) -> FileName | None:
+async def _get_verified(
+    client: Client, sha256: str, file: BinaryIO, progress: Progress, has_store: bool
+) -> FileName | None:
     """Download from the object store. Nodes are asked if the store lacks the file, fails or has a damaged copy."""
     fault: ClientError | None = None
     try:
-        if await presigned.has_store(client) and (source := await presigned.locate(client, sha256)) is not None:
+        if has_store and (source := await presigned.locate(client, sha256)) is not None:
             is_resumed = file.seek(0, os.SEEK_END) > 0
             for _ in range(1 + is_resumed):
                 if await _download_stored(source, file, progress):

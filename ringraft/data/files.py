@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import functools
 import itertools
-from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,6 +16,8 @@ from weakref import WeakValueDictionary
 
 from ringraft.base.clock import wall_s
 from ringraft.base.filenames import FileName
+from ringraft.client.slow_links import PIECE_BYTES_MAX
+from ringraft.client.small_files import SMALL_FILE_BYTES_MAX, take_batch
 from ringraft.data.store import DISK_FULL, NoRoom, SmallFile, Store, Stored, StoreError
 
 T = TypeVar("T")
@@ -114,6 +118,10 @@ class Files:
         for oldest in list(self._newest)[:-NEWEST_MAX]:
             self._newest.pop(oldest, None)
 
+    def _note_all(self, files: Sequence[Stored]) -> None:
+        for stored in files[-NEWEST_MAX:]:
+            self._note(stored)
+
     def close(self) -> None:
         """Cancel queued disk work. Calls that are running finish."""
         self._threads.shutdown(wait=False, cancel_futures=True)
@@ -137,9 +145,24 @@ class Files:
         self._note(stored)
         return stored
 
+    async def keep_small(self, sizes: Mapping[Path, int], uid: int | None) -> dict[Path, Stored]:
+        """Copy small local files into the store in batches. Those that are not returned are left to ``keep``."""
+        left, kept = deque(sizes), dict[Path, Stored]()
+        with contextlib.suppress(StoreError):
+            while batch := take_batch(left, sizes, PIECE_BYTES_MAX):
+                kept |= await self._on_disk_checked(self.store.keep_small, batch, uid, SMALL_FILE_BYTES_MAX)
+        self._note_all(list(kept.values()))
+        return kept
+
+    async def put_durably(self, files: Sequence[SmallFile]) -> list[Stored]:
+        """Store uploaded files, and return those that matched their hashes. Raises StoreError."""
+        stored = await self._on_disk_checked(functools.partial(self.store.put_batch, is_durable=True), files)
+        self._note_all(stored)
+        return stored
+
     async def put_cached(self, files: Sequence[SmallFile]) -> list[Stored]:
         """Store downloaded files, and return those that matched their hashes. Raises StoreError."""
-        stored = await self._on_disk_checked(self.store.put_cached, files)
+        stored = await self._on_disk_checked(functools.partial(self.store.put_batch, is_durable=False), files)
         for file in stored:
             self.note_elsewhere(file.sha256)
         return stored

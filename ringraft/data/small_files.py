@@ -1,35 +1,35 @@
-"""Downloads many small files, each of which would cost a round trip in which the link is idle.
+"""A batch of small files, as nodes upload and download it. ``client/small_files.py`` has the reason and the limits.
 
-A voter sends them in *batches*, which are paced like the pieces of one file. An object store has no such request, so
-``fetch_many`` asks it for many at once. Whatever does not arrive is left to the download of single files.
+Each file is still stored by itself, under its own hash. What a batch does not deliver is sent as single files, also to
+a voter of 0.9, which takes no batches.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
-from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Final
+from collections.abc import Iterable
+from typing import Annotated, Final
 
 import msgspec
 
-from ringraft.client.slow_links import PIECE_BYTES_MAX, PIECE_S, PIECES_AT_ONCE
+from ringraft.client.slow_links import PIECE_BYTES_MAX
+from ringraft.client.small_files import BATCH_FILES_MAX, SMALL_FILE_BYTES_MAX
 from ringraft.data.store import NoSuchFile, SmallFile, Store
 
-SMALL_FILE_BYTES_MAX: Final = 512 << 10
-"""A few larger files at once fill a link of 200 Mbit/s at a round trip of 80 ms."""
-BATCH_FILES_MAX: Final = 256
 ANSWER_BYTES_MAX: Final = PIECE_BYTES_MAX + 1024 * BATCH_FILES_MAX
 """With each file's hash and name."""
-REQUESTS_MAX: Final = 128
 STORED_TOGETHER: Final = 64
 """This many files from an object store are written to the disk as one batch, so that they share its syncs."""
-QUICK_S: Final = PIECE_S / 2
 
 
-decode_batch: Final = msgspec.msgpack.Decoder(list[SmallFile]).decode
+Batch = Annotated[list[SmallFile], msgspec.Meta(max_length=BATCH_FILES_MAX)]
+decode_batch: Final = msgspec.msgpack.Decoder(Batch).decode
+
+
+def small_sizes(store: Store, names: Iterable[str]) -> dict[str, int]:
+    """Return the sizes of those of the files that are small. Blocks on the disk. Raises NoSuchFile."""
+    return {sha256: size for sha256 in names if (size := store.size(sha256)) <= SMALL_FILE_BYTES_MAX}
 
 
 def encode_batch(store: Store, names: Iterable[str]) -> bytes:
@@ -43,39 +43,3 @@ def encode_batch(store: Store, names: Iterable[str]) -> bytes:
                 files.append(SmallFile(sha256, "" if name is None else name.text, file.read()))
                 room_bytes -= len(files[-1].data)
     return msgspec.msgpack.encode(files)
-
-
-def take_batch(left: deque[str], sizes: Mapping[str, int], room_bytes: int) -> list[str]:
-    """Remove and return the first files that fit, and at least one."""
-    batch: list[str] = []
-    while left and len(batch) < BATCH_FILES_MAX and (not batch or sizes[left[0]] <= room_bytes):
-        room_bytes -= sizes[left[0]]
-        batch.append(left.popleft())
-    return batch
-
-
-async def fetch_many(names: Iterable[str], fetch: Callable[[str], Awaitable[bool]]) -> None:
-    """Call ``fetch`` for each name, until it returns False.
-
-    The number of requests grows by one with each quick answer, and falls by one with each slow one. So a slow link
-    keeps as few as any other transfer, and heartbeats and renewals get through.
-    """
-    loop, left, running = asyncio.get_running_loop(), deque(names), PIECES_AT_ONCE
-
-    async def fetch_in_turn() -> None:
-        nonlocal running
-        while left:
-            begun_s = loop.time()
-            if not await fetch(left.popleft()):
-                left.clear()
-            is_quick = loop.time() - begun_s < QUICK_S
-            if is_quick and running < REQUESTS_MAX:
-                running += 1
-                group.create_task(fetch_in_turn())
-            elif not is_quick and running > PIECES_AT_ONCE:
-                running -= 1
-                return
-
-    async with asyncio.TaskGroup() as group:
-        for _ in range(running):
-            group.create_task(fetch_in_turn())

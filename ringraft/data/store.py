@@ -15,6 +15,7 @@ import os
 import re
 import secrets
 import stat
+import sys
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -158,7 +159,7 @@ class Store:
             file.flush()
             os.fsync(file.fileno())
         temporary.replace(self.root / NAMES / sha256)
-        _sync_directory(self.root / NAMES)
+        _sync(self.root / NAMES)
 
     def files(self, after: str = "") -> Iterator[Stored]:
         """The complete files whose hashes sort after ``after``, in order."""
@@ -285,6 +286,16 @@ class Store:
                     return stored
                 raise
 
+    def keep_small(self, sources: Iterable[Path], uid: int | None, bytes_max: int) -> dict[Path, Stored]:
+        """Like ``keep``, as one batch. It leaves out the files over ``bytes_max``."""
+        files = {}
+        for source in sources:
+            with open_plain(source, uid) as file:
+                if len(data := file.read(bytes_max + 1)) <= bytes_max:
+                    files[source] = SmallFile(hashlib.sha256(data).hexdigest(), source.name, data)
+        stored = {one.sha256: one for one in self.put_batch(list(files.values()), is_durable=True)}
+        return {source: stored[file.sha256] for source, file in files.items() if file.sha256 in stored}
+
     def _take_over(self, source: Path, file: BinaryIO) -> Stored | None:
         """Store an open file by a hard link. Returns None if that fails, or other links could change the file."""
         sha256 = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
@@ -333,36 +344,46 @@ class Store:
         finally:
             temporary.unlink(missing_ok=True)
 
-    def put_cached(self, files: Sequence[SmallFile]) -> list[Stored]:
-        """Store those of the files that match their hashes, as copies of what is durable elsewhere. Raises StoreError.
+    def put_batch(self, files: Sequence[SmallFile], *, is_durable: bool) -> list[Stored]:
+        """Store those of the files that match their hashes. Raises StoreError.
 
-        Their directories are not synced. So a power cut may lose a file, but leaves none damaged or without its name.
+        Unless they must be durable here, a power cut may lose a file, but leaves none damaged or without its name.
         """
         intact = [file for file in files if hashlib.sha256(file.data).hexdigest() == file.sha256]
         intact = [file for file in intact if not file.data.startswith(CHECKPOINT_MAGIC)]  # Those need a marker.
         self.check_room(sum(len(file.data) for file in intact), f"a batch of {len(intact)} files")
         names = {f"{self.root}/{NAMES}/{file.sha256}": FileName.of(file.name) for file in intact}
         if new_names := {path: name.text.encode() for path, name in names.items() if name and not os.path.exists(path)}:
-            self._write_all(new_names)
-            _sync_directory(self.root / NAMES)
-        self._write_all({f"{self.root}/{file.sha256[:2]}/{file.sha256}": file.data for file in intact})
+            self._write_all(new_names, is_durable=is_durable)
+            _sync(self.root / NAMES)
+        contents = {f"{self.root}/{file.sha256[:2]}/{file.sha256}": file.data for file in intact}
+        self._write_all(contents, is_durable=is_durable)
+        for folder in set(map(os.path.dirname, contents)) if is_durable else ():
+            _sync(folder)
         if self.evictor is not None:
-            self.evictor.note_stored(sum(len(file.data) for file in intact))
+            for file in intact:
+                self.evictor.note_stored(len(file.data))
         return [Stored(file.sha256, len(file.data)) for file in intact]
 
-    def _write_all(self, contents: dict[str, bytes]) -> None:
-        """Write files by their paths. All are written before any is synced, so that they can be synced together."""
+    def _write_all(self, contents: dict[str, bytes], *, is_durable: bool) -> None:
+        """Write files by their paths. All are written before any is synced, so that they can be synced together.
+
+        Durable files do without ``syncfs``, which reports no errors before Linux 5.8, and could stall the Raft log.
+        """
         prefix = f"{self.root}/{PARTIAL}/own-{os.getpid()}-{secrets.token_hex(8)}"
         temporaries = {path: f"{prefix}{number:x}" for number, path in enumerate(contents)}
         try:
-            with _sync_afterwards(self.root / PARTIAL, temporaries.values()):
+            with _sync_afterwards(self.root / PARTIAL, temporaries.values(), may_syncfs=not is_durable):
                 for path, temporary in temporaries.items():
                     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE), "wb", 0) as file:
                         self.write(file, contents[path])
+                        if is_durable and sys.platform == "linux":
+                            # This starts the write to the disk, so that all files share one commit of the journal.
+                            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             for path in contents:
                 if not os.path.isdir(folder := os.path.dirname(path)):
                     os.makedirs(folder, mode=0o700, exist_ok=True)
-                    _sync_directory(self.root)
+                    _sync(self.root)
                 os.replace(temporaries[path], path)
                 del temporaries[path]
         finally:
@@ -448,9 +469,9 @@ class Store:
         os.chmod(temporary, FILE_MODE)
         size_bytes = temporary.stat().st_size
         temporary.replace(path)
-        _sync_directory(path.parent)
+        _sync(path.parent)
         if folder_is_new:
-            _sync_directory(self.root)
+            _sync(self.root)
         if self.evictor is not None:
             self.evictor.note_stored(size_bytes)
         return Stored(sha256, size_bytes)
@@ -578,23 +599,23 @@ def _is_running(pid: int) -> bool:
 
 
 @contextlib.contextmanager
-def _sync_afterwards(directory: Path, paths: Collection[str]) -> Iterator[None]:
+def _sync_afterwards(directory: Path, paths: Collection[str], *, may_syncfs: bool) -> Iterator[None]:
     """Sync the files that the block writes in ``directory``. If ``syncfs`` is missing or fails, each gets an fsync."""
     # syncfs reports the write errors since its descriptor was opened.
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield
-        if len(paths) > FSYNCS_MAX and _syncfs is not None and _syncfs(descriptor) == 0:
+        if may_syncfs and len(paths) > FSYNCS_MAX and _syncfs is not None and _syncfs(descriptor) == 0:
             return
     finally:
         os.close(descriptor)
     for path in paths:
-        with open(path, "rb", 0) as file:
-            os.fsync(file.fileno())
+        _sync(path)
 
 
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _sync(path: Path | str) -> None:
+    """Sync a file or a directory."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
     finally:

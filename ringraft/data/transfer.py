@@ -12,7 +12,7 @@ import json
 import logging
 import os
 import time
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -25,12 +25,14 @@ import msgspec
 from ringraft.base.clock import Clock, SystemClock
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client.slow_links import PIECE_BYTES_MIN, PIECES_AT_ONCE, Investment, Pace, StallTimeout
+from ringraft.client.small_files import take_batch
 from ringraft.data import download, small_files
 from ringraft.data.download import FAULTS, RETRY_S, Download, Peer, Refused
 from ringraft.data.files import Files, Gap
 from ringraft.data.store import HashMismatch, SmallFile, StoreError
 from ringraft.data.traffic import Traffic
 from ringraft.reach.proxies import BODY_LIMIT_CAUSE, is_body_limit, require_node
+from ringraft.responses.files import BatchUploaded
 from ringraft.tls.channel import CLEAR, Channel
 
 log = logging.getLogger(__name__)
@@ -203,7 +205,7 @@ class Transfers:
         try:
             while left:
                 async with pace.turn():
-                    names = small_files.take_batch(left, lacking, self._piece_bytes("GET", peer))
+                    names = take_batch(left, lacking, self._piece_bytes("GET", peer))
                     begun_s = time.monotonic()
                     files = await self._read_batch(peer, names) if names else []
                 pace.took(sum(len(file.data) for file in files), time.monotonic() - begun_s)
@@ -431,6 +433,64 @@ class Transfers:
         if not self.is_durable:
             self.files.note_elsewhere(sha256)
         return copies
+
+    async def deliver_small(self, names: Collection[str]) -> list[str]:
+        """Upload the small files in batches, and return all that are left to ``deliver``. Raises StoreError."""
+        copies = await self.upload_batches(await self.files.on_disk(small_files.small_sizes, self.files.store, names))
+        done = {name for name, count in copies.items() if count >= min(self._copies, len(_unique(self._targets(name))))}
+        for sha256 in () if self.is_durable else done:
+            self.files.note_elsewhere(sha256)
+        return [sha256 for sha256 in names if sha256 not in done]
+
+    async def upload_batches(self, sizes: Mapping[str, int]) -> Counter[str]:
+        """Send small files to the voters that ``deliver`` tries first. Returns the copies on other nodes, if any."""
+        by_peer: dict[Peer, deque[str]] = defaultdict(deque)
+        for sha256 in sizes:
+            for peer in _unique(self._targets(sha256))[: self._copies if self.is_durable else 1]:
+                by_peer[peer].append(sha256)
+        found = await asyncio.gather(*(self._upload_batches(peer, left, sizes) for peer, left in by_peer.items()))
+        return sum(found, Counter[str]())
+
+    async def _upload_batches(self, peer: Peer, left: deque[str], sizes: Mapping[str, int]) -> Counter[str]:
+        pace, copies = self._pace("PUT", peer), Counter[str]()
+        try:
+            while left:
+                async with pace.turn():
+                    names = take_batch(left, sizes, self._piece_bytes("PUT", peer))
+                    body = await self.files.on_disk(small_files.encode_batch, self.files.store, names)
+                    begun_s = time.monotonic()
+                    found = await self._put_batch(peer, body)
+                pace.took(len(body), time.monotonic() - begun_s)
+                copies.update({sha256: found[sha256] for sha256 in names if sha256 in found})
+        except FAULTS as fault:
+            log.info("cannot upload a batch of files action=batch_failed url=%s error=%r", peer.url, fault)
+        return copies
+
+    async def _put_batch(self, peer: Peer, body: bytes) -> dict[str, int]:
+        """Return the number of copies of each file that the peer has stored. Raises one of ``FAULTS``."""
+        path = "/data/batch"
+        headers = {**self._credential(peer, "PUT", path, body), "Content-Type": "application/octet-stream"}
+        if self._copies > 1 and not self.is_durable:
+            headers[REPLICATE_HEADER] = "1"
+        async with (
+            StallTimeout(PIECE_TIMEOUT_S) as timeout,
+            self._session.put(
+                peer.url + path,
+                data=timeout.sending(body),
+                headers=headers,
+                allow_redirects=False,
+                **self._channel.towards(peer.node_id),
+            ) as answer,
+        ):
+            if answer.status != 200:
+                raise Refused(f"the peer answered HTTP {answer.status}")
+            text = await self._read_body(answer, timeout, ANSWER_BYTES_MAX)
+        self.synced_bytes[RESULT] += len(body)
+        self.traffic.count(out_bytes=len(body))
+        try:
+            return msgspec.json.decode(text, type=BatchUploaded)["copies"]
+        except msgspec.DecodeError as fault:
+            raise Refused(f"the peer's answer has no copies: {fault}") from None
 
     async def _have_replicated(self, voter: Peer, sha256: str) -> int:
         """Ask a voter that has the file to copy it to the others. Returns the number of copies, at least 1."""

@@ -18,6 +18,10 @@ class Uploaded(File):
     copies: NotRequired[int]
 
 
+class BatchUploaded(TypedDict):
+    copies: dict[str, int]
+
+
 class Replicated(TypedDict):
     sha256: str
     is_replicated: bool

@@ -71,6 +71,9 @@ class FakeTransfer:
         self.sent.append(sha256)
         return ["http://n1"]
 
+    async def deliver_small(self, names):
+        return list(names)
+
     async def _pass(self, sha256: str) -> None:
         self.asked += 1
         if self.is_stuck:

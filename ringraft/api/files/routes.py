@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -11,6 +12,7 @@ from heapq import nsmallest
 from itertools import chain
 from typing import Any, BinaryIO
 
+import msgspec
 from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
@@ -25,15 +27,16 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_header
 from ringraft.base.schema import Array, Boolean, Checker, Field, Integer, Object, String
+from ringraft.client.small_files import BATCH_FILES_MAX, SMALL_FILE_BYTES_MAX
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import DiskFault, Gap
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.data.objects.service import ObjectStore
-from ringraft.data.small_files import BATCH_FILES_MAX, SMALL_FILE_BYTES_MAX, encode_batch
+from ringraft.data.small_files import decode_batch, encode_batch
 from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
 from ringraft.data.traffic import Traffic
 from ringraft.data.transfer import PIECE_TIMEOUT_S, REPLICATE_HEADER, STORE_LABEL, Piece, TransferFailed
-from ringraft.responses.files import File, Pin, PinChanged, Replicated, Uploaded, UploadNoted
+from ringraft.responses.files import BatchUploaded, File, Pin, PinChanged, Replicated, Uploaded, UploadNoted
 from ringraft.responses.parts import Page
 from ringraft.state.commands import NoteUpload, Op, PinFile, UnpinFile
 from ringraft.state.model import Command
@@ -52,6 +55,8 @@ A transfer to an unresponsive node times out sooner.
 """
 REPLICATE_AT_ONCE_S = 3.0
 """The same for an upload that asks for replication. Its sender then sends a replication request."""
+REPLICATE_BATCH_S = PIECE_TIMEOUT_S / 2
+"""The same for a batch."""
 SHA256 = Field(String(64, 64, "^[0-9a-f]{64}$", what="a SHA-256 of 64 hexadecimal digits"), "The content's SHA-256.")
 EXAMPLE = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 
@@ -109,6 +114,27 @@ async def read_batch(call: Call) -> web.StreamResponse:
     packed = await files.on_disk(encode_batch, files.store, call.body["files"])
     call.node.transfers.traffic.count(out_bytes=len(packed))
     return web.Response(body=packed, content_type=CONTENT_TYPE)
+
+
+async def write_batch(call: Call) -> BatchUploaded:
+    body, call.body, transfers = call.body, None, call.node.transfers
+    transfers.traffic.count(in_bytes=len(body))
+    try:
+        files = decode_batch(body)
+    except (msgspec.DecodeError, UnicodeError) as fault:
+        raise Problem("conflict", f"the body is not a list of [sha256, name, bytes]: {fault}") from None
+    if is_stranger(call.service.tables(), call.principal):
+        call.service.quotas.use_batch(call.principal.node_id or "", len(files), len(body))
+    try:
+        sizes = {file.sha256: file.size_bytes for file in await call.node.files.put_durably(files)}
+    except StoreError as fault:
+        raise Problem("disk_full", str(fault)) from None
+    copies = Counter(sizes.keys())
+    if REPLICATE_HEADER in call.request.headers and transfers.is_durable:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(REPLICATE_BATCH_S):
+                copies += await transfers.upload_batches(sizes)
+    return {"copies": dict(copies)}
 
 
 def _from_store(store: ObjectStore, sha256: str) -> Read:
@@ -247,6 +273,11 @@ def _file_routes() -> list[Route]:
               body=Object({"files": Field(Array(SHA256.type, BATCH_FILES_MAX, 1), "Their hashes.", required=True)}),
               body_example={"files": [EXAMPLE]},
               answers=[Answer(200, "A MessagePack list of `[sha256, name, bytes]`.", str, CONTENT_TYPE)]),
+        Route("PUT", "/data/batch", write_batch, (Role.WORKER, Role.PEER), "Upload many small files", "data",
+              doc=f"The body is what `POST /data/batch` answers. With the header `{REPLICATE_HEADER}`, the files are "
+                  "also copied to other nodes.",
+              answers=[Answer(200, "The number of copies of each file that was stored.", BatchUploaded)],
+              problems=("conflict", "disk_full", "too_large", "rate_limited"), takes_bytes=True, is_local=True),
         Route("PUT", "/data/file/{sha256}", write, (Role.SUBMITTER, Role.WORKER, Role.PEER),
               "Upload a file, whole or in chunks", "data", takes_bytes=True, is_local=True,
               doc="A chunk gives its position as `Content-Range: bytes FIRST-LAST/SIZE`. A 409 `conflict` has the "

@@ -63,6 +63,13 @@ class Quotas:
         self.use(node_id, BYTES, size_bytes)
         self.use(node_id, FILES, is_first)
 
+    def use_batch(self, node_id: str, files: int, size_bytes: int) -> None:
+        """Raises Problem unless the worker may upload all of these files."""
+        self.check(node_id, BYTES, size_bytes)
+        self.check(node_id, FILES, files)
+        self.use(node_id, BYTES, size_bytes)
+        self.use(node_id, FILES, files)
+
     def refusals(self) -> list[QuotaRefusal]:
         """The quotas for which this voter has lately refused a request."""
         now_s = self._clock.monotonic_s()

@@ -17,7 +17,7 @@ from ringraft.cli.files.check import in_parallel
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural
 from ringraft.cli.support.sizes import size
-from ringraft.client import ApiError, Client, ClientError
+from ringraft.client import ApiError, Client, ClientError, presigned
 from ringraft.client.admin import BACKUP_LOCK_PREFIX, BACKUP_LOCK_S
 from ringraft.client.errors import TransferError
 from ringraft.client.lock import Lock
@@ -128,6 +128,7 @@ async def keeping_files(client: Client) -> AsyncIterator[None]:
 async def download(client: Client, wanted: ReferencedFiles, copies: FileCopies) -> dict[str, Any]:
     """Download the files that ``copies`` lacks, and return the JSON. Raises ClientError, OSError."""
     retention_s = _shortest_retention_s(await Nodes(client).settings())
+    is_in_store = await presigned.has_store(client)
     present: set[str] = set()
     counts: Counter[str] = Counter()
 
@@ -135,7 +136,7 @@ async def download(client: Client, wanted: ReferencedFiles, copies: FileCopies) 
         for sha256 in left:
             if await asyncio.to_thread(copies.has, sha256):
                 present.add(sha256)
-            elif (path := await _get(client, sha256, await asyncio.to_thread(copies.incoming, sha256))) is not None:
+            elif (path := await _get(client, sha256, copies, is_in_store)) is not None:
                 size_bytes = await asyncio.to_thread(copies.add, sha256, path)
                 counts.update(new=1, new_bytes=size_bytes)
                 present.add(sha256)
@@ -164,10 +165,10 @@ async def has_store(client: Client) -> bool:
     return store is not None and store["value"] is not None
 
 
-async def _get(client: Client, sha256: str, to: Path) -> Path | None:
+async def _get(client: Client, sha256: str, copies: FileCopies, is_in_store: bool) -> Path | None:
     """None if no node has an intact copy."""
     try:
-        return await get_file(client, sha256, to)
+        return await get_file(client, sha256, await asyncio.to_thread(copies.incoming, sha256), has_store=is_in_store)
     except TransferError as error:
         echo_err(f"warning: {error}")
     except ApiError as error:

@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from ringraft.base.filenames import FileName
 from ringraft.client import ApiError, Client, ClientError, presigned
+from ringraft.client.small_files import SMALL_FILE_BYTES_MAX, fetch_many
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import Gap
-from ringraft.data.small_files import SMALL_FILE_BYTES_MAX, STORED_TOGETHER, fetch_many
+from ringraft.data.small_files import STORED_TOGETHER
 from ringraft.data.store import CHECKPOINT_MAGIC, HashMismatch, NoRoom, SmallFile, StoreError
 from ringraft.data.transfer import (
     PATIENCE_S,
@@ -159,6 +161,9 @@ class StoreTransfers(Transfers):
             await self.upload(sha256)
             return 1
         return await super().deliver(sha256)
+
+    async def upload_batches(self, sizes: Mapping[str, int]) -> Counter[str]:
+        return Counter() if await self._uses_store() else await super().upload_batches(sizes)
 
     async def replicate(self, sha256: str, name: FileName | None, *, needs_other: bool) -> list[str]:
         """The user has sent the file to this node already, so other voters take copies while the store fails."""

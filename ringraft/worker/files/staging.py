@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from ringraft.base.endings import ERROR_CHARS_MAX
+from ringraft.client.small_files import SMALL_FILE_BYTES_MAX
 from ringraft.data.files import Files
-from ringraft.data.store import SHA256, StoreError
+from ringraft.data.store import SHA256, Stored, StoreError
 from ringraft.data.transfer import StoreUnavailable, TransferFailed
 from ringraft.worker.files.artifacts import Artifact, BadArtifacts, Sources, find_artifacts
 from ringraft.worker.files.output_cleanup import mark
@@ -54,6 +55,8 @@ class Transfer(Protocol):
     async def fetch_small(self, sizes: Mapping[str, int]) -> None: ...
 
     async def deliver(self, sha256: str) -> object: ...
+
+    async def deliver_small(self, names: Collection[str]) -> list[str]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,6 +228,8 @@ class Staging:
         if self._transfer is None:
             return
         with self.holding(names):
+            if len(names) >= MANY_FILES:
+                names = await self._transfer.deliver_small(names)
             for first in range(0, len(names), TRANSFERS_MAX):
                 sent = map(self._transfer.deliver, names[first : first + TRANSFERS_MAX])
                 for outcome in await asyncio.gather(*sent, return_exceptions=True):
@@ -243,12 +248,13 @@ class Staging:
         found = await asyncio.to_thread(find_artifacts, listed or [], sources, earlier)
         for line in found.notes:
             note(line)
+        small = await self._keep_small(found.artifacts, sources.uid)
         entries, files = [], []
         for artifact in found.artifacts:
             entry = artifact.entry
             if artifact.path is not None:
                 try:
-                    stored = await self.files.keep(
+                    stored = small.get(artifact.path) or await self.files.keep(
                         artifact.path, sources.uid, is_disposable=sources.is_disposable(artifact.path)
                     )
                 except StoreError as error:
@@ -257,11 +263,20 @@ class Staging:
                     await self.files.on_disk(mark, artifact.path)
                 self._hold_for_task([stored.sha256])
                 entry = entry | {"sha256": stored.sha256, "bytes": stored.size_bytes}
-            sha256 = entry.get("sha256") if isinstance(entry, dict) else None
-            if isinstance(sha256, str) and SHA256.match(sha256) and await self.files.has(sha256):
-                files.append(sha256)
+                files.append(stored.sha256)
+            else:
+                sha256 = entry.get("sha256") if isinstance(entry, dict) else None
+                if isinstance(sha256, str) and SHA256.match(sha256) and await self.files.has(sha256):
+                    files.append(sha256)
             entries.append(entry)
         return StoredArtifacts(entries, tuple(dict.fromkeys(files)))
+
+    async def _keep_small(self, artifacts: Iterable[Artifact], uid: int | None) -> dict[Path, Stored]:
+        sizes = {one.path: one.size_bytes for one in artifacts if one.path and one.size_bytes <= SMALL_FILE_BYTES_MAX}
+        kept = await self.files.keep_small(sizes, uid) if len(sizes) >= MANY_FILES else {}
+        if kept:
+            self._hold_for_task(stored.sha256 for stored in kept.values())
+        return kept
 
 
 def storage_failure(error: Exception) -> dict[str, Any]:

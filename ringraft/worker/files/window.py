@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 from ringraft.base.clock import wall_s
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
 from ringraft.client import ApiError, ClientError
-from ringraft.data.small_files import SMALL_FILE_BYTES_MAX
+from ringraft.client.small_files import SMALL_FILE_BYTES_MAX
 from ringraft.data.store import SHA256, NoRoom, Store, StoreError
 from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed

@@ -1,18 +1,21 @@
-"""Downloads of many small files."""
+"""Downloads and uploads of many small files."""
 
 import errno
 import hashlib
 import os
 from unittest.mock import Mock
 
+import msgpack
 import pytest
 
 from ringraft.base.filenames import FileName
+from ringraft.client.small_files import REQUESTS_MAX, SMALL_FILE_BYTES_MAX, fetch_many
 from ringraft.data.download import Peer
 from ringraft.data.files import Files
-from ringraft.data.small_files import REQUESTS_MAX, SMALL_FILE_BYTES_MAX, fetch_many
 from ringraft.data.store import FSYNCS_MAX, PARTIAL, SmallFile, Store
 from ringraft.data.transfer import Transfers
+from ringraft.worker.files.artifacts import Sources
+from ringraft.worker.files.staging import MANY_FILES, Staging
 from tests.api.fake_node import SECRET
 from tests.consensus.raft_kit import run
 from tests.waiting import advance
@@ -43,6 +46,63 @@ async def test_each_voter_is_asked_once_for_the_files_that_are_still_missing_or_
     assert not os.listdir(store.root / PARTIAL)
 
 
+@pytest.fixture
+async def games(cluster, tmp_path):
+    """A worker's staging, the hashes of a job's many small files and its large one, and the paths of its requests."""
+
+    def credential(peer, method, path, body):
+        paths.append(path)
+        return {"Authorization": f"Bearer {SECRET}"}
+
+    paths, peers = [], [Peer(node.url) for node in cluster.nodes.values()]
+    (tmp_path / "out").mkdir()
+    for number, size in enumerate([100] * MANY_FILES + [SMALL_FILE_BYTES_MAX + 1]):
+        (tmp_path / "out" / f"{number:03}.npz").write_bytes(os.urandom(size))
+    files, session = Files(Store(tmp_path / "worker", free_bytes_min=0)), cluster.nodes["n1"].client
+    transfers = Transfers(files, session, nodes=lambda: peers, credential=credential, copies=3, is_durable=False)
+    staging = Staging(files, transfers)
+    kept = await staging.keep(None, Sources(tmp_path, tmp_path, tmp_path / "out", collect=True), print)
+    yield staging, kept.files, paths
+    files.close()
+
+
+def is_everywhere(cluster, names):
+    expected = [(True, f"{number:03}.npz") for number in range(MANY_FILES + 1)]
+    stores = [node.files.store for node in cluster.nodes.values()]
+    return all([(store.verify(name), store.name(name).text) for name in names] == expected for store in stores)
+
+
+async def test_a_worker_sends_small_files_once_and_each_is_stored_by_itself_on_every_voter(cluster, games):
+    staging, names, paths = games
+    await staging.send(names)
+    assert is_everywhere(cluster, names)
+    assert paths.count("/data/batch") == 1
+    assert set(paths) == {"/data/batch", f"/data/file/{names[-1]}", "/data/replicate"}
+
+
+@pytest.mark.parametrize("node_id", ["n1", "n2"])
+async def test_a_voter_that_refuses_a_batch_gets_single_files(cluster, games, node_id, monkeypatch):
+    staging, names, _ = games
+    monkeypatch.setattr(cluster.nodes[node_id].files.store, "put_batch", Mock(side_effect=OSError("no batches")))
+    await staging.send(names)
+    assert is_everywhere(cluster, names)
+
+
+@pytest.mark.parametrize("body", [b"", b"\x91\x93\xa1\xff\xa0\xc4\x00", msgpack.packb([["", "", b""]] * 257)], ids=len)
+async def test_a_body_that_is_no_batch_is_refused(cluster, body):
+    node = cluster.nodes["n1"]
+    answer = await node.client.put(f"{node.url}/data/batch", data=body, headers={"Authorization": f"Bearer {SECRET}"})
+    assert answer.status == 409
+
+
+def test_a_durable_batch_syncs_each_file_before_it_is_visible_and_then_its_directory(tmp_path, monkeypatch):
+    store, batch, synced = Store(tmp_path, free_bytes_min=0), large_batch(), {}
+    monkeypatch.setattr(os, "fsync", lambda file: synced.update({os.fstat(file).st_ino: len(list(store.files()))}))
+    store.put_batch([*batch, SmallFile("0" * 64, "", b"damaged")], is_durable=True)
+    paths = [store.path(file.sha256) for file in batch]
+    assert {(synced[path.stat().st_ino], synced[path.parent.stat().st_ino]) for path in paths} == {(0, len(batch))}
+
+
 def large_batch():
     contents = [bytes([number]) for number in range(FSYNCS_MAX + 1)]
     return [SmallFile(hashlib.sha256(data).hexdigest(), "", data) for data in contents]
@@ -56,7 +116,7 @@ def test_a_large_batch_is_synced_once_after_it_is_written_and_before_it_is_visib
         return 0
 
     monkeypatch.setattr("ringraft.data.store._syncfs", syncfs)
-    store.put_cached(batch)
+    store.put_batch(batch, is_durable=False)
     assert seen == [([1] * len(batch), [])] and all(store.verify(file.sha256) for file in batch)
 
 
@@ -68,7 +128,7 @@ def test_a_batch_that_cannot_be_synced_is_not_stored(tmp_path, monkeypatch, sync
     monkeypatch.setattr("ringraft.data.store._syncfs", syncfs)
     monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.EIO, "bad disk")))
     with pytest.raises(OSError, match="bad disk"):
-        store.put_cached(batch)
+        store.put_batch(batch, is_durable=False)
     assert not list(store.files()) and not os.listdir(store.root / PARTIAL)
 
 

@@ -4,6 +4,7 @@ import hashlib
 import json
 import os
 import random
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -130,6 +131,27 @@ async def test_artifact_names_stay_inside_the_directory_and_never_collide(queue,
         await fetch(queue, [{"name": "link/x", "sha256": sha256}], tmp_path / "to")
     with pytest.raises(TransferError, match=r"gone of a\); 1 others"):
         await fetch(queue, [{"name": "gone", "sha256": "0" * 64}, {"name": "y", "sha256": sha256}], tmp_path / "to")
+
+
+async def test_small_artifacts_come_in_a_batch_and_a_damaged_one_from_another_node(queue, nodes, tmp_path, monkeypatch):
+    made = {f"games/{number}": b"%d" % (number % 20) for number in range(30)} | {"model": DATA}
+    hashes = {name: nodes["n1"].files.store.put([data], len(data), name).sha256 for name, data in made.items()}
+    await nodes["n1"].transfers.deliver(damaged := hashes["games/15"])
+    nodes["n1"].files.store.path(damaged).unlink()
+    nodes["n1"].files.store.path(damaged).write_bytes(b"xx")
+    (tmp_path / "games").mkdir()
+    (tmp_path / "games/0").write_bytes(made["games/0"])
+    (tmp_path / "games/1").write_bytes(b"mine")
+    monkeypatch.setattr(artifacts, "get_file", get_file := AsyncMock(side_effect=artifacts.get_file))
+    listed, seen = [{"name": name, "sha256": hashes[name], "bytes": len(data)} for name, data in made.items()], []
+    wanted = artifacts.plan([{"work_id": "a", "artifacts": listed}], tmp_path, by_item=False)
+
+    saved = await artifacts.download(queue.client, wanted, tmp_path, lambda *bytes_: seen.append(bytes_))
+
+    assert [(one.name, one.path.read_bytes()) for one in saved] == list(made.items())
+    assert [one.name for one in saved if one.has_replaced] == ["games/1"]
+    assert {call.args[1] for call in get_file.call_args_list} == {damaged, SHA256}
+    assert seen[-1] == (sum(map(len, made.values())),) * 2 and not list(tmp_path.rglob(".ringraft-*"))
 
 
 async def test_files_beyond_the_size_of_the_list_are_packed_and_come_back(queue, nodes, tmp_path, monkeypatch):

@@ -331,6 +331,7 @@ async def test_quotas_refuse_refill_and_are_listed(empty):
 
     await ok(put(scene.stranger, b"12345678"))
     await refused(put(scene.stranger, b"87654321"), 429)
+    await refused(scene.stranger.request("PUT", "/data/batch", data=msgpack.packb([["", "", b"8"]])), 429)
     await ok(put(await scene.worker("home", trusted=True), b"more than the whole quota"))
     leader = scene.cluster.nodes["n1"].server.app[SERVICE]
     [problem] = await of_quotas(leader)
