@@ -98,7 +98,7 @@ async def test_a_card_without_a_figure_or_with_a_problem_of_its_own_is_not_judge
 
 
 async def test_the_advice_works_on_the_running_loop_and_ends_the_problem(run):
-    loop = await start(run, endless=True)
+    loop = await start(run, endless=True, lead_games=0)
     assert loop.after(SPAN, percent=20)
     await add_game(run, 256)
     assert not loop.after(1, percent=20)

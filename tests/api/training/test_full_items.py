@@ -60,7 +60,8 @@ async def test_a_loop_plays_full_items_and_one_item_for_each_match_on_any_number
     await run.join("w1", slots=64)
     await run.post("/loop/start", **TOY, **kind)
     await run.until_after(4, "evaluation")
-    assert set(run.sizes("play")) == {FULL}
+    first = [GENERATION // 64] * 64 if kind is ENDLESS else [FULL] * 8
+    assert run.sizes("play")[: len(first)] == first and set(run.sizes("play")[len(first) :]) == {FULL}
     assert run.sizes("gate", 3) == [40]
     assert run.sizes("rating", 3) == [400]
     assert run.of_purpose("train")[0]["game_dataset"]["window"]["games"] == GENERATION
@@ -162,7 +163,7 @@ async def test_a_gauntlet_plays_a_batch_in_each_round(run):
 
 async def test_a_running_loop_follows_a_version_that_declares_it(run):
     await run.add()
-    loop = (await run.post("/loop/start", **TOY, **ENDLESS))["id"]
+    loop = (await run.post("/loop/start", **TOY, **ENDLESS, lead_games=0))["id"]
     assert (await run.take("w1", "selfplay"))["config"]["num_games"] == 20
     assert await run.add(selfplay=selfplay()) == Naming(loop, "num_games", 200, f"num_games={GENERATION}")
     assert (await run.take("w2", "selfplay"))["config"]["num_games"] == FULL
