@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sys
+import zlib
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -41,16 +42,22 @@ def _counts(result: Row) -> bool:
 
 
 def pgn_games(result: Row, labels: Mapping[str, str]) -> Iterator[str]:
-    """Yield a result's games. It does not say who moved first, so its first agent is always White."""
-    players = dict(zip(AGENT_TAGS, result["agents"], strict=True))
-    names = {side: labels.get(agent, agent) for side, agent in players.items()}
-    hashes = {AGENT_TAGS[side]: agent for side, agent in players.items() if agent in labels}
+    """Yield a result's games.
+
+    One game of a tournament or an import has its agents by seat. Any other result does not say who had White in which
+    game. Its agents took turns, so they do that here too, within each outcome.
+    """
     event = {"Event": result["config"], "Site": "?", "Date": result["at"][:10].replace("-", ".")}
-    outcomes = (outcome for outcome, count in COUNT_OF_RESULT.items() for _ in range(result[count]))
+    outcomes = [outcome for outcome, count in COUNT_OF_RESULT.items() for _ in range(result[count])]
+    has_seats = len(outcomes) == 1 and result["source"] != "evaluation"
+    first_turn = zlib.crc32(result["key"].encode())
     for number, outcome in enumerate(outcomes, 1):
-        yield pgn.game_text(
-            {**event, "Round": str(number), **names, "Result": outcome, **hashes, KEY_TAG: result["key"]}
-        )
+        order = 1 if has_seats or (first_turn + number) % 2 else -1
+        players = dict(zip(AGENT_TAGS, result["agents"][::order], strict=True))
+        names = {side: labels.get(agent, agent) for side, agent in players.items()}
+        hashes = {AGENT_TAGS[side]: agent for side, agent in players.items() if agent in labels}
+        score = "-".join(outcome.split("-")[::order])
+        yield pgn.game_text({**event, "Round": str(number), **names, "Result": score, **hashes, KEY_TAG: result["key"]})
 
 
 def _csv_row(result: Row, labels: Mapping[str, str], players: int) -> dict[str, Any]:
