@@ -1,7 +1,7 @@
-"""Measures how often the gauntlet's default test passes a candidate of known strength, with simulated games.
+"""Measures how often a gauntlet passes a candidate of known strength, with simulated games on a simulated fleet.
 
-    python -m bench.gauntlet                    2,000 gauntlets for each row; about a minute
-    python -m bench.gauntlet --runs 200
+    python -m bench.gauntlet                    1,000 gauntlets for each row; about ten minutes
+    python -m bench.gauntlet --runs 200 --only late
 
 It runs the gauntlet's own planner, and is seeded, so the figures do not depend on the machine.
 """
@@ -9,61 +9,126 @@ It runs the gauntlet's own planner, and is seeded, so the figures do not depend 
 from __future__ import annotations
 
 import argparse
+import heapq
 import json
+import math
 import random
 import sys
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from rich.console import Console
 from rich.progress import track
 
-from ringraft.training.planners import gauntlet
+from ringraft.training.planners import streams
+from ringraft.training.planners.planning import PLANNERS
+from ringraft.training.planners.standing import Standing, Stream
 from ringraft.training.planners.steps import FinishedItem
-from ringraft.training.ratings.statistics import expected_score
+from ringraft.training.ratings.statistics import NORMALIZED_SCALE, expected_score
+
+BOUND: Final = 30
+"""``elo1`` of the tests of pairs, in normalized Elo."""
+LOPSIDED: Final = 0.6
+"""In those, the side that an opening favours wins this share of the games, and the rest are draws."""
+LOSS_S, GAME_S = 1.0, 20.0
+"""A game that the candidate loses is far shorter than others, so that early results are misleading."""
+
+Play = Callable[[Mapping[str, Any]], tuple[dict[str, Any], float]]
+"""Returns the result of an item with this config, and its seconds on a worker of normal speed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A candidate's true gain in Elo, the share of draws, and how many different games the two can play."""
+    """A candidate's true gain: in logistic Elo with single games, and in normalized Elo with pairs."""
 
+    name: str
     elo: int
-    draws: float = 0.0
-    possible_games: int | None = None
+    has_pairs: bool = False
+    slots: int = 1
+    slowdown: float = 1.0
+    """Every third slot needs this many times as long."""
 
 
 CASES: Final = (
-    Case(0), Case(25), Case(50), Case(100), Case(0, 0.5), Case(50, 0.5), Case(0, possible_games=24),
-    Case(0, possible_games=200),
-)  # fmt: skip
+    *(Case("default", elo) for elo in (0, 25, 50)),
+    *(Case("pairs", elo, has_pairs=True, slots=12) for elo in (0, BOUND)),
+    *(Case("late", elo, has_pairs=True, slots=120, slowdown=10) for elo in (0, BOUND)),
+)
 
 
-def simulate(case: Case, rng: random.Random) -> Mapping[str, Any]:
-    """Run one gauntlet to its end, and return its result."""
-    win = expected_score(case.elo) - case.draws / 2
-    outcomes: dict[int, str] = {}
+class Simulated(NamedTuple):
+    result: Mapping[str, Any]
+    busy_share: float
 
-    def play(config: Mapping[str, Any]) -> FinishedItem:
-        games = [rng.randrange(case.possible_games or 2**62) for _ in range(config["num_games"])]
-        result = {"wins": 0, "draws": 0, "losses": 0, "distinct": len(set(games))}
-        for game in games:
-            at = rng.random()
-            result[
-                outcomes.setdefault(game, "wins" if at < win else "draws" if at < win + case.draws else "losses")
-            ] += 1
-        return FinishedItem("COMPLETED", result, config=config)
 
-    step = gauntlet.plan("g", {"board_type": "hex5", "candidate": "mcts-8", "opponents": ["mcts-4"]}, {})
-    while step.then is not None:
-        done = {item["work_id"]: play(item["config"]) for item in step.spawn}
-        step = gauntlet.plan(step.then["work_id"], step.then["config"], done)
-    return step.result
+def run_plan(config: Mapping[str, Any], play: Play, slowdowns: Sequence[float], name: str = "g") -> Simulated:
+    """Run a plan to its end on slots of these speeds. Its steps are due as the controller would find them."""
+    planner, idle = PLANNERS[config["planner"]], deque(range(len(slowdowns)))
+    waiting: deque[Mapping[str, Any]] = deque()
+    running: list[tuple[float, int, str, FinishedItem]] = []
+    awaited: dict[str, FinishedItem | None] = {}
+    now_s = added_s = busy_s = 0.0
+    while True:
+        has_ended = {work_id: item is not None for work_id, item in awaited.items()}
+        if all(has_ended.values()) or streams.is_due(config, has_ended, len(slowdowns), int(1000 * (now_s - added_s))):
+            done = {work_id: item for work_id in streams.to_count(config, has_ended) if (item := awaited.pop(work_id))}
+            stream = Stream(len(slowdowns), len(has_ended) - sum(has_ended.values()), len(awaited))
+            step = planner(name, config, done, Standing(stream=stream))
+            if step.then is None:
+                return Simulated(step.result, busy_s / now_s / len(slowdowns))
+            if not step.keeps_items:
+                awaited, waiting, running, idle = {}, deque(), [], deque(range(len(slowdowns)))
+            name, config, added_s = step.then["work_id"], step.then["config"], now_s
+            awaited |= {item["work_id"]: None for item in step.spawn}
+            waiting += step.spawn
+            continue
+        while idle and waiting:
+            match, slot = waiting.popleft(), idle.popleft()
+            result, seconds = play(match["config"])
+            finished = FinishedItem("COMPLETED", result, config=match["config"])
+            heapq.heappush(running, (now_s + seconds * slowdowns[slot], slot, match["work_id"], finished))
+        busy_s += (running[0][0] - now_s) * len(running)
+        now_s, slot, work_id, finished = heapq.heappop(running)
+        awaited[work_id] = finished
+        idle.append(slot)
+
+
+def result_of(scores: Sequence[float], *, has_pairs: bool) -> dict[str, Any]:
+    result: dict[str, Any] = {"wins": scores.count(1), "draws": scores.count(0.5), "losses": scores.count(0)}
+    return result | ({"pairs": [sum(scores[at : at + 2]) for at in range(0, len(scores), 2)]} if has_pairs else {})
+
+
+def lopsided_pairs(games: int, normalized_elo: float, rng: random.Random) -> list[float]:
+    """Return the candidate's scores. Each opening favours one side, so the two games of a pair tend to cancel."""
+    # It wins with the favoured side with LOPSIDED + shift, and loses with the other with LOPSIDED - shift.
+    lead = normalized_elo / NORMALIZED_SCALE
+    shift = lead * math.sqrt(LOPSIDED * (1 - LOPSIDED) / (1 + lead**2))
+    scores: list[float] = []
+    for _ in range(games // 2):
+        scores += [1 if rng.random() < LOPSIDED + shift else 0.5, 0 if rng.random() < LOPSIDED - shift else 0.5]
+    return scores
+
+
+def simulate(case: Case, rng: random.Random) -> Simulated:
+    """Run one gauntlet to its end."""
+
+    def play(config: Mapping[str, Any]) -> tuple[dict[str, Any], float]:
+        if case.has_pairs:
+            scores = lopsided_pairs(config["num_games"], case.elo, rng)
+        else:
+            scores = [float(rng.random() < expected_score(case.elo)) for _ in range(config["num_games"])]
+        return result_of(scores, has_pairs=case.has_pairs), sum(GAME_S if score else LOSS_S for score in scores)
+
+    config = {"planner": "gauntlet", "board_type": "hex5", "candidate": "mcts-8", "opponents": ["mcts-4"]}
+    test = {"elo1": BOUND, "elo_model": "normalized"} if case.has_pairs else {}
+    return run_plan(config | test, play, [1 if slot % 3 else case.slowdown for slot in range(case.slots)])
 
 
 def measure(case: Case, runs: int) -> dict[str, Any]:
     rng = random.Random(str(case))
-    results = [simulate(case, rng) for _ in range(runs)]
+    results = [simulate(case, rng).result for _ in range(runs)]
     return asdict(case) | {
         "passed": sum(result["passed"] for result in results) / runs,
         "undecided": sum(result["decision"] == "undecided" for result in results) / runs,
@@ -73,21 +138,21 @@ def measure(case: Case, runs: int) -> dict[str, Any]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--runs", type=int, default=2000, help="gauntlets for each row (2,000)")
+    parser.add_argument("--runs", type=int, default=1000, help="gauntlets for each row (1,000)")
+    parser.add_argument("--only", choices=sorted({case.name for case in CASES}), help="only the rows of this case")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     if options.runs < 1:
         parser.error(f"--runs {options.runs}: must be at least 1")
-    console = Console(stderr=True)
-    cases = track(CASES, "simulating", console=console, transient=True, disable=not console.is_terminal)
+    console, chosen = Console(stderr=True), [case for case in CASES if options.only in (None, case.name)]
+    cases = track(chosen, "simulating", console=console, transient=True, disable=not console.is_terminal)
     rows = [measure(case, options.runs) for case in cases]
     if options.json:
         print(json.dumps(rows, indent=2))
         return 0
-    print("| True gain | Draws | Possible games | Passed | Undecided | Mean games |\n|--:|--:|--:|--:|--:|--:|")
+    print("| Case | True gain | Passed | Undecided | Mean games |\n|---|--:|--:|--:|--:|")
     for row in rows:
-        given = f"| {row['elo']} | {row['draws']:.0%} | {row['possible_games'] or 'unlimited'} "
-        print(f"{given}| {row['passed']:.1%} | {row['undecided']:.1%} | {row['mean_games']} |")
+        print(f"| {row['name']} | {row['elo']} | {row['passed']:.1%} | {row['undecided']:.1%} | {row['mean_games']} |")
     return 0
 
 

@@ -34,7 +34,7 @@ from ringraft.state.training.decide import (
     rollback,
 )
 from ringraft.training.history import workers
-from ringraft.training.planners import budget, checking, cmaes, tournament
+from ringraft.training.planners import budget, checking, cmaes, spsa, tournament
 from ringraft.training.ratings import fit
 from ringraft.worker.files import artifacts, checkpoint_files
 from ringraft.worker.process import answers
@@ -76,6 +76,7 @@ FIELDS = [
     fields("A gauntlet", _without(plans.GAUNTLET.body, (*OF_THE_RUN, *OF_EVERY_PLAN, "candidate"))),
     fields("A tournament", _without(tournament.BODY, (*OF_THE_RUN, *OF_EVERY_PLAN))),
     fields("A CMA-ES search", _without(cmaes.BODY, (*OF_THE_RUN, *OF_EVERY_PLAN))),
+    fields("An SPSA tuning", _without(spsa.BODY, (*OF_THE_RUN, *OF_EVERY_PLAN))),
 ]
 
 GAMES = {
@@ -124,7 +125,9 @@ MATCHES = {
         f"{rows.ROWS_MAX:,} rows or {rows.FILE_BYTES_MAX >> 20} MiB of CSV"
     ),
     "Runs in a comparison": f"{run_name.RUNS_COMPARED_MAX}",
-    "Matches of a tournament": f"{tournament.MATCHES_MAX:,}, and half as many above {tournament.FEW_PLAYERS} players",
+    "Matches of a tournament": (
+        f"{tournament.MATCHES_MAX:,}, halved above {tournament.FEW_PLAYERS} players, and halved again if it is Swiss"
+    ),
     "Results by which workers are compared": f"the newest {workers.RESULTS_KEPT:,}",
     "Pairs of worker and opponent that a gate checks": f"{checking.SHARES_MAX}; the games of further ones always count",
     "Workers whose results a campaign can take back": f"the last {campaign.WORKERS_MAX}",

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Makes sure that python.sh finds python-chess, and that every engine is installed.
+# Makes sure that python.sh finds python-chess, and lists the installed engines.
 set -eu
 if ! python3 -c 'import chess.engine' 2>/dev/null; then
     python3 -m venv .venv

@@ -83,6 +83,11 @@ SHIP_CODE: Final = Effect(
     "add, restore or remove a game",
     undo="`game restore`",
 )  # fmt: skip
+BUILD: Final = Effect(
+    "build", Area.CODE, Role.DEVELOPER,
+    "have workers compile and run an engine's source, as a build in a test, a tournament or a tuning",
+    undo="`work cancel`",
+)  # fmt: skip
 ARM_ROLLBACK: Final = Effect(
     "arm_rollback", Area.CODE, Role.DEVELOPER,
     "give a loop on_collapse=rollback, which restores code, unless that is its game's default",

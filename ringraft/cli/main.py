@@ -40,9 +40,10 @@ SECTIONS = {
         "dataset": ("training.dataset:dataset", "Show, exclude, export and import training games."),
         "delete": ("training.deletion:delete", "Delete runs, or the files of a group or an item."),
         "elo": ("training.elo:elo", "Show ratings and record game results."),
-        "gauntlet": ("training.plans:gauntlet", "Test a candidate model against opponents."),
+        "gauntlet": ("training.plans:gauntlet", "Test a model or a patch against opponents."),
         "tournament": ("training.plans:tournament", "Play several agents against each other."),
         "cmaes": ("training.plans:cmaes", "Tune heuristic weights with CMA-ES."),
+        "spsa": ("training.plans:spsa", "Tune an agent's options by games, with SPSA."),
         "priorities": ("training.models:priorities", "Show how self-play is divided between game variants."),
     },
     "Automation": {

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ringraft.client.lock import Lock, LockLost
     from ringraft.client.nodes import Nodes
     from ringraft.client.notifications import Notifications
-    from ringraft.client.plans import CmaesRuns, Gauntlets, Loops, Tournaments
+    from ringraft.client.plans import CmaesRuns, Gauntlets, Loops, Tournaments, Tunings
     from ringraft.client.pools import Pools
     from ringraft.client.queue import Queue
     from ringraft.client.ratings import Ratings
@@ -35,11 +35,43 @@ if TYPE_CHECKING:
     from ringraft.client.worker import Worker
 
 __all__ = [
-    "Added", "Answer", "ApiError", "Campaigns", "Client", "ClientError", "CmaesRuns", "Datasets", "Event", "Files",
-    "Games", "Gauntlets", "Job", "Lease", "LeaseGone", "Lock", "LockLost", "Loops", "Models", "Nodes", "Notifications",
-    "Pools", "Queue", "Ratings", "Router", "Schedules", "Secrets", "Stream", "SyncQueue", "Tournaments",
+    "Added",
+    "Answer",
+    "ApiError",
+    "Campaigns",
+    "Client",
+    "ClientError",
+    "CmaesRuns",
+    "Datasets",
+    "Event",
+    "Files",
+    "Games",
+    "Gauntlets",
+    "Job",
+    "Lease",
+    "LeaseGone",
+    "Lock",
+    "LockLost",
+    "Loops",
+    "Models",
+    "Nodes",
+    "Notifications",
+    "Pools",
+    "Queue",
+    "Ratings",
+    "Router",
+    "Schedules",
+    "Secrets",
+    "Stream",
+    "SyncQueue",
+    "Tournaments",
     "TransferError",
-    "Unreachable", "Work", "WorkItem", "Worker", "base_url",
+    "Tunings",
+    "Unreachable",
+    "Work",
+    "WorkItem",
+    "Worker",
+    "base_url",
 ]  # fmt: skip
 
 _MODULES = (

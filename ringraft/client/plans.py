@@ -1,4 +1,4 @@
-"""Training loops, gauntlets, tournaments and CMA-ES runs. Each is a plan: a chain of steps that add work items."""
+"""Training loops, gauntlets, tournaments and searches. Each is a plan: a chain of steps that add work items."""
 
 from __future__ import annotations
 
@@ -86,10 +86,32 @@ class Plans(Subject, Generic[Row, Status]):
         return await items.cancel(group=(await items.get(report["next"], consistency="linearizable"))["group"])
 
 
-class Gauntlets(Plans["training.GauntletRow", "training.Gauntlet"]):
-    """Tests of a candidate model against opponents."""
+class StreamingPlans(Plans[Row, Status]):
+    """What gauntlets and SPSA tunings have in common."""
+
+    async def pause(self, plan_id: str, *, key: str | None = None) -> training.PlanChanged:
+        """Start no more games. Those that run finish, and count."""
+        return await self._write(f"/{self.kind}/pause", {"id": plan_id}, key)
+
+    async def resume(self, plan_id: str, *, key: str | None = None) -> training.PlanChanged:
+        """Go on after a pause."""
+        return await self._write(f"/{self.kind}/resume", {"id": plan_id}, key)
+
+    async def set_priority(self, plan_id: str, priority: int, *, key: str | None = None) -> training.PlanChanged:
+        """Give its waiting and later games this priority, from 0 to 100."""
+        return await self._write(f"/{self.kind}/set", {"id": plan_id, "priority": priority}, key)
+
+
+class Gauntlets(StreamingPlans["training.GauntletRow", "training.Gauntlet"]):
+    """Tests of a candidate against opponents."""
 
     kind = "gauntlet"
+
+
+class Tunings(StreamingPlans["training.TuningRow", "training.Tuning"]):
+    """Tunings of an agent's options with SPSA."""
+
+    kind = "spsa"
 
 
 class Tournaments(Plans["training.TournamentRow", "training.Tournament"]):

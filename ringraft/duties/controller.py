@@ -64,7 +64,7 @@ class Controller(Duty):
         outcome = await self._try(command)
         if isinstance(command, TakeStep) and isinstance(outcome, Rejected) and outcome.code == "too_large":
             error = f"its items do not fit a log entry, so raise games_per_item: {outcome.detail}"
-            outcome = await self._try(TakeStep(command.work_id, command.revision, error=error))
+            outcome = await self._try(TakeStep(command.work_id, command.revision, error=error, counted=command.counted))
         return isinstance(outcome, Done)
 
     def _busy_runs(self) -> list[str]:

@@ -13,7 +13,6 @@ from statistics import fmean
 from typing import Final
 
 from ringraft.archive.store import ArchiveBusy
-from ringraft.base.run_name import players_of
 from ringraft.duties import weights as factors
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.gpu_throughput import vram_gb
@@ -27,12 +26,12 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.campaigns import shape_of
 from ringraft.state.waiting.unmet_demand import runnable_items
-from ringraft.training.campaign_view import counted_games
+from ringraft.training.campaign_view import counted_games, sprt_of
 from ringraft.training.history.results import Results
 from ringraft.training.ratings.agreement import warning
 from ringraft.training.ratings.elo import Rating
 from ringraft.training.ratings.results import MODEL, model_of
-from ringraft.training.ratings.statistics import Decision, Sprt
+from ringraft.training.ratings.statistics import Decision
 
 log = logging.getLogger(__name__)
 
@@ -156,9 +155,7 @@ class Populator(Duty):
     def _met(self, tables: Tables, record: CampaignRecord, rated: Rated | None) -> str:
         """Describe why the campaign should end (SPRT decided, or target Elo reached); empty if it should not."""
         order, tally = record.order, tables.tallies[record.campaign_id.lower()]
-        if order.sprt is not None:
-            elo0, elo1, alpha, beta = order.sprt
-            test = Sprt(elo0, elo1, alpha / MILLION, beta / MILLION, players_of(order.class_key))
+        if (test := sprt_of(order)) is not None:
             found = counted_games(tables, tally)
             games, decision = found.tally, test.decide(found.tally)
             if decision is not Decision.UNDECIDED and not (found.is_disputed and games.games < DISPUTED_GAMES_MAX):

@@ -12,6 +12,7 @@ from ringraft.base.schema import (
     Anything,
     Array,
     Boolean,
+    Choice,
     Field,
     Integer,
     Map,
@@ -59,10 +60,45 @@ NAMED_AGENT: Final = String(
 MODEL_FIELDS: Final = ("model", "candidate", "opponent", "opponents", "agents", "seats")
 """The fields of a config or a request that name models."""
 
+BUILDS_MAX: Final = 64
+OPTIONS_MAX: Final = 256
+SIGNATURE_CHARS_MAX: Final = 80
+BUILD_NAME_CHARS_MAX: Final = 48
+OPTION_NAME: Final = String(64, 1, r"^[^=,\x00-\x1f]+$", "an option's name, without = and a comma")
+_BUILD_FIELDS: Final = {
+    "source": Field(CONTENT, "The bundle with its source, which the game's `build` compiles."),
+    "options": Field(Map(Anything(), OPTIONS_MAX, OPTION_NAME), "What the match gets as its options."),
+    "signature": Field(String(SIGNATURE_CHARS_MAX, 1), "What `build.bench` must report for it on every worker."),
+}
+PLAN_BUILDS: Final = Field(
+    Map(
+        Object(
+            {**_BUILD_FIELDS, "agent": Field(NAMED_AGENT, "A model or a fixed agent, in place of a source.")},
+            one_of=("source", "agent"),
+        ),
+        BUILDS_MAX,
+        String(BUILD_NAME_CHARS_MAX, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*$", "a name of letters, digits, _, . and -"),
+    ),
+    "Further agents by their names, each with a `source` or an `agent`, and with `options` and a `signature`.",
+    refers=True,
+)
+_ITEM_BUILDS: Final = Field(
+    Map(Object({**_BUILD_FIELDS, "agent": Field(ANY_AGENT)}, one_of=("source", "agent")), PLAYERS_MAX, ANY_AGENT),
+    "those of its agents that are builds, by their names",
+)
+TUNING_FIELD: Final = "is_tuning"
+
 GAMES_PER_ITEM: Final = 20
 GAMES_PER_ROUND: Final = 40
-DEFAULT_GAMES_MIN, DEFAULT_GAMES_MAX = 400, 10_000
-"""The range of the default limit of games against one opponent."""
+PLAN_GAMES_MAX: Final = 100_000_000
+"""The most games of a tuning, or of a test against one opponent. Fishtest's longest tests have under a million."""
+MATCH_PRIORITY: Final = 60
+"""Priority of the items that a plan adds. It is above the default of 50, because the next step waits for them."""
+PLAN_PRIORITY: Final = Field(Integer(0, 100), f"The priority of its games. Default: {MATCH_PRIORITY}.")
+LOGISTIC, NORMALIZED = "logistic", "normalized"
+ELO_MODEL: Final = Field(
+    Choice((LOGISTIC, NORMALIZED)), f"The unit of `elo0` and `elo1`. Default: {LOGISTIC}.", refers=True
+)
 ELO0, ELO1 = 0.0, 50.0
 ALPHA, BETA = 0.05, 0.05
 RATING_SHARE: Final = 0.2
@@ -70,16 +106,16 @@ RATING_SHARE: Final = 0.2
 
 SPRT_FIELDS: Final[Mapping[str, Field]] = {
     "num_games": Field(
-        Integer(1, DEFAULT_GAMES_MAX),
-        "The most games against one opponent. "
-        f"Default: as many as `alpha` and `beta` need, from {DEFAULT_GAMES_MIN} to {DEFAULT_GAMES_MAX:,}.",
+        Integer(1, PLAN_GAMES_MAX), "The most games against one opponent. Default: as many as the decision needs."
     ),
     "games_per_round": Field(
         Integer(1, GAMES_MAX),
-        f"Games per opponent in each round. Default: {GAMES_PER_ROUND}, or `parallel_games` if more.",
+        "Play in rounds of this many games per opponent. Default: no rounds, and a game on every slot.",
     ),
     "games_per_item": Field(
-        Integer(1, GAMES_MAX), f"Games per item. Default: {GAMES_PER_ITEM}, or more with `parallel_games`.", refers=True
+        Integer(1, GAMES_MAX),
+        f"Games per item. Default: {GAMES_PER_ITEM}, or more with `parallel_games`, or fewer to spread a short test.",
+        refers=True,
     ),
     "simulations": Field(
         Integer(1, SIMULATIONS_MAX),
@@ -91,6 +127,7 @@ SPRT_FIELDS: Final[Mapping[str, Field]] = {
     "elo1": Field(
         Number(-1000, 1000), f"A candidate with this lead in Elo should pass. Default: {ELO1:g}.", refers=True
     ),
+    "elo_model": ELO_MODEL,
     "alpha": Field(Number(0.001, 0.4), f"The highest chance of passing with a lead of `elo0`. Default: {ALPHA}."),
     "beta": Field(Number(0.001, 0.4), f"The highest chance of failing with a lead of `elo1`. Default: {BETA}."),
 }
@@ -161,8 +198,17 @@ STAGES: Final = {work_type: Object(GAME_FIELDS | fields) for work_type, fields i
 OPPONENT_TYPES: Final = ("selfplay", "training")
 """The work types that can get an opponent from a league."""
 _OPPONENT: Final = Field(ANY_AGENT, "the agent for {opponent}, if the stage has that; `model` when left out")
-REGISTERED_STAGES: Final = STAGES | {
-    work_type: Object({**STAGES[work_type].fields, "opponent": _OPPONENT}) for work_type in OPPONENT_TYPES
+_REGISTERED_FIELDS: Final = {
+    **{work_type: {"opponent": _OPPONENT} for work_type in OPPONENT_TYPES},
+    "evaluation": {
+        "builds": _ITEM_BUILDS,
+        TUNING_FIELD: Field(Boolean(), "whether the builds are tries of a tuning, whose games are not rated"),
+    },
+    "tournament": {"builds": _ITEM_BUILDS},
+    "cmaes": {"options": Field(_BUILD_FIELDS["options"].type, "the weights by their names")},
+}
+REGISTERED_STAGES: Final = {
+    work_type: Object({**stage.fields, **_REGISTERED_FIELDS.get(work_type, {})}) for work_type, stage in STAGES.items()
 }
 """The same for a game from a game.yaml."""
 INPUTS: Final = {

@@ -78,19 +78,25 @@ PATTERNS_MAX: Final = 64
 REPORT_S_DEFAULT, REPORT_S_MAX = 60, 3600
 SIMULATIONS: Final = {role: f"{role}_simulations" for role in ("candidate", "opponent", "agents")}
 """For each placeholder of a match's players, the one that has their search budgets."""
-_OF_OTHER_SEATS: Final = frozenset({"opponent", "agents", SIMULATIONS["opponent"], SIMULATIONS["agents"]})
+OPTIONS: Final = {role: f"{role}_options" for role in SIMULATIONS}
+"""The same for the options of their builds."""
+CLOCK_SCALE: Final = "clock_scale"
+OF_BUILDS: Final = (*OPTIONS.values(), CLOCK_SCALE)
+_OF_OTHER_SEATS: Final = frozenset(
+    name for role in ("opponent", "agents") for name in (role, SIMULATIONS[role], OPTIONS[role])
+)
 _EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
     "selfplay": ("model", "opponent", "num_games", *_EVERYWHERE, "models_dir"),
     "train": ("model", "opponent", "state", *WINDOW, *TOTALS, *_EVERYWHERE),
-    "match": (*SIMULATIONS, *SIMULATIONS.values(), "num_games", "first_game", *_EVERYWHERE),
-    "tune": ("weights", "num_games", *_EVERYWHERE),
+    "match": (*SIMULATIONS, *SIMULATIONS.values(), *OF_BUILDS, "num_games", "first_game", *_EVERYWHERE),
+    "tune": ("weights", "options", "num_games", *_EVERYWHERE),
 }
 """The stages, and the placeholders that each has besides ``params.NAME``."""
 LEAGUE_STAGES: Final = ("selfplay", "train")
 """The stages whose ``{opponent}`` comes from a loop's league."""
 NO_OPPONENT: Final = f"add {{opponent}} to the command of selfplay or train in {FILE_NAME}, or 'opponent: true' if warm"
-LISTS: Final = ("files", "agents", SIMULATIONS["agents"])
+LISTS: Final = ("files", "agents", SIMULATIONS["agents"], OPTIONS["agents"])
 """Placeholders that become several arguments."""
 PER_ITEM: Final = ("seed", "first_game", "out", *WINDOW, *TOTALS, "weights")
 """Placeholders that differ for each item. A warm command cannot use them, because it would restart for every item."""
@@ -213,6 +219,27 @@ _OF_LOOPS: Final = {
 _LOOP: Final = Object(
     fields_where(lambda setting: setting.traits.game_default is GameDefault.UNDER_LOOP), refused=_OF_STAGES | _OF_LOOPS
 )
+_BUILD_FIX: Final = "put the command on an indented line below it, after 'command:'"
+BUILD_PLACEHOLDERS: Final = {"command": "game", "bench": "build"}
+"""The commands under ``build``, and the one placeholder of each."""
+_BUILD: Final = Object(
+    {
+        "command": Field(
+            Anything(),
+            "It runs once on each worker, in the source's directory. `{game}` is the game's directory.",
+            required=True,
+            fix="write a list such as [make, -j2]",
+        ),
+        "bench": Field(
+            Anything(),
+            "It runs before each item, with the build's directory as `{build}`, "
+            'and prints `{"signature": …, "speed": …}`.',
+        ),
+        "reference_speed": Field(
+            Number(0, 1e15, above=True), "The `speed` of a machine on which `{clock_scale}` is 1."
+        ),
+    }
+)
 GAME: Final = Object(
     {
         "name": Field(
@@ -259,6 +286,7 @@ GAME: Final = Object(
             fix="list different names of letters, digits, _, . and -; 64 hex digits would mean a model's SHA-256",
         ),
         "gate": Field(Boolean(), "With false, every new model that can play a game becomes the best."),
+        "build": Field(_BUILD, "How a worker makes an agent from an engine's source.", fix=_BUILD_FIX),
         "loop": Field(
             _LOOP,
             "Defaults for the settings of the game's loops.",
@@ -325,6 +353,15 @@ class Stage:
 
 
 @dataclass(frozen=True, slots=True)
+class Build:
+    """The commands that compile an engine's source, and that measure the result."""
+
+    command: tuple[str, ...]
+    bench: tuple[str, ...] | None
+    reference_speed: float | None
+
+
+@dataclass(frozen=True, slots=True)
 class Board:
     """The values of parameters that make one board, in the two forms that ``Manifest`` has."""
 
@@ -363,6 +400,7 @@ class Manifest:
     """The board whose values ``params`` has, after ``on_board``."""
     rounds: Rounds | None = None
     """Set for a game that is played for points, or by one player."""
+    build: Build | None = None
 
     @property
     def board_type(self) -> str:
@@ -467,7 +505,16 @@ def declaration_of(game: Manifest) -> Declaration:
         is_continuous=game.is_continuous,
         seats=game.rounds.seats if game.rounds else 0,
         round_games=game.round_games,
+        has_build=game.build is not None,
+        option_stages=tuple(name for name, stage in game.stages.items() if _takes_options(game, stage)),
     )
+
+
+def _takes_options(game: Manifest, stage: Stage) -> bool:
+    """Return whether every player of the stage's command gets its options."""
+    roles = ["agents"] if "agents" in stage.placeholders else ["candidate", "opponent"]
+    roles = ["candidate"] if game.rounds and game.rounds.seats == 1 else roles
+    return "options" in stage.placeholders or all(OPTIONS[role] in stage.placeholders for role in roles)
 
 
 def _used_params(game: Manifest, stage: Stage | None) -> tuple[str, ...] | None:
@@ -520,7 +567,13 @@ def parse(data: bytes) -> Manifest:
         oldest_release=releases.oldest_release(_features(root, fields)),
         loop=fields.get("loop", {}) if "loop" in root else None,
         boards={name: _board(values) for name, values in fields.get("boards", {}).items()},
+        build=_build(fields["build"]) if "build" in fields else None,
     )
+
+
+def _build(fields: Mapping[str, Any]) -> Build:
+    bench = _command(fields["bench"]) if "bench" in fields else None
+    return Build(_command(fields["command"]), bench, fields.get("reference_speed"))
 
 
 def _has_rounds(game: Mapping[str, Any]) -> bool:
@@ -552,7 +605,7 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
     if fields.get("warm"):
         # A state makes trainings wait for each other, so a warm command too must ask for it.
         offered = {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2}
-        offered -= {"state", "models_dir"}
+        offered -= {"state", "models_dir", "options", *OF_BUILDS}
         if name in LEAGUE_STAGES and not fields.get("opponent"):
             offered.remove("opponent")
         if name == "match" and max(players) == 1:
@@ -647,6 +700,7 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield "loop.lead_games", f"is {lead_games}, but a training waits for {games} games; write at least that, or 0"
     yield from _board_faults(game)
     yield from _league_faults(game)
+    yield from _build_faults(_map_at(game, "build"), _map_at(game, "match"))
     yield from _continuous_faults(_map_at(game, "selfplay"))
     yield from ((name, f"{fault}; see {HOW_TO}") for name, fault in _rounds_faults(game))
     params = dict.fromkeys([*_map_at(game, "params"), *_board_params(game)])
@@ -706,6 +760,24 @@ def _league_faults(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     if not any(stage.get("opponent") or _names_opponent(stage) for stage in stages.values()):
         for name in LoopSettings.of(_map_at(game, "loop")).league_names:
             yield f"loop.{name}", f"has no effect; {NO_OPPONENT}"
+
+
+def _build_faults(build: Mapping[str, Any], match: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    for name in sorted(BUILD_PLACEHOLDERS.keys() & build.keys()):
+        try:
+            used = {each for argument in _command(build[name]) for each in commands.placeholders(argument)}
+        except ValueError as error:
+            yield f"build.{name}", str(error)
+            continue
+        for unknown in sorted(used - {BUILD_PLACEHOLDERS[name]}):
+            yield f"build.{name}", f"unknown placeholder {{{unknown[:64]}}}; it has only {{{BUILD_PLACEHOLDERS[name]}}}"
+    if build and (not match or match.get("warm") is True):
+        yield "build", "needs a match that is not warm, which gets a build's directory as {candidate} or {opponent}"
+    used = _named_placeholders(match) or set()
+    if CLOCK_SCALE in used and not {"bench", "reference_speed"} <= build.keys():
+        yield "match.command", f"has {{{CLOCK_SCALE}}}; add bench and reference_speed under build, or leave it out"
+    if OPTIONS["agents"] in used and "agents" not in used:
+        yield "match.command", f"{{{OPTIONS['agents']}}} belongs to {{agents}}; add that, or leave it out"
 
 
 def _continuous_faults(selfplay: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
@@ -813,6 +885,8 @@ def _command_faults(stage: str, fields: Mapping[str, Any], params: Collection[st
         for name in names:
             if name not in known:
                 unknown[name] = None
+            elif name in ("options", *OF_BUILDS) and fields.get("warm") is True:
+                yield f"{{{name}}} is not for a warm command; remove 'warm: true'"
             elif name in PER_ITEM and fields.get("warm") is True:
                 fix = f'a warm command reads "{name}" from the JSON line on its standard input'
                 yield f"{{{name}}} differs for each item, so it cannot be an argument; {fix}"

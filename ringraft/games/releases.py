@@ -14,7 +14,12 @@ from ringraft.state.training.releases import release_of, release_of_command_vers
 
 OLDEST_SUPPORTED: Final = 9
 """Earlier workers get no items."""
-ADDED_IN: Final[dict[int, tuple[str, ...]]] = {}
+ADDED_IN: Final[dict[int, tuple[str, ...]]] = {
+    10: (
+        "build", "match.{candidate_options}", "match.{opponent_options}", "match.{agents_options}",
+        "match.{clock_scale}", "tune.{options}",
+    ),
+}  # fmt: skip
 """The fields and placeholders that each later release added, such as ``gate``, ``train.files`` or ``train.{state}``.
 
 The settings under ``loop`` declare their own ``since``.

@@ -10,3 +10,5 @@ STAGE_NAMES: Final = {
 """The stage of a game that runs each work type."""
 DEFAULT_GAMES: Final = {"selfplay": 100, "evaluation": 20, "cmaes": 40}
 """The default ``num_games`` of each work type."""
+NO_SEARCH_STEPS: Final = "cmaes_steps"
+"""A worker lists no games for this name, as if it were a work type, if it lacks the package that plans CMA-ES."""

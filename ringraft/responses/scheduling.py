@@ -106,13 +106,17 @@ class GameCounts(TypedDict):
 class CampaignSprt(TypedDict):
     """A sequential probability ratio test. It ends when the log-likelihood ratio ``llr`` leaves the bounds."""
 
-    elo0: int
-    elo1: int
+    elo0: float
+    elo1: float
+    elo_model: str
     alpha: float
     beta: float
     llr: float
     bounds: list[float]
     decision: str
+    games_left: int
+    pairs: NotRequired[int]
+    pentanomial: NotRequired[list[int]]
 
 
 class CampaignStop(TypedDict):

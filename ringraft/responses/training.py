@@ -375,6 +375,11 @@ class PlanStarted(TypedDict):
     warnings: list[str]
 
 
+class PlanChanged(TypedDict):
+    status: str
+    id: str
+
+
 class MatchStarted(PlanStarted):
     num_games: int
     played_games: int
@@ -437,6 +442,30 @@ class Opponent(Score):
     llr: float
     bounds: list[float]
     points: NotRequired[MatchPoints]
+    pairs: NotRequired[int]
+    """The openings that were played from every seat, if the test counts those."""
+    pentanomial: NotRequired[list[int]]
+    """With two players: the pairs in which the candidate scored 0, ½, 1, 1½ and 2."""
+    games_left: NotRequired[int]
+    """An estimate of the games until the decision, at the trend so far."""
+    trace: NotRequired[list[list[float]]]
+    """Pairs of a number of games and ``llr`` at that time."""
+
+
+class Build(TypedDict, total=False):
+    source: str
+    agent: str
+    options: Json
+    signature: str
+
+
+class SequentialTest(TypedDict):
+    elo0: float
+    elo1: float
+    elo_model: str
+    alpha: float
+    beta: float
+    num_games: int | None
 
 
 class NamedAgents(TypedDict, total=False):
@@ -449,6 +478,7 @@ class GauntletFigures(Score, NamedAgents, total=False):
     passed: bool
     errors: int
     rounds: int
+    priority: int
 
 
 class GauntletRow(PlanRow, GauntletFigures):
@@ -457,6 +487,10 @@ class GauntletRow(PlanRow, GauntletFigures):
 
 class Gauntlet(PlanStatus, GauntletFigures, total=False):
     opponents: list[Opponent]
+    test: SequentialTest
+    builds: dict[str, Build]
+    signatures: dict[str, str]
+    """By build: the signature that most workers have reported."""
     set_aside: dict[str, int]
     """By worker: its games that do not count."""
     void: dict[str, int]
@@ -490,8 +524,40 @@ class SearchGeneration(TypedDict):
 class Search(PlanStatus, SearchFigures, total=False):
     features: list[str]
     best: BestWeights | None
+    """The mean of the search's distribution, with the mean score of its last generation."""
+    estimate: dict[str, float]
+    """The same weights by their names, if they have any."""
     mean_weights: list[float]
     history: list[SearchGeneration]
+
+
+class TuningFigures(NamedAgents, total=False):
+    candidate: str
+    games: int
+    num_games: int
+    errors: int
+    priority: int
+
+
+class TuningRow(PlanRow, TuningFigures):
+    pass
+
+
+class TunedParameter(TypedDict):
+    name: str
+    start: float
+    min: float
+    max: float
+    value: float
+
+
+class Tuning(PlanStatus, TuningFigures, total=False):
+    builds: dict[str, Build]
+    estimate: dict[str, float]
+    """The values by their names, as a build takes them for its options."""
+    parameters: list[TunedParameter]
+    trace: list[list[float]]
+    """Each entry has a number of games, and then the values of the ``parameters`` at that time."""
 
 
 class TournamentFigures(NamedAgents, total=False):
@@ -511,10 +577,13 @@ class Standing(TypedDict):
     buchholz: float
     played: int
     won: int
+    elo: NotRequired[Interval | None]
+    """Its lead over the opponents that it has played."""
 
 
 class Tournament(PlanStatus, TournamentFigures, total=False):
     given_up: list[int]
+    builds: dict[str, Build]
     standings: list[Standing]
 
 

@@ -58,7 +58,7 @@ HOOKS = (
     Hook("", by_loop, follow_loop, triggers_hooks=True),
     Hook("dataset", placement.placed, placement.follow, triggers_hooks=True),
     Hook("copy", copies.ended_leases, copies.follow, triggers_hooks=True),
-    Hook("ancestry", books.unnumbered, books.follow, triggers_hooks=True),
+    Hook("game", books.unnumbered, books.follow, triggers_hooks=True),
 )
 
 UPGRADES: tuple[tuple[int, Callable[[Tables, EntryContext], Decision]], ...] = (

@@ -375,6 +375,11 @@ class NewItem:
     """The commit of its working directory, and whether that had changes."""
     abandoned: Annotated[StoredTotals | None, Since(13)] = None
     """The sums over the items before the end of ``span`` that rollbacks have taken out of the run's totals."""
+    game_version: Annotated[int, Since(14)] = 0
+    """For a step of a test or a search: the version of its game that its items run.
+
+    Only the state machine sets it.
+    """
 
 
 @dataclass(frozen=True, slots=True)

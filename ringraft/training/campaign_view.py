@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import cast
 
 from ringraft.base.run_name import players_of
+from ringraft.games.arguments import LOGISTIC, NORMALIZED
 from ringraft.responses.scheduling import (
     Campaign,
     CampaignSprt,
@@ -19,7 +20,7 @@ from ringraft.state.training.datasets import key_of, size_of, source_of, window_
 from ringraft.state.training.outliers import set_aside
 from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked
 from ringraft.training.ratings.agreement import Checked, Share, checked
-from ringraft.training.ratings.statistics import Sprt, Tally
+from ringraft.training.ratings.statistics import Sprt, Tally, pairs_view
 
 TRAINING = "training"
 MILLION = 1_000_000
@@ -88,7 +89,7 @@ def _training_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> 
 
 def counted_games(tables: Tables, tally: TallyRecord) -> Checked:
     """A campaign's games without those of the workers that are set aside or doubted."""
-    details = {one.node_id: Tally(shared=one.shared, void=one.void) for one in tally.details}
+    details = {one.node_id: Tally(shared=one.shared, void=one.void, rotations=one.rotations) for one in tally.details}
     shares = {
         name: Share(Tally(wins, draws, losses) + details.get(name, Tally()), last_ms)
         for name, last_ms, wins, draws, losses in tally.by_worker
@@ -97,18 +98,29 @@ def counted_games(tables: Tables, tally: TallyRecord) -> Checked:
     return checked(Tally(tally.wins, tally.draws, tally.losses) + details.get("", Tally()), shares, aside, compare=True)
 
 
-def _sprt_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> CampaignSprt | None:
+def sprt_of(order: CampaignOrder) -> Sprt | None:
+    """Return a campaign's sequential test, if it has one."""
     if order.sprt is None:
         return None
-    elo0, elo1, alpha, beta = order.sprt[0], order.sprt[1], order.sprt[2] / MILLION, order.sprt[3] / MILLION
-    test = Sprt(elo0, elo1, alpha, beta, players_of(order.class_key))
+    elo0, elo1, alpha, beta = order.sprt
+    low, high, is_normalized = order.sprt_bounds or (elo0 * MILLION, elo1 * MILLION, False)
+    rates = alpha / MILLION, beta / MILLION
+    return Sprt(low / MILLION, high / MILLION, *rates, players_of(order.class_key), is_normalized)
+
+
+def _sprt_view(tables: Tables, order: CampaignOrder, tally: TallyRecord) -> CampaignSprt | None:
+    if (test := sprt_of(order)) is None:
+        return None
     games = counted_games(tables, tally).tally
-    return {
-        "elo0": elo0,
-        "elo1": elo1,
-        "alpha": alpha,
-        "beta": beta,
+    shown = {
+        "elo0": test.elo0,
+        "elo1": test.elo1,
+        "elo_model": NORMALIZED if test.is_normalized else LOGISTIC,
+        "alpha": test.alpha,
+        "beta": test.beta,
         "llr": round(test.ratio(games), 4) + 0.0,  # Zero games give -0.0.
         "bounds": [round(bound, 4) for bound in test.bounds],
         "decision": str(test.decide(games)),
+        "games_left": test.games_left(games),
     }
+    return cast(CampaignSprt, shown | pairs_view(games, test.players))

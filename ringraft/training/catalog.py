@@ -6,7 +6,7 @@ A game is built in, registered from a game.yaml, or declared in ``worker.executo
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final
@@ -14,6 +14,7 @@ from typing import Any, Final
 from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.base.schema import Checker, Choice, Fault, nearest, shown
 from ringraft.games.arguments import GAME_FIELDS, OPPONENT_TYPES, REGISTERED_STAGES
+from ringraft.games.builds import builds_of
 from ringraft.games.description import Description, Params, why_fixed
 from ringraft.games.manifest import NO_OPPONENT
 from ringraft.games.work_types import STAGE_NAMES
@@ -39,6 +40,9 @@ ARGUMENTS: Final = {work_type: Checker(schema) for work_type, schema in REGISTER
 """The config schemas of a registered game's items."""
 GAME_REMOVED: Final = "game {} was removed: run 'ringraft game add DIR' and start again"
 NO_SIMULATIONS = "only a match takes that, once game.yaml has match.simulations; add that field, or leave it out"
+NO_OPTIONS: Final = (
+    "the match of {} takes no options; add {{candidate_options}} and {{opponent_options}} to its command in game.yaml"
+)
 _MODEL: Final = re.compile(r"[0-9a-f]{64}")
 
 
@@ -129,7 +133,7 @@ def faults_of(game: Description, config: Mapping[str, Any], work_types: Iterable
     for member in ("candidate", "opponent", "opponents", "agents", "seats"):
         value = config.get(member)
         for agent in value if isinstance(value, list) else [value]:
-            if not isinstance(agent, str) or game.is_agent(agent):
+            if not isinstance(agent, str) or game.is_agent(agent) or agent in builds_of(config):
                 continue
             model, simulations = model_of(agent)
             if simulations and game.is_agent(model or ""):
@@ -139,7 +143,20 @@ def faults_of(game: Description, config: Mapping[str, Any], work_types: Iterable
                 otherwise = f"give a model's full SHA-256, or one of {', '.join(game.agents)}"
                 fix = hint(agent, game.agents, otherwise)
                 faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is not an agent of {game.name}; {fix}"))
+    for name, build in builds_of(config).items():
+        faults += (Fault(f"{at}/builds/{name}", why) for why in _build_faults(game, build))
     return faults
+
+
+def _build_faults(game: Description, build: Mapping[str, Any]) -> Iterator[str]:
+    if "source" in build and not game.has_build:
+        yield f"has a source, but {game.name} cannot compile one; add 'build' to its game.yaml"
+    if "signature" in build and "source" not in build:
+        yield "has a signature, but no source to compile; leave it out"
+    if (build.get("options") or "source" not in build) and "match" not in game.option_stages:
+        yield NO_OPTIONS.format(game.name)
+    if "agent" in build:
+        yield from (fault.message for fault in faults_of(game, {"candidate": build["agent"]}, ["evaluation"]))
 
 
 def hint(name: str, known: Iterable[str], otherwise: str) -> str:

@@ -1,4 +1,4 @@
-// Loops, gauntlets, tournaments and CMA-ES searches: listing them, and the view of a gauntlet's sequential test.
+// Loops, gauntlets, tournaments and searches: listing them, and the view of a gauntlet's sequential test.
 
 import { href } from "./address.js";
 import { get, optional } from "./api.js";
@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 import { count, eloParts, hundredths, meanParts, NONE, plural, record, shortHash, words } from "./format.js";
 import { badge, muted, notice, table } from "./widgets.js";
 
-const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES" };
+const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES", spsa: "SPSA" };
 const LISTED_MAX = 30;
 /** Listing costs the node several reads for each plan, so a list is reused for this long. */
 const LIST_KEPT_MS = 8000;
@@ -100,17 +100,10 @@ export async function listPlans() {
   return listed.plans;
 }
 
-/** A gauntlet's status, with `rounds`: the report of each finished round, oldest first. */
 export async function loadGauntlet(id) {
   if (finishedGauntlets.has(id)) return finishedGauntlets.get(id);
-  const status = await get("gauntlet/status", { id });
-  const steps = await get("work/history", { group: id, work_type: "plan", limit: 200 });
-  const rounds = steps.items
-    .map((step) => step.result)
-    .filter((result) => Array.isArray(result?.opponents))
-    .reverse();
-  const gauntlet = { ...status, rounds };
-  if (status.state === "done") finishedGauntlets.set(id, gauntlet);
+  const gauntlet = await get("gauntlet/status", { id });
+  if (gauntlet.state === "done") finishedGauntlets.set(id, gauntlet);
   return gauntlet;
 }
 
@@ -132,6 +125,9 @@ export function testGauge(llr, [low, high], decisions = TEST_DECISIONS) {
     muted(hundredths(high)),
   );
 }
+
+/** The pairs in which the candidate scored 0, ½, 1, 1½ and 2. */
+export const pentanomial = (row) => row.pentanomial?.map(count).join(" / ") ?? NONE;
 
 /** A table of a gauntlet's results by opponent. `nameOf` gives an agent's display name. */
 export function opponentsTable(gauntlet, nameOf = shortHash) {
@@ -156,6 +152,7 @@ export function opponentsTable(gauntlet, nameOf = shortHash) {
       ["Elo", elo, "number"],
       ...pointsColumns(gauntlet.opponents ?? [], isCheck(id)),
       ["W / D / L", results, "number wide"],
+      gauntlet.opponents?.some((one) => one.pentanomial) && ["Pentanomial", pentanomial, "number wide"],
       ["Distinct", (one) => (one.distinct ? count(one.distinct) : NONE), "number wide"],
     ],
     gauntlet.opponents ?? [],
@@ -180,15 +177,11 @@ export function pointsColumns(rows, isTurned = false) {
   ];
 }
 
-/** A chart of the log-likelihood ratio against each opponent after each round. null before the first game. */
+/** A chart of the log-likelihood ratio against each opponent over the games. null before the first game. */
 export function testChart(gauntlet, nameOf = shortHash) {
   const opponents = gauntlet.opponents ?? [];
   if (!opponents.some((one) => one.games > 0)) return null;
-  const results = [...gauntlet.rounds, gauntlet].flatMap((round) => round.opponents);
-  const paths = opponents.map(
-    ({ opponent }) =>
-      new Map([[0, 0], ...results.filter((one) => one.opponent === opponent).map((one) => [one.games, one.llr])]),
-  );
+  const paths = opponents.map(({ trace = [], games, llr }) => new Map([[0, 0], ...trace, [games, llr]]));
   const x = [...new Set(paths.flatMap((path) => [...path.keys()]))].sort((a, b) => a - b);
   const [low, high] = opponents[0].bounds;
   const level = (y, [text, color]) => ({ y, label: text.toLowerCase(), color });

@@ -6,6 +6,7 @@ data and never becomes part of a command line. Bundles are the exception, on a w
 
 from __future__ import annotations
 
+import importlib.util
 import logging
 import os
 import re
@@ -17,6 +18,8 @@ from typing import Any, Final
 from ringraft.base import schema
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.data import sync
+from ringraft.games.builds import builds_of
+from ringraft.games.work_types import NO_SEARCH_STEPS
 from ringraft.worker.inherited import find_program
 from ringraft.worker.plan import Plan
 from ringraft.worker.reporting.reports import Cluster
@@ -138,6 +141,8 @@ class Executor:
     """Returns the reason why an item must not run here, or None. Called before any of the item's files are fetched."""
     setup: Callable[[Path], Setup | None] | None = None
     """For executors of bundles: reads the setup command from an unpacked bundle. Raises ArgumentError."""
+    build: Callable[[Path], Setup] | None = None
+    """For a game's stage: reads the command that compiles a source from the game's bundle. Raises ArgumentError."""
     inline: Callable[[sync.Cluster, Mapping[str, Any]], Coroutine[Any, Any, dict[str, Any]]] | None = None
     """A coroutine that runs inside the worker instead of a process, for work that only calls the API. Raises
     ClientError.
@@ -166,8 +171,8 @@ class Executor:
     def files(self, config: Mapping[str, Any]) -> list[str]:
         """The hashes of the input files that ``config`` names, without duplicates."""
         named: list[str] = []
-        for field_name in self.inputs:
-            value = config.get(field_name)
+        agents = [build.get("agent") for build in builds_of(config).values()] if self.build else []
+        for value in (*map(config.get, self.inputs), agents):
             value = list(value.values()) if isinstance(value, dict) and self.has_nested_inputs else value
             for each in value if isinstance(value, list) else [value]:
                 if isinstance(each, str) and NAMES_FILE.match(each):
@@ -275,6 +280,8 @@ class Executors:
         A work type that is not listed accepts any game.
         """
         named = {name: list(each.games) for name, each in self.offered.items() if each.games is not None}
+        if importlib.util.find_spec("cmaes") is None:
+            named[NO_SEARCH_STEPS] = []
         return {name: [] for name in self.bundled if name not in self.offered} | named
 
     def for_item(self, item: Mapping[str, Any]) -> Executor | None:

@@ -1,4 +1,4 @@
-"""Routes of plans: gauntlets, tournaments and CMA-ES searches. ``loops`` extends them.
+"""Routes of plans: gauntlets, tournaments, CMA-ES searches and SPSA tunings. ``loops`` extends them.
 
 A plan runs as a chain of steps. Each step is a work item that adds the next games and the next step. The status of a
 plan is the result of its newest finished step.
@@ -26,8 +26,10 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
 from ringraft.client.plans import ENDED
-from ringraft.games.arguments import NEEDS
+from ringraft.games import builds
+from ringraft.games.arguments import NEEDS, PLAN_PRIORITY
 from ringraft.games.description import OPTIONS, Description
+from ringraft.games.work_types import NO_SEARCH_STEPS, STAGE_NAMES
 from ringraft.responses.parts import Json, Page
 from ringraft.responses.training import (
     Gauntlet,
@@ -35,25 +37,30 @@ from ringraft.responses.training import (
     Loop,
     LoopRow,
     Plan,
+    PlanChanged,
     PlanRow,
     PlanStarted,
     Search,
     SearchRow,
     Tournament,
     TournamentRow,
+    Tuning,
+    TuningRow,
 )
 from ringraft.run_key import RunKey
-from ringraft.state.commands import Op
+from ringraft.state.commands import Op, SteerPlan
+from ringraft.state.queue.scheduling.offers import offer_of
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.games import TRAINING, with_game
 from ringraft.state.training.outliers import MATCH_TYPES, set_aside
+from ringraft.state.training.plans import STREAMING_PLANNERS, TESTS_SINCE
 from ringraft.training import catalog
 from ringraft.training.history.deleted import is_deleted_plan
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
 from ringraft.training.plan_item import WORK_TYPE, plan_item
-from ringraft.training.planners import cmaes, gauntlet, tournament
+from ringraft.training.planners import cmaes, gauntlet, spsa, tournament
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import Reporter
@@ -68,6 +75,15 @@ LIST_DEFAULT, LIST_MAX = 50, 200
 STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 """The config of every plan step but the first has one of these keys, with the id of its plan."""
 PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.", required=True)
+NEWER_FIELDS = frozenset({builds.FIELD, "elo_model", "parameters", "priority"})
+"""A leader of release 0.9 would ignore them."""
+_NAMED = {"id": replace(PLAN_ID, refers=True)}
+STEERING = {
+    "pause": ("paused", Object(_NAMED), "Start no more games of this {}"),
+    "resume": ("resumed", Object(_NAMED), "Go on with a paused {}"),
+    "set": ("set", Object({**_NAMED, "priority": replace(PLAN_PRIORITY, required=True)}), "Change this {}'s priority"),
+}
+"""By action: the status in its answer, its body and its summary."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +98,8 @@ class Kind:
     work_types: tuple[str, ...]
     """The work types of the items that the plan adds."""
     default_game: str | None = None
+    warn: Callable[[Tables, Mapping[str, Any]], list[str]] = lambda tables, config: []
+    """Returns what to tell at the start of a plan with this config."""
 
 
 class Plans:
@@ -113,8 +131,8 @@ class Plans:
         name = self._prefix + digest[:ID_DIGITS]
         op = await self._first_op(call, name, config)
         await commit(call, call.command(self._verb, op), self._verb)
-        warnings = self._warnings(call, config)
-        if is_match:
+        warnings = self._warnings(call, config) + self._kind.warn(call.node.replica.machine.tables, config)
+        if is_match and self._kind.name != "spsa":
             warnings += await exclude_if_unequal(call, self._key(config), config, name)
             warnings += await name_after_files(call, self._variant(config), config)
         return {"status": "started", "id": name, "warnings": warnings}
@@ -147,17 +165,20 @@ class Plans:
         # A worker's own executor may have agents of any name.
         is_open = game.source == catalog.EXECUTOR and "model" not in body
         variant = RunKey.of(key).variant
+        if tables.version < TESTS_SINCE and (newer := sorted(NEWER_FIELDS & body.keys())):
+            raise Problem("upgrading", f"{newer[0]} works once every voter is upgraded; see `ringraft node members`")
+        body = _with_builds(tables, body, key, faults)
         body = agent_names.resolved(tables, body, variant)
         faults += agent_names.malformed(body)
         body = model_names.resolved(tables, body, key, faults, is_open=is_open)
         if faults:
             raise self._refusal(tables, game, body, variant, faults)
         config = {**game.plan_fields, **body, "planner": self._kind.name}
-        faults = _as_params(game, config)
+        faults = _as_params(game, config) + _parameter_faults(game, self._kind, config)
         faults = catalog.faults_of(game, {**body, "params": config.get("params")}, self._stages(config)) + faults
         if faults:
             raise self._refusal(tables, game, body, variant, faults)
-        if game.weights and self._kind.name == "cmaes" and "dimensions" not in config:
+        if game.weights and self._kind.name == "cmaes" and config.keys().isdisjoint(("dimensions", "parameters")):
             config.setdefault("mean", list(game.weights))
         try:
             self._kind.check(config)
@@ -177,7 +198,7 @@ class Plans:
         """Return what a worker must offer to run the steps of this plan, and each of its stages."""
         tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
         stages = [game.item("it", "it", work_type, {}) for work_type in self._stages(config)]
-        is_for_leader = self._kind.name in ("loop", "gauntlet")
+        is_for_leader = self._kind.name in ("loop", *STREAMING_PLANNERS) or builds.FIELD in config
         steps = [] if is_for_leader else [plan_item("it", "it", {})]
         items = (call.service.submission.new_item(one, call.principal, "", []) for one in (*steps, *stages))
         return [ItemSpec("it", 0, with_game(tables, new), None, 0).shape for new in items]
@@ -197,15 +218,41 @@ class Plans:
 
     async def status(self, call: Call) -> Plan:
         """Return a plan's progress: the report of its newest finished step, updated with items finished since."""
-        name: str = call.query["id"]
-        item: Step | None = await find_item(call, name)
-        if item is None or not self._is_own(item):
-            item = await self._by_start_of_id(call, name)
-            name = item["work_id"]
-        if self._is_deleted(call, item):
-            raise Problem("not_found", f"the {self._kind.name} {name} was deleted with its run")
-        report = await self._report(call, name, item)
+        item = await self._first_item(call, call.query["id"])
+        name = item["work_id"]
+        # A plan whose games stream may have taken many thousands of steps.
+        start = await self._recent_step(call, name) if self._kind.name in STREAMING_PLANNERS else None
+        report = await self._report(call, name, start or item)
         return cast(Plan, report | self._agent_names(call, item, report))
+
+    async def steer(self, call: Call) -> PlanChanged:
+        """Pause or resume a plan, or change the priority of its games."""
+        assert call.route is not None
+        await at_leader(call)
+        action, first = call.route.path.rpartition("/")[2], await self._first_item(call, call.body["id"])
+        name = first["work_id"]
+        # A gauntlet that has begun anew against a new best model has another group since then.
+        waiting = (await self._report(call, name, await self._recent_step(call, name) or first)).get("next")
+        step = call.node.replica.machine.tables.item(waiting or name)
+        group = name if step is None or waiting is None else step.spec.new.group or name
+        op = SteerPlan(group, {"pause": True, "resume": False}.get(action), call.body.get("priority"))
+        verb = Verb(f"{self._kind.name}_{action}", Role.SUBMITTER, True, False, Checker(STEERING[action][1]))
+        await commit(call, call.command(verb, op), verb)
+        return {"status": STEERING[action][0], "id": name}
+
+    async def _first_item(self, call: Call, given: str) -> Step:
+        """Return the first step of the plan with this id. Raises Problem."""
+        item: Step | None = await find_item(call, given)
+        if item is None or not self._is_own(item):
+            item = await self._by_start_of_id(call, given)
+        if self._is_deleted(call, item):
+            raise Problem("not_found", f"the {self._kind.name} {item['work_id']} was deleted with its run")
+        return item
+
+    async def _recent_step(self, call: Call, name: str) -> Step | None:
+        """Return the newest step that has a result, which saves following a long chain from its beginning."""
+        recent, _ = await call.node.archive.history(work_type=WORK_TYPE, group=name, limit=3, cursor=None)
+        return next((step for step in recent if self._is_own(step) and result_of(step)), None)
 
     def _agent_names(self, call: Call, first: Step, report: Json) -> Json:
         """Return the field ``agent_names`` of a plan, unless none of its models has a name."""
@@ -286,9 +333,7 @@ class Plans:
     async def _row(self, call: Call, first: Step) -> PlanRow:
         """One row of the list of plans: the fields of the plan's status that are neither lists nor objects."""
         name = first["work_id"]
-        # Start at the newest step that has a result, to avoid following a long chain from its beginning.
-        recent, _ = await call.node.archive.history(work_type=WORK_TYPE, group=name, limit=3)
-        start = next((step for step in recent if self._is_own(step) and result_of(step)), None)
+        start = await self._recent_step(call, name)
         report = await self._report(call, name, start or call.node.replica.machine.item(name) or first)
         requested = {key: first["config"].get(key) for key in ("board_type", "num_players", "name")}
         names = self._agent_names(call, first, report)
@@ -298,6 +343,32 @@ class Plans:
         machine = call.node.replica.machine
         standing = Standing(set_aside=set_aside(machine.tables))
         return await report_of(name, item, self._kind.report, standing, machine.item, partial(find_item, call))
+
+
+def _with_builds(tables: Tables, body: Mapping[str, Any], key: str, faults: list[Fault]) -> Body:
+    """Return a request whose builds have hashes in place of the names of models, and then their lasting names."""
+    defined = {name: dict(build) for name, build in builds.builds_of(body).items()}
+    for name, build in defined.items():
+        if "agent" in build:
+            named = agent_names.resolved(tables, {"model": build["agent"]}, RunKey.of(key).variant)
+            build["agent"] = model_names.resolved(tables, named, key, faults, f"/builds/{name}")["model"]
+    return builds.with_lasting_names({**body, builds.FIELD: defined} if defined else body)
+
+
+def _parameter_faults(game: Description, kind: Kind, config: Body) -> list[Fault]:
+    """Named parameters reach a game's program as options."""
+    if "parameters" not in config or STAGE_NAMES[kind.work_types[0]] in game.option_stages:
+        return []
+    if kind.name == "spsa":
+        return [Fault("/parameters", catalog.NO_OPTIONS.format(game.name))]
+    return [Fault("/parameters", f"the tune stage of {game.name} takes no options; add {{options}} to its command")]
+
+
+def _search_warnings(tables: Tables, _: Mapping[str, Any]) -> list[str]:
+    offers = [offer_of(node.games) for node in tables.nodes.values() if node.is_worker]
+    if not offers or any(offer.names(NO_SEARCH_STEPS) is None for offer in offers):
+        return []
+    return ["it will fail, because no worker has the package cmaes; run `pip install cmaes` on one, and restart it"]
 
 
 def _as_params(game: Description, config: Body) -> list[Fault]:
@@ -327,10 +398,17 @@ def _match_body(own: Object) -> Object:
     return agent_names.taking_names(with_needs(own))
 
 
-GAUNTLET = Kind("gauntlet", _match_body(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",))
+GAUNTLET = Kind(
+    "gauntlet", _match_body(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",),
+    warn=lambda _, config: gauntlet.start_warnings(config),
+)  # fmt: skip
 KINDS = (
     GAUNTLET,
-    Kind("cmaes", with_needs(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), catalog.TUNED_GAME),
+    Kind(
+        "cmaes", with_needs(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), catalog.TUNED_GAME,
+        _search_warnings,
+    ),
+    Kind("spsa", _match_body(spsa.BODY), spsa.Tuning.of, spsa.report, ("evaluation",)),
     Kind(
         "tournament", _match_body(tournament.BODY), tournament.Tournament.of, tournament.report, ("tournament",),
         catalog.TOURNAMENT_GAME,
@@ -339,25 +417,39 @@ KINDS = (
 SUMMARIES = {
     "gauntlet": ("Test a candidate against opponents", "Get a gauntlet's results"),
     "cmaes": ("Tune a vector of weights with CMA-ES", "Get the progress of a CMA-ES search"),
+    "spsa": ("Tune an agent's options with SPSA", "Get the values of an SPSA tuning"),
     "loop": ("Run generations of self-play, training and a gate", "Get a loop's progress"),
     "tournament": ("Start a tournament between agents", "Get a tournament's standings"),
 }
 ANSWERS: Mapping[str, tuple[Any, Any]] = {
     "gauntlet": (Gauntlet, Page[GauntletRow]),
     "cmaes": (Search, Page[SearchRow]),
+    "spsa": (Tuning, Page[TuningRow]),
     "loop": (Loop, Page[LoopRow]),
     "tournament": (Tournament, Page[TournamentRow]),
 }
 EXAMPLES: Mapping[str, Any] = {
     "gauntlet": {"board_type": "hex5", "candidate": "mcts-64"},
     "cmaes": {"population": 8, "generations": 5},
+    "spsa": {"board_type": "chess", "candidate": "old", "parameters": {"Margin": {"start": 90, "min": 0, "max": 300}}},
     "loop": {"board_type": "hex5", "generations": 3},
     "tournament": {"agents": ["random", "mcts-16", "mcts-64"]},
 }
 
 
 def routes() -> list[Route]:
-    return [route for kind in KINDS for route in routes_of(Plans(kind), kind)]
+    handlers = [(Plans(kind), kind) for kind in KINDS]
+    return [route for own in handlers for route in (*routes_of(*own), *_steering_routes(*own))]
+
+
+def _steering_routes(plans: Plans, kind: Kind) -> list[Route]:
+    return [
+        Route("POST", f"/{kind.name}/{action}", plans.steer, (Role.SUBMITTER,), summary.format(kind.name), "training",
+              answers=[Answer(200, "The change was committed.", PlanChanged)], body=body, writes=True,
+              problems=("not_found", "conflict", "idempotency_mismatch", "rate_limited"),
+              body_example={"id": f"{kind.name}-3f9c2a71b0d4", **({"priority": 70} if action == "set" else {})})
+        for action, (_, body, summary) in STEERING.items() if kind.name in STREAMING_PLANNERS
+    ]  # fmt: skip
 
 
 def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = (), named: Field = PLAN_ID) -> list[Route]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from typing import Any, cast
 
@@ -17,7 +18,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.item_fields import ATTEMPTS, REQUIREMENTS, TIMEOUT_S, WORK_TYPE_ALIASES, packed_requirements
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import ID, NAME, Checker, Fault, Field, Integer, Nullable, Number, Object
-from ringraft.games.arguments import STAGES
+from ringraft.games.arguments import ELO_MODEL, NORMALIZED, STAGES
 from ringraft.games.description import Description
 from ringraft.responses.parts import Page
 from ringraft.responses.scheduling import (
@@ -43,6 +44,7 @@ from ringraft.state.training.result_exclusions import item_of_campaign
 from ringraft.state.view import unpacked
 from ringraft.training import catalog
 from ringraft.training.campaign_view import MILLION, TRAINING, view
+from ringraft.training.ratings.statistics import Sprt
 from ringraft.training.requests import (
     game_catalog,
     item_warnings,
@@ -68,6 +70,7 @@ def _body(limits: Limits) -> Object:
         {
             "elo0": Field(elo, "The Elo gain under the null hypothesis. Default: 0."),
             "elo1": Field(elo, "The Elo gain under the alternative hypothesis. Default: 50."),
+            "elo_model": ELO_MODEL,
             "alpha": Field(probability, "The false positive rate. Default: 0.05."),
             "beta": Field(probability, "The false negative rate. Default: 0.05."),
         }
@@ -194,7 +197,7 @@ class Campaigns:
             message = f"applies only to {TRAINING} campaigns, not to {work_type}; leave it out"
             raise problem_from_faults([Fault("/training", message)])
         rule = (find("training") or {}) if work_type == TRAINING else None
-        sprt = stop.get("sprt")
+        sprt, sprt_bounds = (None, None) if stop.get("sprt") is None else _sprt_parameters(stop["sprt"])
         timeout_s = find("timeout_s")
         order = CampaignOrder(
             work_type,
@@ -209,10 +212,11 @@ class Campaigns:
             find("target"),
             find("item_units"),
             stop.get("elo"),
-            None if sprt is None else _sprt_parameters(sprt),
+            sprt,
             units_max=units_max,
             takes_best=takes_best,
             experiment=find("experiment") or "",
+            sprt_bounds=sprt_bounds,
         )
         if rule is not None:
             order = self._with_training_rule(order, rule)
@@ -303,11 +307,17 @@ def _or(value: Any, default: Any) -> Any:
     return default if value is None else value
 
 
-def _sprt_parameters(sprt: Body) -> tuple[int, int, int, int]:
-    elo0, elo1 = round(sprt.get("elo0", 0)), round(sprt.get("elo1", 50))
-    if elo0 >= elo1:
-        raise Problem("invalid_field", f"elo0 {elo0} must be below elo1 {elo1}")
-    return elo0, elo1, round(sprt.get("alpha", 0.05) * MILLION), round(sprt.get("beta", 0.05) * MILLION)
+def _sprt_parameters(sprt: Body) -> tuple[tuple[int, int, int, int], tuple[int, int, bool] | None]:
+    """Return ``sprt`` and ``sprt_bounds`` of a campaign's order. Raises Problem."""
+    low, high = (round(sprt.get(name, default) * MILLION) for name, default in (("elo0", 0), ("elo1", 50)))
+    is_normalized = sprt.get("elo_model") == NORMALIZED
+    try:
+        Sprt(low / MILLION, high / MILLION, is_normalized=is_normalized)
+    except ValueError as fault:
+        raise Problem("invalid_field", str(fault)) from None
+    rates = round(sprt.get("alpha", 0.05) * MILLION), round(sprt.get("beta", 0.05) * MILLION)
+    is_plain = not (is_normalized or low % MILLION or high % MILLION)
+    return (low // MILLION, math.ceil(high / MILLION), *rates), None if is_plain else (low, high, is_normalized)
 
 
 def _pause(body: Body, _principal: Principal) -> Op:

@@ -23,7 +23,13 @@ MATCH_NAMES: Final = {
     Purpose.MILESTONE: "Milestone",
     Purpose.FINAL: "Final match",
 }
-PLAN_NAMES: Final = {"loop": "loop", "gauntlet": "gauntlet", "tournament": "tournament", "cmaes": "search"}
+PLAN_NAMES: Final = {
+    "loop": "loop",
+    "gauntlet": "gauntlet",
+    "tournament": "tournament",
+    "cmaes": "search",
+    "spsa": "tuning",
+}
 HASH_CHARS: Final = 8
 
 

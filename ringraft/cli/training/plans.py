@@ -1,4 +1,4 @@
-"""``ringraft gauntlet | tournament | cmaes``. Each runs a plan: a chain of steps that add work items."""
+"""``ringraft gauntlet | tournament | cmaes | spsa``. Each runs a plan: a chain of steps that add work items."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.outcomes import even_text, unfinished_text
+from ringraft.base.outcomes import elo_text, even_text, unfinished_text
 from ringraft.cli.support import completion, losses
 from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.connect import Target, cluster_command
@@ -35,15 +35,16 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.quantity import fraction
 from ringraft.cli.support.reasons import readable, warn
-from ringraft.cli.support.request import Cell, Option, Rows, fields_and
+from ringraft.cli.support.request import Cell, Commands, Option, Rows, fields_and
 from ringraft.cli.support.run_argument import add_field, model_of, parse_run, split_run
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training.agents import agent_text, interval_columns, points_columns, with_lead
+from ringraft.cli.training import builds
+from ringraft.cli.training.agents import agent_text, interval_columns, points_columns, short_agent, with_lead
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client.outages import outlasting_outages
-from ringraft.client.plans import ENDED, CmaesRuns, Gauntlets, Plans, Tournaments
+from ringraft.client.plans import ENDED, CmaesRuns, Gauntlets, Plans, StreamingPlans, Tournaments, Tunings
 from ringraft.client.records import FINAL
 from ringraft.client.subject import PAGE_MAX
 from ringraft.client.training import Models
@@ -61,6 +62,8 @@ NAMES = "agent_names"
 BRIEF = ("id", "state", "best")
 """The fields that are printed above a summary."""
 SETUPS_SHOWN = 3
+FIGURES_EVERY_S = 10.0
+"""How often ``--wait`` writes a plan's figures to a log. A terminal always has the newest."""
 
 Report = Mapping[str, Any]
 Advance = Callable[[Report], tuple[int, int | None, str]]
@@ -121,6 +124,8 @@ class Kind:
     needs_game: bool = True
     title: Callable[[Report], str] | None = None
     """Names a plan by its status, if the id alone says too little."""
+    figures: Callable[[Report], list[str]] = lambda report: []
+    """The lines that ``--wait`` shows below its progress bar."""
 
     def tables(self, report: Report) -> tuple[Rows, ...]:
         return self.rows(self.shown(report)) if callable(self.rows) else self.rows
@@ -139,7 +144,11 @@ def group_of(kind: Kind) -> click.Group:
     @start_options(kind)
     @cluster_command
     async def start(target: Target, words: tuple[str, ...], wait: bool) -> int:
-        return await start_plan(target.client, kind, await request_of(target.client, kind, words), wait=wait)
+        named, defined = await builds.with_builds(target, words)
+        body = await request_of(target.client, kind, tuple(named))
+        if defined:
+            body["builds"] = {**body.get("builds", {}), **defined}
+        return await start_plan(target.client, kind, body, wait=wait)
 
     @group.command(help=cancel_help(kind))
     @_id_argument(kind)
@@ -155,7 +164,26 @@ def group_of(kind: Kind) -> click.Group:
     async def status(target: Target, plan_id: str) -> None:
         await show_plan(target.client, kind, plan_id)
 
+    if issubclass(kind.subject, StreamingPlans):
+        _add_steering(Commands(kind.subject, group), kind)
     return group
+
+
+def _add_steering(commands: Commands, kind: Kind) -> None:
+    named, noun = _id_argument(kind), kind.noun
+    commands.write(
+        "pause", StreamingPlans.pause, f"Start no more games of a {noun}. Those that run finish, and count.",
+        "{id} is paused", example=_example(kind, "pause"), options=[named],
+    )  # fmt: skip
+    commands.write(
+        "resume", StreamingPlans.resume, f"Go on with a paused {noun}.", "{id} goes on",
+        example=_example(kind, "resume"), options=[named],
+    )  # fmt: skip
+    commands.write(
+        "priority", StreamingPlans.set_priority, f"Give the games of a {noun} another priority, from 0 to 100.",
+        "{id} has the priority {priority}", example=f"{_example(kind, 'priority')} 70",
+        options=[named, click.argument("priority", type=click.IntRange(0, 100))],
+    )  # fmt: skip
 
 
 def listing_group(kind: Kind) -> click.Group:
@@ -344,6 +372,7 @@ async def show_progress(
     task, logged, said, warnings = bar.add_task(label, total=None), "", "", GroupWarnings(client, plan_id)
     told: set[str] = set()
     logged_setup: tuple[str, int] | None = None
+    figures_due_s, now_s = 0.0, asyncio.get_running_loop().time
     report: Report
     async for report in kind.subject(client).follow(plan_id):
         if report["state"] in ENDED:
@@ -354,9 +383,16 @@ async def show_progress(
             finished = sum(items.get(state, 0) for state in FINAL)
             detail = f"{activity}, {finished} of {sum(items.values())} items done"
             detail = f"{activity}, {report['games']:,} games" if report.get("endless") else detail
+            figures = [escape_controls(line) for line in kind.figures(report)]
+            detail = activity if figures else detail
             if setups := report.get("setups"):
                 detail = f"{activity}, setup {setup_lines(report)[0]}"
-            bar.update(task, completed=done, total=total, description=escape_controls(label + detail))
+            bar.update(
+                task, completed=done, total=total, description="\n".join([escape_controls(label + detail), *figures])
+            )
+            if figures and not console.is_terminal and now_s() >= figures_due_s:
+                figures_due_s = now_s() + FIGURES_EVERY_S
+                echo_err(f"{label}{done:,} games: {'; '.join(figures)}")
             if activity != logged and not console.is_terminal:
                 logged = activity
                 echo_err(label + activity)
@@ -409,13 +445,63 @@ def _opponents_table(shown: Report) -> tuple[Rows, ...]:
         "+LLR#": "llr",
         "+DISTINCT#": lambda row: row.get("distinct"),
         "+NAME": _name_cell("opponent"),
+        "+PENTANOMIAL": lambda row: _pentanomial_text(row) or None,
+        "+GAMES LEFT#": lambda row: row.get("games_left"),
     }
     return (Rows("opponents", with_lead(columns, shown.get("opponents", ()), before="GAMES#")),)
 
 
+def _pentanomial_text(row: Report) -> str:
+    return " ".join(map(str, row.get("pentanomial", ())))
+
+
+def _test_fields(report: Report) -> dict[str, str]:
+    """Describe the sequential test against the opponent that is furthest from letting the candidate pass."""
+    rows = [row for row in report.get("opponents", ()) if row["games"] and "games_left" in row]
+    if not rows:
+        return {}
+    row = min(rows, key=lambda row: row["llr"])
+    low, high = row["bounds"]
+    fields = {"LLR": f"{row['llr']:.2f} ({low:.2f}, {high:.2f})", "Elo": elo_text(row["elo"], unit="")}
+    if len(report["opponents"]) > 1:
+        fields = {"closest": agent_text(row["opponent"], report.get(NAMES, {}).get(row["opponent"])), **fields}
+    if "pentanomial" in row:
+        fields["pentanomial"] = _pentanomial_text(row)
+    if report["state"] not in ENDED:
+        left, limit = row["games_left"], report["test"]["num_games"]
+        fields["games left"] = f"about {left if limit is None else max(0, min(left, limit - row['games'])):,}"
+    return fields
+
+
+def _gauntlet_progress(report: Report) -> tuple[int, int | None, str]:
+    games, rows = report.get("games", 0), report.get("opponents", ())
+    left = sum(row.get("games_left", 0) for row in rows)
+    return games, games + left if left else None, "playing"
+
+
+def _builds_shown(report: Report) -> dict[str, Any]:
+    """Return a status with a line for each build."""
+    shown = {key: value for key, value in report.items() if key not in ("builds", "signatures", "trace")}
+    for name, build in report.get("builds", {}).items():
+        signature = build.get("signature") or report.get("signatures", {}).get(name)
+        origin = f"source {short_agent(build['source'])}" if "source" in build else short_agent(build["agent"])
+        parts = (origin, signature and f"signature {signature}", builds.options_text(build.get("options", {})))
+        shown[f"build {name}"] = ", ".join(filter(None, parts))
+    return shown
+
+
+def _search_shown(report: Report) -> Report:
+    """The estimate is one word that can follow an agent in a test."""
+    return _builds_shown(report) | {"estimate": builds.options_text(report.get("estimate", {})) or None}
+
+
 def _gauntlet_shown(report: Report) -> Report:
     """``errors`` counts the games without a result: the void ones, and those of failed items."""
-    shown = {key: value for key, value in report.items() if key not in ("errors", "first_error", "void")}
+    hidden = ("errors", "first_error", "void", "test", "rounds")
+    shown = {key: value for key, value in _builds_shown(report).items() if key not in hidden}
+    if test := report.get("test"):
+        shown["bounds"] = f"[{test['elo0']:g}, {test['elo1']:g}] in {test['elo_model']} Elo"
+    shown |= _test_fields(report)
     if name := _name_cell("candidate")(report):
         shown["candidate's name"] = name
     shown["note"] = even_text(report.get("num_players")) or None
@@ -428,33 +514,44 @@ def _gauntlet_shown(report: Report) -> Report:
 
 
 GAUNTLET = Kind(
-    Gauntlets, "gauntlet", "Test a candidate model against opponents.",
+    Gauntlets, "gauntlet", "Test a model or a patch against opponents.",
     "It plays until a sequential test decides whether the candidate is stronger. The candidate is that "
     "generation, or else the run's best model; after a bare GAME, candidate=AGENT names another. opponents is a list "
-    f"of agents. {AGENTS}",
+    f"of agents. {AGENTS} {builds.HELP}",
     "hex8@40 'opponents=[\"random\"]' --wait",
-    lambda report: (report.get("games", 0), None, f"round {report.get('rounds')}"),
+    _gauntlet_progress,
     {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games"},
     _opponents_table,
     shown=_gauntlet_shown, form=FORM, add_run=_add_candidate,
+    figures=lambda report: [f"{name} {text}" for name, text in _test_fields(report).items()],
 )  # fmt: skip
 gauntlet = group_of(GAUNTLET)
 tournament = group_of(Kind(
     Tournaments, "tournament", "Play several agents against each other.",
-    f"The main keys are agents and format. {AGENTS}",
+    f"The main keys are agents and format. {AGENTS} {builds.HELP}",
     "hex8 'agents=[\"random\", \"mcts-16\"]' --wait",
     lambda report: (report.get("played", 0), report.get("matches"), "playing matches"),
     {"GAME": "board_type", "FORMAT": "format", "MATCHES#": _fraction("played", "matches")},
     (Rows("standings", {"^RANK#": "rank", "=!AGENT": agent_cell("agent"), "POINTS#": "points", "PLAYED#": "played",
-                        "WON#": "won", "+BUCHHOLZ#": "buchholz", "+NAME": _name_cell("agent")}),),
-    needs_game=False,
+                        "WON#": "won", "+BUCHHOLZ#": "buchholz", "+NAME": _name_cell("agent"),
+                        "ELO#": lambda row: row.get("elo") and elo_text(row["elo"], unit="")}),),
+    needs_game=False, shown=_builds_shown,
 ))  # fmt: skip
 cmaes = group_of(Kind(
     CmaesRuns, "CMA-ES search", "Tune heuristic weights with CMA-ES.",
-    "The main keys are generations and population.",
+    "The main keys are generations and population, and parameters for weights with names and bounds.",
     "generations=20 population=8",
     lambda report: (done := report.get("generation", 0), report.get("generations"), f"generation {done + 1}"),
     {"GAME": "board_type", "GENERATIONS#": _fraction("generation", "generations"), "POPULATION#": "population"},
     (Rows("history", {"^BEST SCORE#": "best", "MEAN SCORE#": "mean", "SIGMA#": "sigma"}),),
-    form="[GAME]", needs_game=False,
+    form="[GAME]", needs_game=False, shown=_search_shown,
+))  # fmt: skip
+spsa = group_of(Kind(
+    Tunings, "tuning", "Tune an agent's options by games, with SPSA.",
+    f"The main keys are candidate, parameters and num_games. {AGENTS} {builds.HELP}",
+    'chess candidate=git:main \'parameters={"Margin": {"start": 90, "min": 0, "max": 300}}\'',
+    lambda report: (report.get("games", 0), report.get("num_games"), "playing"),
+    {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "GAMES#": _fraction("games", "num_games")},
+    (Rows("parameters", {"PARAMETER": "name", "VALUE#": "value", "START#": "start", "MIN#": "min", "MAX#": "max"}),),
+    shown=_search_shown, figures=lambda report: [builds.options_text(report.get("estimate", {}))],
 ))  # fmt: skip

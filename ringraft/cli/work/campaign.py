@@ -51,6 +51,7 @@ def campaign() -> None:
 @with_requirements
 @click.option("--until-elo", type=int, help="Stop when an agent reaches this Elo rating in the campaign's game.")
 @click.option("--sprt", metavar="ELO0,ELO1", help="Stop when the sequential test (SPRT) with these Elo bounds ends.")
+@click.option("--normalized", is_flag=True, help="The bounds of --sprt are in normalized Elo, and not in logistic Elo.")
 @click.option(
     "--min-games", type=click.IntRange(1), help="New games that a training campaign needs before each training."
 )
@@ -90,7 +91,9 @@ def _body(given: dict[str, Any]) -> dict[str, Any]:
         body["requirements"] = given["requirements"]
     stop: dict[str, Any] = {"elo": given["until_elo"]} if given["until_elo"] is not None else {}
     if given["sprt"] is not None:
-        stop["sprt"] = _sprt(given["sprt"])
+        stop["sprt"] = {**_sprt(given["sprt"]), **({"elo_model": "normalized"} if given["normalized"] else {})}
+    elif given["normalized"]:
+        raise CommandFailed(ExitCode.USAGE, "--normalized is the unit of --sprt; add that, as in --sprt 0,2")
     rule = {
         name: given[name] for name in ("min_games", "cooldown_s", "window", "window_games") if given[name] is not None
     }

@@ -25,7 +25,7 @@ KEPT_MS: Final = 21_600_000
 APART_MAX: Final = 3
 """More groups than this that are due together share a notice."""
 NAMES_SHOWN: Final = 10
-PLAN_ID: Final = re.compile(r"(gauntlet|match|tournament|cmaes)-[0-9a-f]{12}")
+PLAN_ID: Final = re.compile(r"(gauntlet|match|tournament|cmaes|spsa)-[0-9a-f]{12}")
 """The group of a plan. Its outcome is on the plan's page, where a match is a gauntlet."""
 
 

@@ -68,8 +68,8 @@ class Questions(ABC):
     # -- adding ------------------------------------------------------------------------------------------------
 
     @abstractmethod
-    def bound(self, new: NewItem) -> NewItem:
-        """The item to store for a request, with the fields that only the state machine sets."""
+    def bound(self, new: NewItem, parent: Item | None) -> NewItem:
+        """The item to store for a request or a follow-up, with the fields that only the state machine sets."""
 
     @abstractmethod
     def is_same_request(self, stored: NewItem, asked: NewItem) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
 from ringraft.run_key import RunKey
@@ -11,14 +12,15 @@ from ringraft.state.legacy import campaigns as legacy_campaigns
 from ringraft.state.legacy import completion as legacy_completion
 from ringraft.state.legacy import ids
 from ringraft.state.model import OPTIONAL_MATCHES, FailureCause, NewItem, Purpose
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.commands import Claim, Complete
 from ringraft.state.queue.decision import EntryContext, RecordId
-from ringraft.state.queue.records import Item, ShapeKey
+from ringraft.state.queue.records import Item, ShapeKey, is_for_leader
 from ringraft.state.queue.scheduling.kept import freed
 from ringraft.state.queue.scheduling.offers import NO_CODE, NO_GAME, TOO_OLD
 from ringraft.state.queue.scheduling.policy import FreeCapacity
 from ringraft.state.queue.scheduling.run_items import NO_SECRET, why_no_secret
-from ringraft.state.training import timings
+from ringraft.state.training import plans, timings
 from ringraft.state.training.books import without_number
 from ringraft.state.training.campaign_claim import CampaignItemFactory, could_create_item
 from ringraft.state.training.campaign_workers import WorkTypes, campaign_shapes, yields_to_urgent
@@ -60,12 +62,12 @@ class Answers(TrainingTables):
     charge_copies = cost.charge_copies
     time_beaten = timings.time_beaten
 
-    def bound(self, new: NewItem) -> NewItem:
+    def bound(self, new: NewItem, parent: Item | None) -> NewItem:
         if self.games:
-            new = with_game(self, new)
+            new = with_game(self, new, plans.inherited_version(new, parent))
         if new.window is not None:
             new = with_window(self, new)
-        return with_leader(self, new) if new.work_type == PLAN_TYPE else new
+        return plans.with_version(self, with_leader(self, new), parent) if new.work_type == PLAN_TYPE else new
 
     def bound_late(self, item: Item) -> Item:
         if self.games or item.spec.retries is not None or item.spec.new.game is not None:
@@ -74,10 +76,15 @@ class Answers(TrainingTables):
 
     def is_same_request(self, stored: NewItem, asked: NewItem) -> bool:
         stored = without_number(self, stored, asked)
+        if stored.game_version:
+            stored = replace(stored, game_version=0)
         return is_same_request(self, stored, asked if stored.origin is None else with_leader(self, asked))
 
     def may_outgrow(self, group: str, parent: str | None) -> bool:
-        # A quick loop finishes more items than the limit within their retention.
+        # A quick loop or a long test finishes more items than the limit within their retention.
+        if self.version >= plans.TESTS_SINCE and parent is not None and (step := self.item(parent)) is not None:
+            if is_for_leader(step.spec) and group in (step.spec.work_id, step.spec.new.group):
+                return True
         return group in self.loops and self.loops[group].step == parent
 
     def refusal(self, shape: ShapeKey, node_id: str, offer: bytes) -> str | None:
@@ -136,6 +143,8 @@ class Answers(TrainingTables):
         if self.version >= SHARED_VARIANTS_SINCE and self._has_loop_or_campaign(new.class_key):
             # A quarantine would stop all runs of the variant. Each loop and campaign stops by its own failures.
             return True
+        if self.version >= plans.TESTS_SINCE and "builds" in unpacked_map(new.config):
+            return True  # A broken patch must not stop the tests of other patches.
         if self.version >= CONTROLLER_SINCE:
             if purpose_of(item) is Purpose.GATE and loop_of(self, item) is not None:
                 return True  # The loop replaces a model that cannot play, and the next one needs its gate.

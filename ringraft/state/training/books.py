@@ -2,7 +2,8 @@
 
 A match program takes game ``n`` from line ``n // players`` of a book whose size only it knows. Numbers without gaps
 use every line of any book before the first is repeated. Each run keeps its own count, so that its seed gives the same
-games whatever other runs have played.
+games whatever other runs have played. Matches outside loops also count in their variant's ``BookRecord``, because a
+game may have no run at all.
 
 The leader's steps and campaigns number their items as they create them. ``follow`` numbers those that others add.
 """
@@ -22,14 +23,18 @@ from ringraft.state.queue.decision import Change, Decision, EntryContext, Pendin
 from ringraft.state.queue.records import Item
 from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import TOTAL_MAX, key_of
+from ringraft.state.training.match_counts import players_in
 from ringraft.state.training.outliers import MATCH_TYPES
-from ringraft.state.training.records import TrainingTables
+from ringraft.state.training.plans import TESTS_SINCE
+from ringraft.state.training.records import BookRecord, TrainingTables
 
 BOOKS_SINCE: Final = 12
 TOURNAMENT: Final = "tournament"
 PAIRS_MAX: Final = 1000
 """The pairs that a run remembers, which are those of about 200 generations. It forgets the longest unused first."""
 PAIR_BYTES: Final = 8
+BOOKS_MAX: Final = 1024
+"""The most variants that count the games outside loops. Each further one replaces another."""
 ITEM_GAMES: Final = 20
 """What a worker plays of an item without ``num_games``."""
 
@@ -39,13 +44,15 @@ class Books:
 
     def __init__(self, tables: TrainingTables) -> None:
         self._tables = tables
-        self._counts: dict[str, dict[bytes, int]] = {}
-        """As in ``AncestryRecord.pair_games``, for the runs in which they have changed."""
+        self._counts: dict[tuple[str, str], dict[bytes, int]] = {}
+        """The ``pair_games`` of each record in which they have changed."""
+        self._lines: dict[tuple[str, bytes], tuple[int, list[Any]]] = {}
+        """By variant and agents: the last line that a tournament's match has got, and the seatings that have it."""
 
     def number(self, new: NewItem) -> NewItem:
         """Return a match with the pair's next ``first_game``, if its program gets that. Any other item stays.
 
-        A tournament's item is one game, whose ``match`` is its line.
+        A tournament's item is one game, whose ``match`` is its line. Its agents play that line once from each seat.
         """
         tables = self._tables
         if tables.version < BOOKS_SINCE or new.work_type not in MATCH_TYPES:
@@ -55,28 +62,45 @@ class Books:
             return new
         agents = _agents_of(tables, new, config)
         games = len(agents) if new.work_type == TOURNAMENT else config.get("num_games", ITEM_GAMES)
-        keys = _runs_of(tables, new, agents)
+        keys = _counting_records(tables, new, agents)
         if type(games) is not int or not 0 < games <= TOTAL_MAX or not keys:
             return new
-        for key in keys:
-            if key not in self._counts:
-                self._counts[key] = dict(tables.ancestries[key].pair_games)
         pair = hashlib.sha256(repr(agents).encode()).digest()[:PAIR_BYTES]
-        first_game = max([self._counts[key].pop(pair, 0) for key in keys])
-        numbers = {"first_game": first_game}
-        if new.work_type == TOURNAMENT:
-            line = -(-first_game // games)
-            first_game, numbers = line * games, {"match": line}
-        for key in keys:
-            self._counts[key][pair] = min(TOTAL_MAX, first_game + games)
+        if new.work_type != TOURNAMENT:
+            players = players_in(new.class_key)
+            is_whole = tables.version >= TESTS_SINCE and not games % players
+            numbers = {"first_game": self._take(keys, pair, games, multiple=players if is_whole else 1)}
+        else:
+            line, seatings = self._lines.get((new.class_key, pair), (0, []))
+            if not 0 < len(seatings) < games or config["seats"] in seatings or tables.version < TESTS_SINCE:
+                line, seatings = self._take(keys, pair, games, multiple=games) // games, []
+            self._lines[new.class_key, pair] = line, [*seatings, config["seats"]]
+            numbers = {"match": line}
         return replace(new, config=msgpack.packb(config | numbers))
+
+    def _take(self, keys: Sequence[tuple[str, str]], pair: bytes, games: int, *, multiple: int) -> int:
+        """Count these games for a pair, and return the number of the first, which is a ``multiple`` of that."""
+        for kind, key in keys:
+            if (kind, key) not in self._counts:
+                record = self._tables.ancestries[key] if kind == "ancestry" else self._tables.books.get(key)
+                self._counts[kind, key] = {} if record is None else dict(record.pair_games)
+        first_game = -(-max([self._counts[key].pop(pair, 0) for key in keys]) // multiple) * multiple
+        for own in keys:
+            self._counts[own][pair] = min(TOTAL_MAX, first_game + games)
+        return first_game
 
     def with_counts(self, records: Mapping[RecordId, Any]) -> dict[RecordId, Any]:
         """Return the command's changed records, with the new counts."""
-        changed = dict(records)
-        for key, counts in self._counts.items():
-            ancestry = changed.get(("ancestry", key)) or self._tables.ancestries[key]
-            changed["ancestry", key] = replace(ancestry, pair_games=tuple(counts.items())[-PAIRS_MAX:])
+        changed, books = dict(records), self._tables.books
+        for (kind, key), counts in self._counts.items():
+            pair_games = tuple(counts.items())[-PAIRS_MAX:]
+            if kind == "ancestry":
+                ancestry = changed.get((kind, key)) or self._tables.ancestries[key]
+                changed[kind, key] = replace(ancestry, pair_games=pair_games)
+                continue
+            if key not in books and len(books) >= BOOKS_MAX:
+                changed.setdefault((kind, min(books)), None)
+            changed[kind, key] = BookRecord(key, pair_games)
         return changed
 
 
@@ -93,7 +117,7 @@ def _is_open(tables: TrainingTables, item: Item) -> bool:
     """A single item with a seed or a number asks for certain games, and so does a rerun."""
     new, parent = item.spec.new, tables.item(item.spec.parent or "")
     if new.work_type == TOURNAMENT and parent is not None and parent.spec.new.work_type == "plan":
-        return True
+        return new.origin is None or tables.version < TESTS_SINCE  # The leader's step has numbered it.
     return not new.rerun_of and unpacked_map(new.config).keys().isdisjoint(("first_game", "match", "seed"))
 
 
@@ -129,6 +153,12 @@ def _sides_of(tables: TrainingTables, key: str, config: Mapping[str, Any]) -> li
     candidate = config.get("candidate") or next(iter(newest), best)
     rivals = (model for model in (best, *newest) if model and model != candidate)
     return [candidate, config.get("opponent") or next(rivals, None)]
+
+
+def _counting_records(tables: TrainingTables, new: NewItem, agents: Sequence[str]) -> list[tuple[str, str]]:
+    keys = [("ancestry", key) for key in _runs_of(tables, new, agents)]
+    is_of_loop = new.origin is not None and bool(new.origin.loop)
+    return keys if is_of_loop or tables.version < TESTS_SINCE else [*keys, ("book", new.class_key)]
 
 
 def _runs_of(tables: TrainingTables, new: NewItem, agents: Sequence[str]) -> list[str]:

@@ -42,6 +42,8 @@ from ringraft.state.training.continuous import SELFPLAY
 from ringraft.state.training.declaration import STAGES_WITH_GAMES
 from ringraft.state.training.games import game_of
 from ringraft.state.training.loops import loop_id_of
+from ringraft.state.training.match_counts import players_in
+from ringraft.state.training.plans import TESTS_SINCE
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
 
 SHARE_TURN = 1 << 16
@@ -174,6 +176,8 @@ class CampaignItemFactory:
             # A lead is counted in whole items, so those cannot be smaller.
             return self._loop_item_games(order, order.item_units)
         units = order.item_units or self._units_by_speed(order)
+        if order.sprt is not None and not order.item_units and self._tables.version >= TESTS_SINCE:
+            units = units - units % players_in(order.class_key) or units  # Only whole rotations are pairs.
         return units if wanted is None else min(units, wanted)
 
     def _is_before_first_model(self, order: CampaignOrder) -> bool:

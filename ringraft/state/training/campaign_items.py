@@ -18,6 +18,10 @@ from ringraft.state.training.records import CampaignOrder, CampaignRecord, Tally
 def next_item(tables: TrainingTables, order: CampaignOrder, tally: TallyRecord, units: int) -> NewItem:
     """Return the campaign's next item, which has ``units`` of work. ``tally`` does not count it yet."""
     new = with_game(tables, item_with_config(tables, order, _config_of(tables, order, tally, units)))
+    campaign = tables.campaigns.get(tally.campaign_id.lower())
+    if campaign is not None and campaign.game_version:
+        # The requirements stay the current ones, by which the worker was chosen.
+        new = replace(new, game=with_game(tables, new, campaign.game_version).game)
     if order.is_training and not order.trainer_plays:
         size = size_of(order)
         if order.loop:

@@ -164,9 +164,25 @@ class TakeStep(Op):
     """Set if the step repeats a round that has failed."""
     error: str = ""
     """If set, the step fails instead."""
+    counted: Annotated[tuple[str, ...] | None, Since(14)] = None
+    """For a step whose games stream: the items whose results it has taken. It need not have waited for the others."""
+    keeps_items: Annotated[bool, Since(14)] = False
+    """Whether ``then`` waits for those others too. Otherwise the unfinished ones are cancelled."""
 
     def weight(self) -> int:
         return OP_WEIGHT + 1 + len(self.spawn)
+
+
+@command("steer_plan", since=14, is_keyed=True)
+class SteerPlan(Op):
+    """Pause or resume a gauntlet or a tuning, or change the priority of its games. Result: ``{status: set, id}``."""
+
+    plan: str
+    is_paused: bool | None = None
+    priority: int | None = None
+
+    def weight(self) -> int:
+        return GROUP_WEIGHT
 
 
 @command("extend_round", since=13)

@@ -60,6 +60,10 @@ class Declaration:
     """Whether self-play runs until it is stopped."""
     stage_hashes: Mapping[str, str] = field(default_factory=dict)
     """By work type, a hash of all that its stage depends on. A stage that does not name its files is left out."""
+    has_build: bool = False
+    """Whether an agent can be compiled from an engine's source."""
+    option_stages: tuple[str, ...] = ()
+    """The stages whose commands get options."""
 
     def params_of(self, work_type: str) -> tuple[str, ...] | None:
         """Return the parameters that the stage of a work type uses. None if it may use any."""

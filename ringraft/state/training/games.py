@@ -24,7 +24,7 @@ from ringraft.state.training.boards import game_named, game_of_variant, register
 from ringraft.state.training.datasets import without_window
 from ringraft.state.training.loops import loop_of, version_of
 from ringraft.state.training.records import GameRecord, OfferedWork, TrainingTables
-from ringraft.state.training.releases import FIRST_WITH_OWN_GAMES, FIRST_WITH_STATES, release_of
+from ringraft.state.training.releases import FIRST_WITH_BUILDS, FIRST_WITH_OWN_GAMES, FIRST_WITH_STATES, release_of
 
 GAMES_SINCE = 6
 """The command version that introduced registered games."""
@@ -129,7 +129,7 @@ def release_needed(tables: TrainingTables, shape: ShapeKey) -> int:
     needed = 0 if game is None else game.oldest_release
     if game is not None and game.trainer_plays and shape.work_type == TRAINING:
         needed = max(needed, FIRST_WITH_OWN_GAMES)
-    if game is not None and shape.work_type == "plan":
+    if game is not None and shape.work_type == "plan" and needed < FIRST_WITH_BUILDS:
         # A plan does not read game.yaml, but its items may need a state or a directory.
         needed = FIRST_WITH_STATES if game.has_state or game.has_new_fields or game.has_directory_models else 0
     if needed < FIRST_WITH_STATES and state_needed(shape.requirements) is not None:
@@ -197,11 +197,17 @@ def offers_of(tables: TrainingTables) -> OfferedWork:
     return tables.offers
 
 
-def with_game(tables: TrainingTables, new: NewItem) -> NewItem:
-    """Bind the item to its game's current version, and fill unset fields from the game's defaults for its work type."""
+def version_or_current(tables: TrainingTables, game: GameRecord, version: int) -> GameRecord:
+    """Return a kept version of this game, or for 0 the current one."""
+    return next((one for one in versions_of(tables, game.name) if one.version == version), game) if version else game
+
+
+def with_game(tables: TrainingTables, new: NewItem, version: int = 0) -> NewItem:
+    """Bind the item to a version of its game, by default the current one, and fill unset fields from its stage's."""
     game = game_of(tables, new.work_type, new.class_key)
     if game is None:
         return new
+    game = version_or_current(tables, game, version)
     new = replace(
         new, game=(game.name, game.version, game.bundle), has_state=game.has_state and new.work_type == TRAINING
     )
@@ -241,7 +247,8 @@ def _with_current_code(tables: TrainingTables, item: Item, name: str) -> Item:
     and so does any item if the trainer plays its own games in only one of the two versions.
     """
     game, spec = tables.games.get(name), item.spec
-    if game is None:
+    campaign = None if spec.campaign is None else tables.campaigns.get(spec.campaign.name)
+    if game is None or (campaign is not None and campaign.game_version):
         return item
     is_restored = game.restored_wall_ms is not None and spec.created_wall_ms <= game.restored_wall_ms
     if not is_restored and not _is_outdated_report(tables, item, game):

@@ -18,9 +18,10 @@ from ringraft.state.queue.records import Item, ItemSpec, is_for_leader
 from ringraft.state.times import rfc3339
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import COUNT_MAX, excluded_games, games_of, last_window
+from ringraft.state.training.datasets import COUNT_MAX, excluded_games, games_of, key_of, last_window
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, is_untrained
+from ringraft.state.training.plans import TESTS_SINCE, changes_made
 from ringraft.state.training.records import CampaignOrder, LoopRecord, TrainingTables
 
 LOOPS_SINCE = 7
@@ -88,10 +89,15 @@ def is_step(tables: TrainingTables, item: Item) -> bool:
 
 
 def with_leader(tables: TrainingTables, step: NewItem) -> NewItem:
-    """Return a gauntlet's step with the origin that keeps it for the leader. Other steps are returned unchanged."""
+    """Return a step with the origin that keeps it for the leader, if its games stream or it has builds.
+
+    No worker may add an item with a build, because that is code.
+    """
     if tables.version < CONTROLLER_SINCE or step.origin is not None or not step.class_key:
         return step
-    if unpacked_map(step.config).get("planner") != "gauntlet":
+    config = unpacked_map(step.config)
+    is_newer_kind = config.get("planner") == "spsa" or (config.get("planner") == "tournament" and "builds" in config)
+    if config.get("planner") != "gauntlet" and not (is_newer_kind and tables.version >= TESTS_SINCE):
         return step
     return replace(step, origin=Origin("", 0, Purpose.STEP))
 
@@ -136,6 +142,10 @@ def revision_of(tables: TrainingTables, key: str, loop: LoopRecord | None) -> in
     if loop is not None:
         revision += loop.revision
     return revision
+
+
+def revision_of_step(tables: TrainingTables, step: Item) -> int:
+    return revision_of(tables, key_of(step.spec.new), loop_of(tables, step)) + changes_made(tables, step)
 
 
 def version_of(item: Item) -> int:

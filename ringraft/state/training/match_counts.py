@@ -1,13 +1,17 @@
-"""The ``shared`` and ``void`` fields of a match's result, which say more than its wins, draws and losses.
+"""The ``shared``, ``void`` and ``pairs`` fields of a match's result, which say more than its wins, draws and losses.
 
 A campaign's tally is counted by these rules, so a change to them needs a command version.
 """
 
 from __future__ import annotations
 
+import math
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import Any, Final
+
+from ringraft.run_key import RunKey
 
 MATCH_DETAILS_SINCE: Final = 10
 """The command version from which the state keeps shares, void games and the record of a rejected model."""
@@ -20,6 +24,15 @@ SHARERS: Final = range(2, PLAYERS_MAX + 1)
 
 Shared = tuple[int, ...]
 """How many draws were shared by two seats, by three, and so on. It has no zeros at its end."""
+POINT: Final = 840
+"""The units of one point. Any number of seats can share it in whole units."""
+Rotations = tuple[tuple[int, int], ...]
+"""Each score of a *rotation* in those units, lowest first, and how often it occurred.
+
+A rotation is one opening that the candidate has played from every seat. Users call it a pair, as it is for two players.
+"""
+ROUNDING: Final = 0.01
+"""A program may write a third of a point as 0.33."""
 
 
 def sum_shared(parts: Iterable[Sequence[int]]) -> Shared:
@@ -44,6 +57,45 @@ def read_shared(field: object, draws: int, players: int = PLAYERS_MAX) -> Shared
 
 def shared_field(shared: Shared) -> dict[str, int]:
     return {str(seats): count for seats, count in zip(SHARERS, shared, strict=False) if count}
+
+
+def players_in(variant: str) -> int:
+    """Return the players of a variant. A campaign's test of a work type without a game is between two."""
+    return RunKey.of(variant).players or 2
+
+
+def sum_rotations(parts: Iterable[Iterable[Sequence[int]]]) -> Rotations:
+    counts: Counter[int] = Counter()
+    for part in parts:
+        for score, count in part:
+            counts[score] += count
+    return tuple(sorted((score, count) for score, count in counts.items() if count))
+
+
+def read_rotations(result: Mapping[str, Any], players: int) -> Rotations | None:
+    """Parse ``pairs``, the candidate's points from each opening. Return None if they contradict the result's counts."""
+    field, counts = result.get("pairs"), [result.get(name) for name in COUNTS]
+    if field is None:
+        return ()
+    whole = [count for count in counts if type(count) is int]
+    if not 2 <= players <= PLAYERS_MAX or not isinstance(field, list) or len(whole) != len(COUNTS):
+        return None
+    if not all(type(points) in (int, float) and 0 <= points <= players for points in field):
+        return None
+    wins, draws, _ = whole
+    unpaired, slack = sum(whole) - players * len(field), ROUNDING * len(field)
+    if unpaired < 0 or not wins + draws / players - unpaired - slack <= sum(field) <= wins + draws / 2 + slack:
+        return None
+    unit = POINT // math.lcm(*range(1, players + 1))
+    return sum_rotations([[(unit * round(points * POINT / unit), 1) for points in field]])
+
+
+def pairs_field(places: Sequence[float | None], first_game: int, players: int) -> dict[str, list[float]]:
+    """Return ``pairs``, from the candidate's share of each game's first place. Only whole rotations count."""
+    starts = range(-first_game % players, len(places), players)
+    finished = ([share for share in places[start : start + players] if share is not None] for start in starts)
+    pairs = [round(sum(shares), 4) for shares in finished if len(shares) == players]
+    return {"pairs": pairs} if pairs else {}
 
 
 def void_games(result: Mapping[str, Any], finished: int, asked: object) -> int:

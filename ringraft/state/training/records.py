@@ -75,6 +75,8 @@ class CampaignOrder:
     """Training campaigns: the files in the window. If set, it replaces ``window``."""
     loop: Annotated[str, Since(7)] = ""
     """The endless loop that the campaign is a part of."""
+    sprt_bounds: Annotated[tuple[int, int, bool] | None, Since(14)] = None
+    """For bounds that are fractions or normalized: (elo0, elo1, is normalized), the first two in millionths."""
 
     @property
     def is_training(self) -> bool:
@@ -113,6 +115,8 @@ class CampaignRecord(Stored):
     created_wall_ms: int
     changed_wall_ms: int
     by: Annotated[str, Since(10)] = ""
+    game_version: Annotated[int, Since(14)] = 0
+    """With a sequential test: the version of its game that all its items run."""
 
     @property
     def name(self) -> str:
@@ -126,12 +130,13 @@ class CampaignRecord(Stored):
 
 @record
 class MatchDetails:
-    """The shared draws and the void games of a campaign's matches (``match_counts``)."""
+    """The shared draws, the void games and the pairs of a campaign's matches (``match_counts``)."""
 
     node_id: str
     """In lower case. Empty for the sum of all items."""
     shared: tuple[int, ...] = ()
     void: int = 0
+    rotations: Annotated[tuple[tuple[int, int], ...], Since(14)] = ()
 
 
 @stored("tally", key=lambda one: one.campaign_id.lower(), part_of=PartOf.CAMPAIGN)
@@ -1174,6 +1179,15 @@ class AgentNamesRecord(Stored):
     names: tuple[AgentName, ...]
 
 
+@stored("book", key=lambda one: one.variant, since=14, part_of=PartOf.VARIANT)
+class BookRecord(Stored):
+    """How far the agents of a variant have come in its book of openings, in matches outside loops."""
+
+    variant: str
+    pair_games: tuple[tuple[bytes, int], ...]
+    """As in ``AncestryRecord``."""
+
+
 @stored("deletion", key=lambda one: one.number, since=11)
 class DeletionRecord(Stored):
     """A deletion of runs, from its start until their files have gone. ``training.deletions`` explains it."""
@@ -1255,6 +1269,7 @@ class TrainingTables(ScheduleTables, ClusterTables):
     outliers: dict[str, OutlierRecord]
     result_exclusions: dict[str, ResultExclusionsRecord]
     agent_names: dict[str, AgentNamesRecord]
+    books: dict[str, BookRecord]
     held: dict[str, HeldRecord]
     """One record while campaigns are throttled."""
     loops: dict[str, LoopRecord]

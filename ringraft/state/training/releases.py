@@ -10,6 +10,8 @@ FIRST_WITH_STATES: Final = 3
 """It also brought models that are directories."""
 FIRST_WITH_OWN_GAMES: Final = 6
 """Earlier workers fail a training that has no games."""
+FIRST_WITH_BUILDS: Final = 10
+"""Earlier workers also ignore the named parameters of a search whose step they take."""
 _VERSION: Final = re.compile(r"0\.([1-9][0-9]{0,3})\.")
 
 

@@ -19,7 +19,7 @@ import pyspiel
 from ringraft.games import repeats
 from ringraft.games.arguments import SIMULATIONS
 from ringraft.games.work_types import DEFAULT_GAMES
-from ringraft.state.training.match_counts import count_places
+from ringraft.state.training.match_counts import count_places, pairs_field
 from ringraft.training.builtin import viewer
 from ringraft.training.builtin.agents import RandomPlayer, load_game, search_by_network, search_by_rollouts
 from ringraft.training.builtin.boards import board_of
@@ -83,6 +83,7 @@ def run(task: Task) -> Outcome:
     seed = task.config.get("seed", derived_seed(task.work_id, "evaluation", bits=53))
     moves, errors = 0, []
     shares: list[float] = []
+    places: list[float | None] = [None] * games
     distinct: set[tuple[int, int]] = set()
     artifacts: list[dict[str, Any]] = []
     reported_s = time.monotonic()
@@ -100,6 +101,7 @@ def run(task: Task) -> Outcome:
             roles = ["candidate" if seat == own_seat else "opponent" for seat in range(players)]
             artifacts.append(viewer.write(task, table.game, roles, played.history))
         shares.append(winners_share(played.returns)[own_seat])
+        places[index] = shares[-1]
         print(f"game {index + 1} of {games}: {OUTCOME_NAMES.get(shares[-1], 'drawn')} after {played.length} moves")
         moves += played.length
         distinct.add((own_seat, played.fingerprint))
@@ -115,7 +117,8 @@ def run(task: Task) -> Outcome:
             "num_players": players,
             "candidate": candidate,
             "opponent": opponent,
-            **count_places([*shares, *[None] * len(errors)], players),
+            **count_places(places, players),
+            **pairs_field(places, task.config.get("first_game", 0), players),
             "distinct": len(distinct),
             **({"warning": warning} if warning else {}),
             "errors": len(errors),

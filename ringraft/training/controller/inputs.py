@@ -8,6 +8,7 @@ from typing import Any
 
 from ringraft.base.endings import ArgumentError
 from ringraft.state import view
+from ringraft.state.model import NewItem
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.records import ConfigRecord, Item, LoopRecord
 from ringraft.state.tables import Tables
@@ -16,12 +17,14 @@ from ringraft.state.training.boards import game_of_variant
 from ringraft.state.training.datasets import games_of, key_of, source_of, span_of, window_of
 from ringraft.state.training.decide.dataset import DATASETS_MAX
 from ringraft.state.training.declaration import as_played
+from ringraft.state.training.games import version_or_current
 from ringraft.state.training.outliers import set_aside
 from ringraft.training import catalog
 from ringraft.training.catalog import GAME_REMOVED
 from ringraft.training.controller import league
 from ringraft.training.history.leaderboard import workers_view
 from ringraft.training.history.loops import best_of, first_generation_of, settings_of
+from ringraft.training.planners import streams
 from ringraft.training.planners.loop_progress import Progress
 from ringraft.training.planners.milestones import Schedule
 from ringraft.training.planners.standing import RunGames, Standing
@@ -33,7 +36,7 @@ def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standin
     key, variant = key_of(step.spec.new), step.spec.new.class_key
     workers = workers_view(tables, variant)
     standing = replace(
-        _with_game(read_models(tables, key), tables, config, variant),
+        _with_game(read_models(tables, key), tables, config, step.spec.new),
         has_dataset=key in tables.datasets,
         set_aside=set_aside(tables),
         workers=1 if workers["has_slow_second"] else workers["available"],
@@ -50,9 +53,15 @@ def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standin
     )
 
 
+def read_endings(tables: Tables, step: Item) -> dict[str, bool]:
+    """Return whether each of the items that a step waits for has ended, by their ids."""
+    return {item.spec.work_id: item.is_final for item in loops.awaited_by(tables, step)}
+
+
 def read_results(tables: Tables, step: Item) -> dict[str, FinishedItem]:
-    """Return the outcomes of the items that a step has waited for, by their ids."""
-    return {item.spec.work_id: FinishedItem.of(view.item(item)) for item in loops.awaited_by(tables, step)}
+    """Return the outcomes of the items that a step counts now, by their ids."""
+    counted = streams.to_count(unpacked_map(step.spec.new.config), read_endings(tables, step))
+    return {work_id: FinishedItem.of(view.item(tables.items[work_id.lower()])) for work_id in counted}
 
 
 def read_models(tables: Tables, key: str) -> Standing:
@@ -149,15 +158,15 @@ def _read_games(tables: Tables, loop: LoopRecord, progress: Progress) -> RunGame
     return replace(facts, usable=usable)
 
 
-def _with_game(standing: Standing, tables: Tables, config: dict[str, Any], variant: str) -> Standing:
+def _with_game(standing: Standing, tables: Tables, config: dict[str, Any], step: NewItem) -> Standing:
     """Return the standing with the game's gate, and with what its match program does."""
     game = catalog.of_plan(config)
     if game.source != catalog.BUNDLE:
         return replace(standing, has_gate=game.gate, program_seats=game.source != catalog.BUILT_IN)
-    registered = game_of_variant(tables, variant)
+    registered = game_of_variant(tables, step.class_key)
     if registered is None:
         raise ArgumentError(GAME_REMOVED.format(game.name))
-    declared = as_played(registered.declaration)
+    declared = as_played(version_or_current(tables, registered, step.game_version).declaration)
     return replace(
         standing,
         has_gate=declared.gate,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -14,22 +14,23 @@ from ringraft.base.schema import ID, Checker
 from ringraft.games.loop_settings import changed
 from ringraft.state.commands import TakeStep
 from ringraft.state.fields import codec_for
-from ringraft.state.model import ATTEMPTS_DEFAULT, OPTIONAL_MATCHES, NewItem, Origin, Purpose
+from ringraft.state.model import ATTEMPTS_DEFAULT, OPTIONAL_MATCHES, NewItem, Origin, Purpose, WorkState
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.scheduling.policy import able_workers
 from ringraft.state.records import Failures, Item, ItemSpec, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.times import wall_ms_of
-from ringraft.state.training import loops
+from ringraft.state.training import loops, plans
 from ringraft.state.training.completion import purpose_in_gauntlet
-from ringraft.state.training.datasets import key_of
 from ringraft.state.training.games import with_game
 from ringraft.state.training.league import has_failed_against_member
 from ringraft.training.controller import failures, inputs, league
 from ringraft.training.plan_item import ORIGIN_FIELD, WORK_TYPE
+from ringraft.training.planners import streams
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.planning import PLANNER_FAULTS, compute_step
-from ringraft.training.planners.steps import Step
+from ringraft.training.planners.standing import Stream
+from ringraft.training.planners.steps import Finished, Step
 
 STEPS_AT_ONCE: Final = 16
 """The most steps of a run that are computed without a pause. A user may start thousands of gauntlets."""
@@ -41,16 +42,46 @@ _check_fields = codec_for(TakeStep).encode
 
 def choose_steps(tables: Tables, key: str, now_wall_ms: int) -> list[Item]:
     """Return the due steps to take now. Those that have found the queue full go last."""
-    due = loops.due_steps(tables, key, now_wall_ms)
+    due = [step for step in loops.due_steps(tables, key, now_wall_ms) if not _is_paused(step)]
+    if WORK_TYPE not in tables.paused:
+        waiting = (step for step in loops.live_steps(tables, key) if step.state is WorkState.BLOCKED)
+        due += (step for step in waiting if _is_due_early(tables, step, now_wall_ms))
     return sorted(due, key=lambda step: bool(step.error))[:STEPS_AT_ONCE]
+
+
+def _is_paused(step: Item) -> bool:
+    return unpacked_map(step.spec.new.config).get(plans.PAUSED) is True
+
+
+def _may_stream(tables: Tables, step: Item) -> bool:
+    """A loop's tests keep to their share of its games, so they play in rounds."""
+    if tables.version < plans.TESTS_SINCE or loops.loop_id_of(tables, step):
+        return False
+    return unpacked_map(step.spec.new.config).get("planner") in plans.STREAMING_PLANNERS
+
+
+def _is_due_early(tables: Tables, step: Item, now_wall_ms: int) -> bool:
+    if not _may_stream(tables, step) or _is_paused(step):
+        return False
+    config, age_ms = unpacked_map(step.spec.new.config), now_wall_ms - step.spec.created_wall_ms
+    try:
+        slots = _count_slots(tables, _match_workers(tables, step, Game.of(config)))
+        return streams.is_due(config, inputs.read_endings(tables, step), slots, age_ms)
+    except (ArgumentError, *PLANNER_FAULTS):
+        return False  # It was added by hand, and fails with the reason once its items have ended.
+
+
+def _count_slots(tables: Tables, workers: Sequence[str]) -> int:
+    return sum(tables.nodes[name].slots or 1 for name in workers)
 
 
 def take_step(tables: Tables, item: Item) -> TakeStep:
     """Return the command that ends a due step. It fails the step if the planner cannot go on."""
-    loop = loops.loop_of(tables, item)
-    command = TakeStep(item.spec.id, loops.revision_of(tables, key_of(item.spec.new), loop))
+    loop, may_stream = loops.loop_of(tables, item), _may_stream(tables, item)
+    command = TakeStep(item.spec.id, loops.revision_of_step(tables, item), counted=() if may_stream else None)
     try:
-        step, failed_tries = _plan(tables, loop, item)
+        done = inputs.read_results(tables, item)
+        step, failed_tries = _plan(tables, loop, item, done)
         if loop is not None:
             step = league.with_opponents(tables, loop, step)
         planned = replace(
@@ -59,6 +90,8 @@ def take_step(tables: Tables, item: Item) -> TakeStep:
             spawn=tuple(_follow_up(tables, loop, item, step, fields) for fields in step.spawn),
             then=None if step.then is None else _follow_up(tables, loop, item, step, step.then),
             failed_tries=failed_tries,
+            counted=tuple(done) if may_stream else None,
+            keeps_items=may_stream and step.keeps_items,
         )
         # The config of a step that was added by hand may give items that the log cannot hold.
         _check_fields(planned)
@@ -69,7 +102,7 @@ def take_step(tables: Tables, item: Item) -> TakeStep:
     return planned
 
 
-def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Failures | None]:
+def _plan(tables: Tables, loop: LoopRecord | None, item: Item, done: Finished) -> tuple[Step, Failures | None]:
     """Run the planner. If a round has failed and tries are left, repeat it, and also return the count of tries."""
     config = unpacked_map(item.spec.new.config)
     standing = replace(inputs.read_standing(tables, item, config), is_leader=True)
@@ -78,7 +111,11 @@ def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Fa
         standing = replace(standing, match_workers=[name for name in workers if name not in standing.set_aside])
     if loop is not None:
         standing = replace(standing, slots=sum(tables.nodes[name].slots for name in workers))
-    step = compute_step(item.spec.work_id, config, inputs.read_results(tables, item), standing)
+    if _may_stream(tables, item):
+        has_ended = inputs.read_endings(tables, item)
+        unfinished, uncounted = len(has_ended) - sum(has_ended.values()), len(has_ended) - len(done)
+        standing = replace(standing, stream=Stream(_count_slots(tables, workers), unfinished, uncounted))
+    step = compute_step(item.spec.work_id, config, done, standing)
     if loop is None or "failed_error" not in step.result:
         return step, None
     failed = tables.item(step.result["failed_item"])
@@ -99,7 +136,7 @@ def _plan(tables: Tables, loop: LoopRecord | None, item: Item) -> tuple[Step, Fa
 def _match_workers(tables: Tables, step: Item, game: Game) -> list[str]:
     """Return the workers that can play the run's matches."""
     match = _new_item(step, game.item("match", "match", "evaluation", {}))
-    shape = ItemSpec("match", 0, with_game(tables, match), None, 0).shape
+    shape = ItemSpec("match", 0, with_game(tables, match, step.spec.new.game_version), None, 0).shape
     return sorted(able_workers(tables, shape))
 
 

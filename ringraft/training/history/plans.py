@@ -12,7 +12,9 @@ from typing import Any
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, Checker
 from ringraft.responses.parts import Json
+from ringraft.state.training.plans import PAUSED
 from ringraft.training.plan_item import WORK_TYPE
+from ringraft.training.planners import streams
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import FinishedItem, Reporter
 
@@ -42,6 +44,8 @@ async def report_of(name: str, item: Step, reporter: Reporter, standing: Standin
         # A failed or cancelled step has no result, so the previous step's result shows the progress.
         report = {name: value for name, value in result_of(before).items() if name != "next"}
         report |= {"state": ended["state"].lower()} | ({"why": ended["error"]} if ended["state"] == "FAILED" else {})
+    if following is None and ended["state"] == "PENDING" and ended["config"].get(PAUSED) is True:
+        report["state"] = "paused"
     if following is not None:
         report |= progress_of(following, reporter, lookup, standing)
     return {"id": name, "error": ended["error"], **report}
@@ -62,12 +66,16 @@ async def _next(ended: Step, find: Find) -> Step | None:
 def progress_of(waiting: Step, reporter: Reporter, lookup: Lookup, standing: Standing = NO_STANDING) -> Json:
     """Return a plan's status, computed from the finished items that its next step ``waiting`` depends on."""
     items = [lookup(work_id) for work_id in waiting["depends_on"]]
-    done = {item["work_id"]: FinishedItem.of(item) for item in items if item is not None and item["state"] in FINAL}
-    counts = Counter(item["state"] for item in items if item is not None)
+    known = {item["work_id"]: item for item in items if item is not None}
+    counts = Counter(item["state"] for item in known.values())
     try:
+        counted = streams.to_count(waiting["config"], {name: item["state"] in FINAL for name, item in known.items()})
+        done = {name: FinishedItem.of(known[name]) for name in counted}
         report = reporter(waiting["work_id"], waiting["config"], done, standing)
     except (LookupError, TypeError, ValueError, AttributeError, ArgumentError) as fault:
         report = {"state": "running", "why": f"the finished items cannot be counted: {fault!r}"}
+    if waiting["config"].get(PAUSED) is True:
+        report["state"] = "paused"
     return report | {"items": dict(counts)}
 
 

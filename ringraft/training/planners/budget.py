@@ -87,6 +87,16 @@ def split(games: range, purpose: Purpose, item_size: int, seats: int, standing: 
     return [Part(part, avoided[place] if place < len(avoided) else ()) for place, part in enumerate(parts)]
 
 
+def streamed_size(games: int, items: int, item_size: int, seats: int, standing: Standing) -> int:
+    """Return the size of an item that spreads ``games`` over so many ``items``, in whole rotations and batches."""
+    size = games // max(1, items)
+    if (batch := standing.parallel_games.get("match", 1)) > 1:
+        size = min(item_size, batch * max(1, size // batch))
+    else:
+        size = min(item_size // standing.round_games, size)
+    return seats * max(ITEM_ROTATIONS_MIN, size // seats)
+
+
 def _worker_groups(workers: Sequence[str], turn: int) -> list[list[str]]:
     """Divide the workers into groups. If each is avoided by one item, no worker plays the whole match."""
     if len(workers) < 2:

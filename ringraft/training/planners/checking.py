@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.games.points import PointSums
 from ringraft.state.model import AVOIDED_NODES_MAX
-from ringraft.state.training.match_counts import void_games
+from ringraft.state.training.match_counts import sum_rotations, void_games
 from ringraft.training.planners.judging import Judge, MinScore
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.agreement import Checked, Share, checked
@@ -24,6 +24,8 @@ from ringraft.training.ratings.statistics import Decision, Tally, between_two
 
 SHARES_MAX: Final = 300
 """The most pairs of opponent and worker, so that the config stays small. Further ones' games count unchecked."""
+SCORES_MAX: Final = 2000
+"""The same for the scores of rotations in all shares, of which a game of many players has dozens."""
 EXTRA_FACTOR: Final = 3
 """A gate adds at most this many times its own games."""
 CHECKS_MAX: Final = 2
@@ -42,6 +44,8 @@ class ExtraGames(NamedTuple):
     opponents: Sequence[str]
     games: int
     avoided: Sequence[str]
+    is_regular: bool = False
+    """Whether the test just goes on, so that its games may stream."""
 
 
 def stored_counts(tally: Tally) -> list[float]:
@@ -68,6 +72,8 @@ class Ledger:
             self._restore(opponents[index], node, shared=tuple(shared), void=void)
         for index, node, rounds, *sums in known.get("points", ()):
             self._restore(opponents[index], node, points=PointSums.read(sums, rounds))
+        for index, node, *counts in known.get("rotations", ()):
+            self._restore(opponents[index], node, rotations=sum_rotations([counts]))
 
     def _restore(self, opponent: str, node: str | None, **fields: Any) -> None:
         """Set fields of a worker's tally, or of the total."""
@@ -90,6 +96,7 @@ class Ledger:
 
     def stored(self) -> dict[str, Any] | None:
         """Return the next step's ``by_worker``, or None if it is empty. The planner carries the ``totals`` itself."""
+        self._drop_smallest_shares()
         shares = [
             [index, node, one.last_wall_ms, *stored_counts(one.tally)]
             for index, of_opponent in enumerate(self._shares.values())
@@ -113,7 +120,23 @@ class Ledger:
             known["details"] = details
         if points:
             known["points"] = points
-        return known if shares or details or points else None
+        if rotations := [
+            [index, node, *map(list, tally.rotations)] for index, node, tally in tallies if tally.rotations
+        ]:
+            known["rotations"] = rotations
+        return known if shares or details or points or rotations else None
+
+    def _drop_smallest_shares(self) -> None:
+        shares = [(share.tally, node, own) for own in self._shares.values() for node, share in own.items()]
+        scores = 0
+        for tally, node, own in sorted(shares, key=lambda entry: -entry[0].games):
+            if (scores := scores + len(tally.rotations)) > SCORES_MAX:
+                del own[node]
+
+    def replace_set_aside(self) -> None:
+        """Count the games that are set aside as asked for again. A test whose games stream plays on anyway."""
+        lost = max(match.games_set_aside for match in self.checked().values())
+        self.extra_games = max(self.extra_games, min(lost, EXTRA_FACTOR * self._judge.gate.games))
 
     def void_by_worker(self) -> dict[str, int]:
         """Return the void games that each worker has reported, for those that have any."""

@@ -2,6 +2,8 @@
 
 It tunes the weights of a game's ``tune`` stage or, by default, of the built-in linear evaluation of Connect Four.
 
+Its estimate is the mean of its distribution. The best score that it has seen is mostly luck if scores come from games.
+
 The optimiser's whole state passes from one plan item to the next as an artifact. Each step is a pure function of that
 state and the generation's results, so any worker can compute it.
 """
@@ -21,6 +23,7 @@ from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.training import catalog
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
+from ringraft.training.planners.parameters import PARAMETERS, Parameter, estimate, parameters_of
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import ConfigPart, Finished, Step
 from ringraft.training.seeds import derived_seed
@@ -31,6 +34,8 @@ IN_CONFIG_MAX: Final = 1024
 """A generation's candidates are stored in the plan's config up to this many weights, else in the optimiser's file."""
 GENERATIONS_MAX: Final = 500
 GENERATIONS_SHOWN: Final = 100
+STEPS_PER_SIGMA: Final = 3
+"""The first candidates scatter by this many of a named parameter's steps, which is about a sixth of its range."""
 REPLAYS: Final = 2
 """Retries of a failed evaluation before its candidate gets the worst score."""
 _TUNED: Final = catalog.GAMES[catalog.TUNED_GAME].tuning
@@ -43,6 +48,9 @@ BODY: Final = Object(
         ),
         "num_players": PLAYERS,
         "params": PARAMS,
+        "parameters": Field(
+            PARAMETERS, "The weights by their names, in place of `mean`. `tune` gets them as `{options}`.", refers=True
+        ),
         "dimensions": Field(Integer(1, DIMENSIONS_MAX), "The number of weights, if `mean` is left out.", refers=True),
         "population": Field(Integer(4, POPULATION_MAX), "Candidates per generation; 10 when left out."),
         "generations": Field(Integer(1, GENERATIONS_MAX), "Maximum number of generations; 10 when left out."),
@@ -63,6 +71,7 @@ BODY: Final = Object(
 
 
 class Settings(ConfigPart):
+    parameters: Mapping[str, Mapping[str, float]] = {}
     dimensions: int | None = None
     mean: Sequence[float] = ()
     population: int = 10
@@ -95,6 +104,8 @@ class Search:
     settings: Settings
     progress: Progress
     game: Game
+    parameters: Sequence[Parameter]
+    """Empty if the weights have no names and bounds."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any], work_id: str = "") -> Search:
@@ -102,6 +113,10 @@ class Search:
         game, progress = Game.of(config, catalog.TUNED_GAME), Progress.of(config)
         name = str(progress.search or work_id)
         settings = Settings.of({"seed": derived_seed(name, "cmaes"), **config})
+        if parameters := parameters_of(settings.parameters):
+            if settings.mean or game.description.tuning.features:
+                raise ArgumentError("parameters: replace mean, in a game of your own; leave one of the two out")
+            settings.mean = [parameter.start for parameter in parameters]
         dimensions = settings.dimensions or len(game.description.tuning.features)
         mean = settings.mean = tuple(map(float, settings.mean or (0.0,) * dimensions))
         if not mean:
@@ -112,7 +127,7 @@ class Search:
             raise ArgumentError(f"mean has {len(mean)} weights and dimensions is {dimensions}: leave one out")
         if why := game.description.tuning.fault(game.params, mean):
             raise ArgumentError(why)
-        return cls(name, settings, progress, game)
+        return cls(name, settings, progress, game, parameters)
 
     @property
     def tuning(self) -> Tuning:
@@ -144,22 +159,16 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
         known = [score for score in scores if score is not None]
         worst = min(known) if search.tuning.worst is None else search.tuning.worst
         filled_scores = [worst if score is None else score for score in scores]
-        best = scores.index(max(known))
         state = tell(state, candidates, filled_scores)
-        history.append(
-            [
-                _rounded(filled_scores[best]),
-                _rounded(sum(filled_scores) / len(filled_scores)),
-                round(state["_sigma"], 5),
-                candidates[best],
-            ]
-        )
+        mean_score = sum(filled_scores) / len(filled_scores)
+        # Workers of release 0.9 read a fourth entry, in which they kept the best candidate.
+        history.append([_rounded(max(known)), _rounded(mean_score), round(state["_sigma"], 5), None])
     if generation >= search.settings.generations or (state is not None and should_stop(state)):
         return Step(_report(search, history, _position(state), generation, len(failed)) | {"state": "done"})
     if state is None:
         state = begin(search)
     candidates = ask(state, search, generation)
-    following = Progress(name, generation + 1, state, place=_position(state), shown=_trimmed_history(history))
+    following = Progress(name, generation + 1, state, place=_position(state), shown=history[-GENERATIONS_SHOWN:])
     if len(candidates) * len(search.settings.mean) <= IN_CONFIG_MAX:
         following.candidates = candidates
     else:
@@ -178,14 +187,6 @@ def _rounded(score: float) -> float:
     return round(score, 4) if abs(score) >= 0.1 else float(f"{score:.4g}")
 
 
-def _trimmed_history(history: list[Any]) -> list[Any]:
-    """Trim the history to the newest generations and the best one. Only the best keeps its weights."""
-    best = max(history, key=lambda each: each[0], default=None)
-    newest = history[-GENERATIONS_SHOWN:]
-    kept = newest if best is None or best in newest else [best, *newest[1:]]
-    return [each if each is best else [*each[:3], None] for each in kept]
-
-
 def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> dict[str, Any]:
     """Report the progress of a CMA-ES search while its current candidates are being scored."""
     search = Search.of(config, work_id)
@@ -198,15 +199,18 @@ def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: St
 def _report(
     search: Search, history: list[Any], place: Mapping[str, Any] | None, generation: int, failed: int
 ) -> dict[str, Any]:
-    best = max(history, key=lambda each: each[0]) if history else None
+    place = place or {"mean_weights": list(search.settings.mean), "sigma": None}
+    weights, features = place["mean_weights"], [one.name for one in search.parameters] or search.tuning.features
+    named = estimate(search.parameters, weights) if search.parameters else dict(zip(features, weights, strict=False))
     return {
         "board_type": search.game.board_type,
-        "features": list(search.tuning.features),
+        "features": list(features),
         "generation": generation,
         "generations": search.settings.generations,
         "population": search.settings.population,
-        "best": None if best is None else {"score": best[0], "weights": best[3]},
-        **(place or {"mean_weights": list(search.settings.mean), "sigma": None}),
+        "best": {"score": history[-1][1], "weights": weights} if history else None,
+        **({"estimate": named} if named else {}),
+        **place,
         "history": [{"best": each[0], "mean": each[1], "sigma": each[2]} for each in history],
         "failed": failed,
     }
@@ -240,6 +244,8 @@ def _item(search: Search, generation: int, candidates: Any, place: int, tries: i
         "seed": derived_seed(search.settings.seed, generation, bits=search.tuning.seed_bits),
         **dict.fromkeys(search.tuning.omitted),
     }
+    if search.parameters:
+        config["options"] = estimate(search.parameters, candidates[place])
     return search.game.item(f"{search.name}.g{generation}.c{place}.{tries}", search.name, "cmaes", config)
 
 
@@ -253,8 +259,11 @@ def begin(search: Search) -> dict[str, Any]:
 
     settings, most = search.settings, search.tuning.weight_max
     bounds = None if most is None else np.asarray([(-most, most)] * len(settings.mean))
-    mean, sigma = np.asarray(settings.mean), float(settings.sigma)
-    optimiser = CMA(mean, sigma, bounds=bounds, seed=0, population_size=settings.population)
+    mean, sigma, covariance = np.asarray(settings.mean), float(settings.sigma), None
+    if search.parameters:
+        bounds = np.asarray([(one.low, one.high) for one in search.parameters], np.float64)
+        covariance = np.diag([float(STEPS_PER_SIGMA * one.step) ** 2 for one in search.parameters])
+    optimiser = CMA(mean, sigma, bounds=bounds, seed=0, population_size=settings.population, cov=covariance)
     state = _to_json(optimiser.__getstate__())
     # The library leaves this buffer uninitialised, so its bytes would differ between two runs of the step.
     return state | {"_funhist_values": [0.0] * len(state["_funhist_values"])}

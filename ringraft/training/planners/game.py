@@ -8,16 +8,17 @@ from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.run_name import players_of
+from ringraft.games import builds
+from ringraft.games.arguments import MATCH_PRIORITY
 from ringraft.games.description import Description
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.training import catalog
 
 GAME_KEYS: Final = (
     "board_type", "num_players", "params", "source", "baselines", "requirements", "stage_requirements", "name",
+    "builds", "priority",
 )  # fmt: skip
 """The fields of a plan's config that describe its game."""
-PRIORITY: Final = 60
-"""Priority of the items that a plan adds. It is above the default of 50, because the next step waits for them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +35,8 @@ class Game:
     experiment: str | None
     trainer_plays: bool
     """As in ``Description``, when the plan was started."""
+    builds: builds.Builds
+    priority: int
 
     @classmethod
     def of(cls, config: Mapping[str, Any], default: str | None = None) -> Game:
@@ -53,21 +56,31 @@ class Game:
             config.get("stage_requirements") or {},
             config.get("name"),
             config.get("trainer_plays") is True,
+            builds.builds_of(config),
+            config.get("priority", MATCH_PRIORITY),
         )
 
     @property
     def board_type(self) -> str:
         return self.description.name
 
+    @property
+    def report_fields(self) -> dict[str, Any]:
+        """What the status of a test or a tuning says of them."""
+        fields = {"board_type": self.board_type, "num_players": self.players, "priority": self.priority}
+        return fields | builds.for_item(self.builds, self.builds)
+
     def item(self, work_id: str, group: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:
         """Build a work item for one of the game's stages. Fields of ``config`` that are None are left out."""
         fields = {"board_type": self.board_type, "num_players": self.players, "params": self.params or None, **config}
+        agents = config.get("seats") or (config.get("candidate"), config.get("opponent"))
+        fields |= builds.for_item(self.builds, agents)
         item = {
             "work_id": work_id,
             "work_type": work_type,
             "config": {name: value for name, value in fields.items() if value is not None},
             "group": group,
-            "priority": PRIORITY,
+            "priority": self.priority,
             **({"game_dataset": {"name": self.experiment}} if self.experiment else {}),
         }
         requirements = {**self.requirements, **self.stage_requirements.get(STAGE_NAMES[work_type], {})}

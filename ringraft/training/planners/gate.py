@@ -12,7 +12,7 @@ from ringraft.training.planners.judging import Gate, Item, Judge, MinScore
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.agreement import Checked
 from ringraft.training.ratings.score import Score
-from ringraft.training.ratings.statistics import Decision
+from ringraft.training.ratings.statistics import Decision, Sprt, Tally
 
 EXHAUSTED_WEIGHT: Final = 0.2
 """When a smaller share of a match's games is distinct, it has played 99 % of the games that it can."""
@@ -35,17 +35,22 @@ def decide(gate: Gate, matches: Mapping[str, Checked]) -> Decision:
 
 
 def take_next_games(
-    gate: Gate, ledger: Ledger, matches: Mapping[str, Checked], asked: int, games_per_round: int
+    gate: Gate, ledger: Ledger, matches: Mapping[str, Checked], asked: int, games_per_round: int, uncounted: int = 0
 ) -> ExtraGames | None:
-    """Return the games that follow the ``asked`` ones, or None if the gate is over."""
+    """Return the games that follow the ``asked`` ones, or None if the gate is over. ``uncounted`` items are to come."""
     games = min(games_per_round, gate.games + ledger.extra_games - asked)
     undecided = [opponent for opponent, match in matches.items() if gate.decide(match.tally) is Decision.UNDECIDED]
-    is_exhausted = all(matches[opponent].tally.weight < EXHAUSTED_WEIGHT for opponent in undecided)
-    is_ending = decide(gate, matches) is not Decision.UNDECIDED or games <= 0 or is_exhausted
+    is_futile = all(_is_futile(gate, matches[opponent].tally) for opponent in undecided)
+    is_ending = decide(gate, matches) is not Decision.UNDECIDED or (games <= 0 and not uncounted) or is_futile
     extra = ledger.take_extra(matches, min(games_per_round, gate.games), is_ending=is_ending)
     if is_ending or extra is not None:
         return extra
-    return ExtraGames(undecided, games, ledger.avoided(matches.values()))
+    return ExtraGames(undecided, games, ledger.avoided(matches.values()), is_regular=True)
+
+
+def _is_futile(gate: Gate, tally: Tally) -> bool:
+    """Return whether further games would only be repeats, or leave a test without a limit undecided for ever."""
+    return tally.weight < EXHAUSTED_WEIGHT or (isinstance(gate.test, Sprt) and gate.test.is_hopeless(tally.by_points))
 
 
 def take_games_after_void(
@@ -102,7 +107,9 @@ def _void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
         return None
     for match in matches.values():
         tally = match.tally
-        if gate.decide(tally) is Decision.UNDECIDED and gate.decide(replace(tally, void=0)) is not Decision.UNDECIDED:
+        is_hopeless = isinstance(gate.test, Sprt) and gate.test.is_hopeless(tally.by_points)
+        would_decide = gate.decide(replace(tally, void=0)) is not Decision.UNDECIDED
+        if gate.decide(tally) is Decision.UNDECIDED and (would_decide or is_hopeless):
             return (
                 f"undecided, because {tally.void} of {tally.games + tally.void} games have no result and could "
                 "change the outcome; look for failed items, and for void games with 'ringraft elo workers'"

@@ -1,10 +1,11 @@
-"""The gauntlet planner: plays one candidate against several opponents in rounds, until a sequential test decides.
+"""The gauntlet planner: plays one candidate against several opponents, until a sequential test decides.
 
-Each round plays the same number of games against every undecided opponent, split into evaluation items. The candidate
+Its games stream (see ``streams``). They are played in rounds instead if it has ``games_per_round``, if it belongs to a
+loop, and while a voter is of an earlier release. Every undecided opponent gets the same games. The candidate
 passes when the test finds it better than every opponent. It fails as soon as the test finds it not better than one of
 them. Void games and the games of failed items count as errors, and decide nothing. Repeated games are no
-evidence, so the gauntlet ends undecided when further rounds would only repeat games. The games of a faulty worker
-are played again before it decides; see ``checking``.
+evidence, so the gauntlet ends undecided when it would only repeat games. The games of a faulty worker
+are played again before it decides; see ``checking`` and ``signatures``.
 
 With ``promote``, the best model is one of the opponents. If another model becomes the best meanwhile, the candidate
 must beat that one too. If the replaced best model was the only opponent, the gauntlet restarts against the new one at
@@ -13,6 +14,7 @@ once. Rating games follow the decision; see ``judging``.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -24,15 +26,18 @@ from ringraft.games import repeats
 from ringraft.games.arguments import (
     ALPHA,
     BETA,
-    DEFAULT_GAMES_MAX,
-    DEFAULT_GAMES_MIN,
     ELO0,
     ELO1,
     GAMES_PER_ITEM,
     GAMES_PER_ROUND,
     JUDGING_FIELDS,
+    LOGISTIC,
     NAMED_AGENT,
+    NORMALIZED,
     PARAMS,
+    PLAN_BUILDS,
+    PLAN_GAMES_MAX,
+    PLAN_PRIORITY,
     PLAYERS,
     RATING_SHARE,
     SPRT_FIELDS,
@@ -41,13 +46,13 @@ from ringraft.state.model import Purpose
 from ringraft.state.training.results import with_replaced
 from ringraft.training.catalog import AGENT, BOARD
 from ringraft.training.plan_item import plan_item
-from ringraft.training.planners import checking, gate
+from ringraft.training.planners import budget, checking, gate, signatures, streams
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore, whole_rotations
-from ringraft.training.planners.standing import NO_STANDING, Standing
+from ringraft.training.planners.standing import NO_STANDING, Standing, Stream
 from ringraft.training.planners.steps import ERROR_CHARS_MAX, TALLY, ConfigPart, Finished, Step, check_step
 from ringraft.training.ratings import agreement, points
-from ringraft.training.ratings.statistics import Decision, Sprt, Tally, elo, score_interval
+from ringraft.training.ratings.statistics import Decision, Sprt, Tally, elo, pairs_view, score_interval
 from ringraft.training.seeds import derived_seed
 
 OPPONENTS_MAX: Final = 16
@@ -58,6 +63,9 @@ SHA256_CHARS: Final = 64
 SHOWN_HASH_CHARS: Final = 12
 EMPTY_ROUNDS_MAX: Final = 3
 """The gauntlet fails after this many rounds without a finished game, unless void games call for more."""
+TRACE_POINTS: Final = 60
+LONG_TEST_GAMES: Final = 1_000_000
+"""The start of a test that is expected to be longer gives a warning."""
 RESTARTED_NAME: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
 """Matches the name of a restarted gauntlet. A restart increments the suffix, so that names do not grow."""
 
@@ -68,7 +76,7 @@ BODY: Final = Object(
         "params": PARAMS,
         "candidate": Field(
             NAMED_AGENT,
-            "The candidate: a model's SHA-256, GAME[:NAME]@N, best, or a fixed agent.",
+            "The candidate: a model's SHA-256, GAME[:NAME]@N, best, a fixed agent, or a build.",
             required=True,
             refers=True,
             always_valid=AGENT,
@@ -78,7 +86,9 @@ BODY: Final = Object(
             "The opponents that the candidate must beat; the game's agents and the best model if left out.",
             refers=True,
         ),
+        "builds": PLAN_BUILDS,
         **SPRT_FIELDS,
+        "priority": PLAN_PRIORITY,
         "promote": Field(
             Boolean(), "Promote the candidate to best model if it passes; false when left out.", refers=True
         ),
@@ -107,6 +117,7 @@ class Settings(ConfigPart):
     """Both are 0 if they are left out, until ``Gauntlet.of`` fits them to the game's match program."""
     elo0: float = ELO0
     elo1: float = ELO1
+    elo_model: str = LOGISTIC
     alpha: float = ALPHA
     beta: float = BETA
     rating_share: float = RATING_SHARE
@@ -117,7 +128,7 @@ class Settings(ConfigPart):
     seed: int | None = None
 
 
-class Progress(ConfigPart):
+class Progress(streams.Streaming):
     ALWAYS_STORED = ("repeats", "errors", "first_error", "over", "promoted")
 
     gauntlet: str = ""
@@ -136,6 +147,9 @@ class Progress(ConfigPart):
     """The best model at the last step. ``over`` has it only if the candidate may replace it."""
     checked: bool = False
     """Whether the step waits for both models to play themselves, because their match gave no result."""
+    traces: Mapping[str, streams.Trace] = {}
+    """By opponent: the log-likelihood ratio over the games."""
+    signatures: Mapping[str, Mapping[str, Sequence[str]]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,11 +163,16 @@ class Gauntlet:
     opponents: tuple[str, ...]
     judge: Judge
     test: Sprt
+    stream: Stream | None
+    """None if it plays in rounds."""
+    item_games: int
+    """Those of an item that streams."""
 
     @classmethod
     def of(cls, config: Mapping[str, Any], work_id: str = "", standing: Standing = NO_STANDING) -> Gauntlet:
         """Decode a validated request, or the config of the step ``work_id``. Raises ArgumentError."""
         game, settings, progress = Game.of(config), Settings.of(config), Progress.of(config)
+        stream, stated_item_games = None if settings.games_per_round else standing.stream, settings.games_per_item
         if not settings.games_per_round:
             settings.games_per_round = max(GAMES_PER_ROUND, standing.parallel_games.get("match", 1))
         if not settings.games_per_item:
@@ -162,10 +181,11 @@ class Gauntlet:
         if settings.promote and len(model_name(candidate)) != SHA256_CHARS:
             raise ArgumentError(f"promote: {candidate} is not a model, so it cannot be promoted")
         try:
-            test = Sprt(settings.elo0, settings.elo1, settings.alpha, settings.beta, game.players)
+            is_normalized = settings.elo_model == NORMALIZED
+            test = Sprt(settings.elo0, settings.elo1, settings.alpha, settings.beta, game.players, is_normalized)
         except ValueError as fault:
             raise ArgumentError(str(fault)) from fault
-        games = settings.num_games or min(max(test.games_needed, DEFAULT_GAMES_MIN), DEFAULT_GAMES_MAX)
+        games = settings.num_games or PLAN_GAMES_MAX
         # Only a training's or a loop's gauntlet has an empty list of opponents. One that a user starts always tests.
         is_wanted = True if settings.gate is None and settings.opponents != [] else settings.gate
         own_gate = Gate.of(game, standing, test, games, is_wanted=is_wanted)
@@ -182,7 +202,18 @@ class Gauntlet:
         judge = Judge(name, game, standing, own_gate, settings.games_per_item, simulations, settings.rating_share)
         if standing.program_seats and settings.games_per_round < own_gate.games:
             settings.games_per_round = whole_rotations(settings.games_per_round, game.players)
-        return cls(settings, progress, game, standing, opponents, judge, test)
+        stream = stream if own_gate.test is test else None
+        gauntlet = cls(settings, progress, game, standing, opponents, judge, test, stream, judge.games_per_item)
+        if stream is None or stated_item_games:
+            return gauntlet
+        items = math.ceil(streams.ITEMS_PER_SLOT * stream.slots / len(opponents))
+        size = budget.streamed_size(gauntlet.games_at_once, items, judge.games_per_item, game.players, standing)
+        return replace(gauntlet, item_games=size)
+
+    @property
+    def games_at_once(self) -> int:
+        """The most games against one opponent that stream at once: the mean length of its longest kind of test."""
+        return min(self.judge.gate.games, max(self.settings.games_per_round, self.test.games_left(Tally())))
 
     @property
     def generations(self) -> dict[str, int]:
@@ -195,7 +226,7 @@ class Gauntlet:
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> Step:
-    """Return the next step: the decision, or another round against the undecided opponents."""
+    """Return the next step: the decision, or more games against the undecided opponents."""
     gauntlet = Gauntlet.of(config, work_id, standing)
     settings, progress, judge = gauntlet.settings, gauntlet.progress, gauntlet.judge
     ledger = _record_round(gauntlet, done)
@@ -203,40 +234,97 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
     report = _report(gauntlet, ledger)
     if settings.promote and standing.best == model_name(settings.candidate):
         return Step(report | {"state": "done", "why": "the candidate is already the best model"})
+    uncounted = 0 if gauntlet.stream is None else gauntlet.stream.uncounted
     has_asked_all = progress.asked >= judge.gate.games + ledger.extra_games
     has_games = any(total.games for total in ledger.totals.values())
-    if not has_games and progress.round and (has_asked_all or progress.round >= EMPTY_ROUNDS_MAX):
+    has_only_errors = progress.errors > 0 and not has_games
+    if has_only_errors and gauntlet.game.builds and any(item.state == "FAILED" for item in done.values()):
+        return _without_games(gauntlet, config, done, report)  # All other items would compile it in vain.
+    if not has_games and progress.round and not uncounted and (has_asked_all or progress.round >= EMPTY_ROUNDS_MAX):
         more = gate.take_games_after_void(judge.gate, ledger, done.values(), progress.asked)
         if more is None or progress.checked:
             return _without_games(gauntlet, config, done, report)
     else:
-        more = gate.take_next_games(judge.gate, ledger, matches, progress.asked, settings.games_per_round)
+        more = gate.take_next_games(judge.gate, ledger, matches, progress.asked, settings.games_per_round, uncounted)
     if more is None:
         report["state"] = "done"
-        if warning := gate.warning(judge.gate, matches):
+        if warning := gate.warning(judge.gate, matches) or _limit_warning(gauntlet, report):
             report["warning"] = warning
         return _conclude(gauntlet, config, report) if settings.promote else Step(report)
     if standing.best not in (None, progress.over) and gauntlet.plays_only(progress.over):
         del report["rounds"]  # They are counted anew.
         return _restart_against_best(gauntlet, config, report)
+    progress.refill_at = None
+    if gauntlet.stream is not None and more.is_regular:
+        games_left = 0 if has_only_errors and uncounted else judge.gate.games + ledger.extra_games - progress.asked
+        more = more._replace(games=_count_streamed_games(gauntlet, gauntlet.stream, len(more.opponents), games_left))
+    spawn = _matches(gauntlet, more)
+    progress.round += 1
+    progress.asked += more.games
+    then = plan_item(f"{judge.name}.{progress.round}", judge.name, _next_config(gauntlet, config, ledger))
+    report |= {"state": "running", "next": then["work_id"]}
+    return Step(report, tuple(spawn), then, keeps_items=progress.refill_at is not None)
+
+
+def _count_streamed_games(gauntlet: Gauntlet, stream: Stream, opponents: int, games_left: int) -> int:
+    """Return the games to add against each of so many opponents. It notes in the progress when to add more."""
+    size, games_left = gauntlet.item_games, max(0, games_left)
+    least, most = (
+        opponents * math.ceil(games / size) for games in (gauntlet.settings.games_per_round, gauntlet.games_at_once)
+    )
+    wanted = max(least, min(streams.ITEMS_PER_SLOT * stream.slots, most))
+    items = gauntlet.progress.count_new_items(stream, wanted, opponents * math.ceil(games_left / size))
+    return min(games_left, size * math.ceil(items / opponents))
+
+
+def _matches(gauntlet: Gauntlet, more: checking.ExtraGames) -> list[dict[str, Any]]:
+    """Create the items of the next games."""
+    settings, progress, judge, size = gauntlet.settings, gauntlet.progress, gauntlet.judge, gauntlet.item_games
     # A sequential test checks its workers between its rounds, as a gate does.
     is_one_round = not settings.promote and more.games == judge.gate.games
     purpose = Purpose.TEST if is_one_round else Purpose.GATE
     games = range(progress.asked, progress.asked + more.games)
-    spawn: list[dict[str, Any]] = []
-    for index, opponent in enumerate(gauntlet.opponents):
-        if opponent in more.opponents:
-            part = f"o{index}" if settings.promote else f"test.o{index}"
-            players = (settings.candidate, opponent)
-            spawn += judge.match(part, players, games, _seed(gauntlet, index), purpose, more.avoided)
-    progress.round += 1
-    progress.asked += more.games
-    then = plan_item(f"{judge.name}.{progress.round}", judge.name, _next_config(gauntlet, config, ledger))
-    return Step(report | {"state": "running", "next": then["work_id"]}, tuple(spawn), then)
+    matches = [
+        (f"o{index}" if settings.promote else f"test.o{index}", (settings.candidate, opponent), _seed(gauntlet, index))
+        for index, opponent in enumerate(gauntlet.opponents)
+        if opponent in more.opponents
+    ]
+    if progress.refill_at is None:
+        return [
+            item
+            for part, players, seed in matches
+            for item in judge.match(part, players, games, seed, purpose, more.avoided)
+        ]
+    return [
+        judge.item(part, players, games[start : start + size], seed, more.avoided)
+        for start in range(0, len(games), size)
+        for part, players, seed in matches
+    ]
+
+
+def _limit_warning(gauntlet: Gauntlet, report: Mapping[str, Any]) -> str | None:
+    """Explain a test that its limit has left undecided. A match of one round is meant to end there."""
+    limit, left = gauntlet.judge.gate.games, max(row["games_left"] for row in report["opponents"])
+    is_cut = gauntlet.settings.games_per_round < limit <= gauntlet.progress.asked
+    if not is_cut or report["decision"] != Decision.UNDECIDED or "warning" in report:
+        return None
+    return f"undecided at its limit of {limit:,} games, about {left:,} games before a decision; leave num_games out"
+
+
+def start_warnings(config: Mapping[str, Any]) -> list[str]:
+    """Tell the user at once if the test is unlikely to be decided within its limit, or within any useful time."""
+    gauntlet = Gauntlet.of(config)
+    limit, expected = gauntlet.judge.gate.games, gauntlet.test.games_left(Tally())
+    close_call = f"with these bounds, a close call takes about {expected:,} games without draws"
+    if gauntlet.test.is_normalized:
+        close_call = close_call.removesuffix(" without draws")
+    if gauntlet.settings.games_per_round < limit < expected and gauntlet.settings.num_games:
+        return [f"{close_call}, so it may end undecided at num_games={limit}; leave that out, or widen the bounds"]
+    return [f"{close_call}; widen them to shorten it"] if LONG_TEST_GAMES < min(limit, expected) else []
 
 
 def _next_config(gauntlet: Gauntlet, config: Mapping[str, Any], ledger: checking.Ledger) -> dict[str, Any]:
-    """Return the config of the step that waits for the next round."""
+    """Return the config of the step that waits for the next games."""
     progress, totals = gauntlet.progress, ledger.totals.items()
     fixed: dict[str, Any] = {"gate": not gauntlet.judge.gate.is_open, "opponents": list(gauntlet.opponents)}
     if gauntlet.generations:
@@ -264,6 +352,7 @@ def _without_games(gauntlet: Gauntlet, config: Mapping[str, Any], done: Finished
     if not progress.checked:
         checks = gate.make_checks(gauntlet.judge, "check", candidate, gauntlet.opponents[0])
         waiting = Progress.of(config)  # This round's games are not carried over.
+        waiting.refill_at = None
         waiting.checked, waiting.first_error, waiting.promoted = True, progress.first_error, best
         then = plan_item(f"{name}.check", name, waiting.stored_in(config))
         return Step(report | {"state": "running", "next": then["work_id"]}, tuple(checks), then)
@@ -344,9 +433,19 @@ def _record_round(gauntlet: Gauntlet, done: Finished) -> checking.Ledger:
         opponent: Tally(*progress.tallies.get(opponent, (0, 0, 0)), *progress.repeats.get(opponent, ()))
         for opponent in gauntlet.opponents
     }
-    ledger = checking.Ledger(gauntlet.judge, progress.by_worker, tallies)
     # A first step has waited for no games, and one after a check for games that tell nothing about strength.
-    for _, match in sorted(done.items()) if progress.round and not progress.checked else ():
+    played = [match for _, match in sorted(done.items())] if progress.round and not progress.checked else []
+    progress.signatures = signatures.with_reported(progress.signatures, gauntlet.game.builds, played)
+    set_aside = {**gauntlet.standing.set_aside, **dict.fromkeys(signatures.odd_workers(progress.signatures), 0)}
+    judge = replace(gauntlet.judge, standing=replace(gauntlet.standing, set_aside=set_aside))
+    ledger = checking.Ledger(judge, progress.by_worker, tallies)
+    if progress.refill_at is not None and len(tallies) > 1:
+        # The items that were under way when an opponent was decided must not open that question again.
+        undecided = {
+            name for name, one in ledger.checked().items() if judge.gate.decide(one.tally) is Decision.UNDECIDED
+        }
+        played = [match for match in played if match.config["opponent"] in undecided]
+    for match in played:
         ledger.add(match.config["opponent"], match)
         if match.tally is not None:
             errors = match.tally.void
@@ -357,6 +456,8 @@ def _record_round(gauntlet: Gauntlet, done: Finished) -> checking.Ledger:
         progress.errors += errors
         if errors and progress.first_error is None:
             progress.first_error = error[:ERROR_CHARS_MAX]
+    if progress.refill_at is not None:
+        ledger.replace_set_aside()
     return ledger
 
 
@@ -370,7 +471,7 @@ def _agent_text(agent: str, generations: Mapping[str, int]) -> str:
 
 def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
     """Return the decision and statistics per opponent and overall."""
-    matches = ledger.checked()
+    matches, settings = ledger.checked(), gauntlet.settings
     tallies = {opponent: match.tally for opponent, match in matches.items()}
     overall = gate.decide(gauntlet.judge.gate, matches)
     most_repeated, repeated = min(tallies.items(), key=lambda each: each[1].weight)
@@ -378,12 +479,13 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
     if warning:
         warning = f"against {_agent_text(most_repeated, gauntlet.generations)}: {warning}"
     warning = agreement.warning([*matches.values()]) or warning
+    warning = min(signatures.odd_workers(gauntlet.progress.signatures).values(), default=warning)
     set_aside = agreement.set_aside_games(matches.values())
-    void = ledger.void_by_worker()
+    void, usual = ledger.void_by_worker(), signatures.usual(gauntlet.progress.signatures)
     return {
-        "board_type": gauntlet.game.board_type,
-        "num_players": gauntlet.game.players,
-        "candidate": gauntlet.settings.candidate,
+        **gauntlet.game.report_fields,
+        "candidate": settings.candidate,
+        "test": {name: getattr(settings, name) for name in ("elo0", "elo1", "elo_model", "alpha", "beta", "num_games")},
         "decision": str(overall),
         "passed": overall is Decision.BETTER,
         **sum(tallies.values(), Tally()).as_fields(),
@@ -393,18 +495,29 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
         **({"warning": warning} if warning else {}),
         **({"set_aside": set_aside} if set_aside else {}),
         **({"void": void} if void else {}),
-        "opponents": [
-            {
-                "opponent": opponent,
-                **tally.as_fields(),
-                "distinct": round(tally.distinct) if tally.pairs else None,
-                "score": score_interval(tally, gauntlet.game.players).rounded(SHOWN_DIGITS),
-                "elo": elo(tally, gauntlet.game.players).rounded(SHOWN_DIGITS),
-                "decision": str(gauntlet.judge.gate.decide(tally)),
-                "llr": round(gauntlet.test.ratio(tally.by_points), SHOWN_DIGITS) + 0.0,  # This turns -0.0 into 0.0.
-                "bounds": [round(bound, SHOWN_DIGITS) for bound in gauntlet.test.bounds],
-                **({"points": means} if (means := points.match_view(tally)) else {}),
-            }
-            for opponent, tally in tallies.items()
-        ],
+        **({"signatures": usual} if usual else {}),
+        "opponents": [_opponent_row(gauntlet, opponent, tally) for opponent, tally in tallies.items()],
     }
+
+
+def _opponent_row(gauntlet: Gauntlet, opponent: str, tally: Tally) -> dict[str, Any]:
+    """Return the statistics of one match, and add its ratio to the progress's trace."""
+    players, progress, test = gauntlet.game.players, gauntlet.progress, gauntlet.test
+    ratio = round(test.ratio(tally.by_points), SHOWN_DIGITS) + 0.0  # This turns -0.0 into 0.0.
+    trace = streams.traced(progress.traces.get(opponent, ()), [tally.games, ratio], TRACE_POINTS)
+    progress.traces = {**progress.traces, opponent: trace}
+    row: dict[str, Any] = {
+        "opponent": opponent,
+        **tally.as_fields(),
+        "distinct": round(tally.distinct) if tally.pairs else None,
+        "score": score_interval(tally, players).rounded(SHOWN_DIGITS),
+        "elo": elo(tally, players).rounded(SHOWN_DIGITS),
+        "decision": str(gauntlet.judge.gate.decide(tally)),
+        "llr": ratio,
+        "bounds": [round(bound, SHOWN_DIGITS) for bound in test.bounds],
+        "games_left": test.games_left(tally.by_points),
+        "trace": trace,
+    }
+    if means := points.match_view(tally):
+        row["points"] = means
+    return row | pairs_view(tally, players)

@@ -150,16 +150,16 @@ class Judge:
 
         For a program with a book, ``state.training.books`` moves the numbers behind the pair's earlier games.
         """
-        fields = {"candidate": players[0], "opponent": players[1], "simulations": self.simulations, "seed": seed}
         turn = derived_seed(self.name, part)
-        items = []
-        for own in budget.split(games, purpose, self.games_per_item, self.game.players, self.standing, turn):
-            numbers = {"num_games": len(own.games), "first_game": own.games.start}
-            item = self.game.item(f"{self.name}.{part}.{own.games.start}", self.name, "evaluation", fields | numbers)
-            if avoided or own.avoided:
-                item["avoided_nodes"] = list(avoided or own.avoided)
-            items.append(item)
-        return items
+        parts = budget.split(games, purpose, self.games_per_item, self.game.players, self.standing, turn)
+        return [self.item(part, players, own.games, seed, avoided or own.avoided) for own in parts]
+
+    def item(self, part: str, players: tuple[str, str], games: range, seed: int | None, avoided: Sequence[str]) -> Item:
+        """Create one item of a match."""
+        fields = {"candidate": players[0], "opponent": players[1], "simulations": self.simulations, "seed": seed}
+        numbers = {"num_games": len(games), "first_game": games.start}
+        item = self.game.item(f"{self.name}.{part}.{games.start}", self.name, "evaluation", fields | numbers)
+        return item | ({"avoided_nodes": list(avoided)} if avoided else {})
 
     def rating_matches(
         self,

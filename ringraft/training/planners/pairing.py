@@ -78,12 +78,13 @@ def swiss_rounds(agents: int, players: int = 2) -> int:
 
 
 def swiss_round(
-    agents: Sequence[str], played: Sequence[Played], number: int, first_match: int, players: int = 2
+    agents: Sequence[str], played: Sequence[Played], number: int, first_match: int, players: int = 2, turns: int = 1
 ) -> list[Match]:
     """Pair round ``number``, numbering its matches from ``first_match``. Raises ValueError.
 
     Neighbours in the standings who have not met are paired, in the seats that they have had least. Byes go to the
-    agents with the fewest byes, lowest in the standings first.
+    agents with the fewest byes, lowest in the standings first. Each group plays ``turns`` matches, and moves on one
+    seat for each.
     """
     check(agents, players)
     met, seated = _history(played)
@@ -91,10 +92,9 @@ def swiss_round(
     order, games = [standing.agent for standing in table], {standing.agent: standing.played for standing in table}
     for _ in range(len(order) % players):
         order.remove(max(order, key=lambda agent: (games[agent], order.index(agent))))
-    return [
-        Match(first_match + index, number, _seats(group, seated))
-        for index, group in enumerate(_groups(order, met, players))
-    ]
+    groups = (_seats(group, seated) for group in _groups(order, met, players))
+    seatings = ((*seats[turn:], *seats[:turn]) for seats in groups for turn in range(turns))
+    return [Match(first_match + index, number, seats) for index, seats in enumerate(seatings)]
 
 
 def _history(played: Iterable[Played]) -> tuple[set[frozenset[str]], Counter[tuple[str, int]]]:

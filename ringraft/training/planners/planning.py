@@ -11,7 +11,7 @@ import msgspec
 
 from ringraft.base.endings import ArgumentError, Outcome
 from ringraft.training.plan_item import CLUSTER_FIELD, ORIGIN_FIELD
-from ringraft.training.planners import cmaes, gauntlet, tournament
+from ringraft.training.planners import cmaes, gauntlet, spsa, tournament
 from ringraft.training.planners.rounds import planner as rounds
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import (
@@ -27,6 +27,7 @@ PLANNERS: Final[Mapping[str, Planner]] = {
     "cmaes": cmaes.plan,
     "gauntlet": gauntlet.plan,
     "loop": rounds.plan,
+    "spsa": spsa.plan,
     "tournament": tournament.plan,
 }
 PLANNER_FAULTS: Final = (LookupError, TypeError, ValueError, AttributeError, ArithmeticError)

@@ -36,6 +36,17 @@ class RunGames:
 
 
 @dataclass(frozen=True, slots=True)
+class Stream:
+    """What the leader tells a plan whose games may stream."""
+
+    slots: int = 0
+    """Those of the workers that can play its matches."""
+    unfinished: int = 0
+    uncounted: int = 0
+    """The items that are unfinished, or that wait to be counted after an earlier one."""
+
+
+@dataclass(frozen=True, slots=True)
 class Standing:
     """The run's models, its workers and its game's programs at the time of a step."""
 
@@ -83,6 +94,7 @@ class Standing:
     games: RunGames = field(default_factory=RunGames)
     milestones: Schedule | None = None
     """None before the first best model, and while a voter is older than 0.7."""
+    stream: Stream | None = None
 
     def has_newer_best(self, candidate: str) -> bool:
         return candidate in self.trained and self.best in self.trained[self.trained.index(candidate) + 1 :]

@@ -2,8 +2,9 @@
 
 An item of type ``plan`` waits for other items. When they have finished, the planner is called with their results, and
 one log entry completes that item and adds the next ones. So a step happens completely or not at all. A planner reads no
-clock, file or random source. The leader computes the steps of loops and gauntlets (``training/controller``). Workers
-compute those of tournaments and searches, and the leader replaces a stranger's with its own (``api/server/review``).
+clock, file or random source. The leader computes the steps of loops, gauntlets, SPSA tunings and tournaments of builds
+(``training/controller``), and some before all their items have finished (``streams``). Workers compute those of other
+tournaments and of CMA-ES searches, and the leader replaces a stranger's with its own (``api/server/review``).
 
 A planner first decodes the item's config into one typed input (``Loop``, ``Gauntlet``, ``Tournament`` or ``Search``),
 which has the plan's *settings*, its *progress* and its game, with the run's *standing* if the planner needs that.
@@ -18,11 +19,12 @@ from typing import Any, ClassVar, Final, Self
 import msgspec
 
 from ringraft.base.endings import ArgumentError
+from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.games import points
 from ringraft.games.repeats import distinct_of
 from ringraft.state.model import Purpose
 from ringraft.state.times import wall_ms_of
-from ringraft.state.training.match_counts import COUNTS, read_shared, void_games
+from ringraft.state.training.match_counts import COUNTS, read_rotations, read_shared, void_games
 from ringraft.training.planners.standing import Standing
 from ringraft.training.ratings.statistics import Tally
 
@@ -31,8 +33,8 @@ STEPS_MAX: Final = 1000
 OPTIMISER_FIELD: Final = "optimiser"
 """The config field that is passed between steps as a file. The log has its hash, and the planner sees its content."""
 OPTIMISER_BYTES_MAX: Final = 1 << 24
-ERROR_CHARS_MAX: Final = 1000
-"""Maximum length of an item's error in a plan's result."""
+ERROR_CHARS_MAX: Final = 2000
+"""Maximum length of an item's error in a plan's result. A worker's has room for a compiler's last lines."""
 TALLY: Final = "wins, draws and losses in its result"
 
 
@@ -91,7 +93,12 @@ class FinishedItem:
         shared = read_shared(self.reported.get("shared"), draws) or ()
         void = void_games(self.reported, sum(counts), (self.config or {}).get("num_games"))
         tally = Tally.of(wins, draws, losses, distinct_of(self.reported, sum(counts)), shared, void)
-        return replace(tally, points=points.PointSums.read(self.reported.get(points.FIELD), tally.games))
+        sums, players = points.PointSums.read(self.reported.get(points.FIELD), tally.games), self._players
+        return replace(tally, points=sums, rotations=read_rotations(self.reported, players) or ())
+
+    @property
+    def _players(self) -> int:
+        return int((self.config or {}).get("num_players", PLAYERS_DEFAULT))
 
     @property
     def reported(self) -> Mapping[str, Any]:
@@ -126,6 +133,8 @@ class Step:
     result: Mapping[str, Any]
     spawn: tuple[Mapping[str, Any], ...] = ()
     then: Mapping[str, Any] | None = None
+    keeps_items: bool = False
+    """Whether ``then`` also waits for the step's uncounted items. Otherwise the unfinished ones are cancelled."""
 
 
 Finished = Mapping[str, FinishedItem]

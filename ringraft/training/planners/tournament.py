@@ -1,5 +1,7 @@
 """The tournament planner: round robin or Swiss, for two to eight players per match. Each match is an item.
 
+Each group of agents plays a *rotation*: one match for each way to move on the seats, all with the same opening.
+
 A failed match is replayed in the next step, and never counts as a draw. If it keeps failing, the tournament reports
 that and ends without it. A match of a worker that is set aside when the step ends is replayed too.
 """
@@ -7,13 +9,16 @@ that and ends without it. A match of a worker that is set aside when the step en
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Object
-from ringraft.games.arguments import NAMED_AGENT, PARAMS, PLAYERS, SIMULATIONS_MAX
+from ringraft.games import builds
+from ringraft.games.arguments import NAMED_AGENT, PARAMS, PLAN_BUILDS, PLAYERS, SIMULATIONS_MAX
+from ringraft.state.training.match_counts import count_places, pairs_field
 from ringraft.training.catalog import AGENT, TOURNAMENT_GAME
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
@@ -29,6 +34,7 @@ from ringraft.training.planners.pairing import (
 )
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import ConfigPart, Finished, FinishedItem, Step
+from ringraft.training.ratings.statistics import Tally, elo
 from ringraft.training.seeds import derived_seed, mixed_seed
 
 REPLAYS: Final = 2
@@ -37,7 +43,11 @@ CYCLES_MAX: Final = 100
 MATCHES_PER_STEP: Final = 500
 FEW_PLAYERS: Final = 4
 MATCHES_MAX: Final = 5000
-"""Maximum matches, because all results are stored in the plan's config. Halved above ``FEW_PLAYERS`` players."""
+"""Maximum matches, because all results are stored in the plan's config. Halved above ``FEW_PLAYERS`` players.
+
+A Swiss tournament stores its pairings too, and has half as many.
+"""
+SHOWN_DIGITS: Final = 1
 
 BODY: Final = Object(
     {
@@ -51,6 +61,7 @@ BODY: Final = Object(
             refers=True,
             always_valid=Array(AGENT, AGENTS_MAX, 2, unique=True),
         ),
+        "builds": PLAN_BUILDS,
         "format": Field(
             Choice(("round_robin", "swiss")),
             "The pairing system; round_robin when left out. swiss pairs neighbours in the standings.",
@@ -94,6 +105,8 @@ class Progress(ConfigPart):
     pairs: Sequence[Sequence[int]] = ()
     """Each Swiss match so far: its number, its round, and its agents by their places in the settings."""
     promoted: str | None = None
+    turns: int = 1
+    """The matches of a Swiss pairing. It was one in tournaments that release 0.9 started."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,12 +125,15 @@ class Tournament:
         game, settings, progress = Game.of(config, TOURNAMENT_GAME), Settings.of(config), Progress.of(config)
         settings.rounds = settings.rounds or swiss_rounds(len(settings.agents), game.players)
         settings.simulations = game.description.option(config, "simulations", stage="match")
+        if not progress.step and settings.format == "swiss":
+            progress.turns = game.players
         tournament = cls(str(progress.tournament or work_id), settings, progress, game, standing)
         try:
             check(settings.agents, game.players)
             most = MATCHES_MAX if game.players <= FEW_PLAYERS else MATCHES_MAX // 2
-            if tournament.matches > most:
-                fix = "use fewer cycles or agents, or format=swiss"
+            most //= 2 if tournament.is_swiss else 1
+            if tournament.matches > most and not progress.step:
+                fix = "use fewer rounds" if tournament.is_swiss else "use fewer cycles or agents, or format=swiss"
                 raise ArgumentError(f"the tournament has {tournament.matches} matches, the limit is {most}; {fix}")
         except ValueError as fault:
             raise ArgumentError(f"agents: {fault}") from fault
@@ -137,8 +153,13 @@ class Tournament:
         """The total number of matches."""
         agents, players = len(self.settings.agents), self.game.players
         if self.is_swiss:
-            return self.settings.rounds * (agents // players)
+            return self.settings.rounds * (agents // players) * self.progress.turns
         return self.settings.cycles * players * math.comb(agents, players)
+
+    def rotation_of(self, match: Match) -> tuple[int, tuple[str, ...]]:
+        """Return the cycle or the Swiss round of a match, and its agents."""
+        cycle = match.round if self.is_swiss else match.number // (self.matches // self.settings.cycles)
+        return cycle, tuple(sorted(match.seats))
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> Step:
@@ -152,6 +173,10 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
         failed = []
     upcoming = failed or _next(tournament, schedule, played)
     report = table(tournament, played)
+    errors = (item.error or "" for item in done.values())
+    broken = tuple(map(builds.BUILD_FAILED.format, tournament.game.builds))
+    if not progress.played and (why := next((error for error in errors if error.startswith(broken)), None)):
+        return Step(report | {"state": "failed", "why": why})
     if not upcoming and not played:
         why = next((done[work_id].fault("points in its result") for work_id in sorted(done)), "none was played")
         return Step(report | {"state": "failed", "why": f"no match finished: {why}"})
@@ -197,9 +222,15 @@ def _next(tournament: Tournament, schedule: Mapping[int, Match], played: list[Pl
         rounds = 1 + max((match.round for match in schedule.values()), default=-1)
         if rounds >= tournament.settings.rounds:
             return []
-        return swiss_round(tournament.settings.agents, played, rounds, len(schedule), tournament.game.players)
+        players, turns = tournament.game.players, tournament.progress.turns
+        return swiss_round(tournament.settings.agents, played, rounds, len(schedule), players, turns)
     known = {each.match.number for each in played} | set(tournament.progress.given_up)
-    return [match for match in schedule.values() if match.number not in known][:MATCHES_PER_STEP]
+    # The matches of a rotation get the same line of a book only if one step adds them.
+    rotations = defaultdict(list)
+    for match in schedule.values():
+        if match.number not in known:
+            rotations[tournament.rotation_of(match)].append(match)
+    return [match for own in [*rotations.values()][: MATCHES_PER_STEP // tournament.game.players] for match in own]
 
 
 def _results(tournament: Tournament, done: Finished, schedule: Mapping[int, Match]) -> tuple[list[Played], list[Match]]:
@@ -227,24 +258,41 @@ def _points(ended: FinishedItem | None, players: int) -> tuple[float, ...] | Non
 
 
 def _item(tournament: Tournament, match: Match, tries: int) -> dict[str, Any]:
-    name, settings, seed = tournament.name, tournament.settings, tournament.settings.seed
-    if tournament.game.description.pairs_openings and not tournament.is_swiss:
-        # The matches in which one group takes turns in the seats share their opening.
-        cycle = match.number // (tournament.matches // settings.cycles)
-        opening = derived_seed(name if seed is None else seed, cycle, *sorted(match.seats))
-        seed = mixed_seed(opening, match.number)
+    name, settings = tournament.name, tournament.settings
+    cycle, agents = tournament.rotation_of(match)
+    seed = derived_seed(name if settings.seed is None else settings.seed, cycle, *agents)
+    if tournament.game.description.pairs_openings:
+        seed = mixed_seed(seed, match.number)
     config = {"seats": list(match.seats), "match": match.number, "simulations": settings.simulations, "seed": seed}
     return tournament.game.item(f"{name}.m{match.number}.{tries}", name, "tournament", config)
 
 
+def _tallies(tournament: Tournament, played: list[Played]) -> dict[str, Tally]:
+    """Return each agent's games against all others."""
+    players = tournament.game.players
+    shares: dict[str, dict[object, list[float]]] = defaultdict(lambda: defaultdict(list))
+    for each in played:
+        for agent, points in zip(each.match.seats, each.points, strict=True):
+            shares[agent][tournament.rotation_of(each.match)].append(points)
+    tallies = {}
+    for agent, rotations in shares.items():
+        places = [points for own in sorted(rotations.values(), key=len, reverse=True) for points in own]
+        paired = sum(len(own) for own in rotations.values() if len(own) == players)
+        result = count_places(places, players) | pairs_field(places[:paired], 0, players)
+        tallies[agent] = FinishedItem("COMPLETED", result, config={"num_players": players}).tally or Tally()
+    return tallies
+
+
 def table(tournament: Tournament, played: list[Played]) -> dict[str, Any]:
     """Return the standings and the progress."""
+    tallies, players = _tallies(tournament, played), tournament.game.players
     return {
         "board_type": tournament.game.board_type,
         "num_players": tournament.game.players,
         "format": "swiss" if tournament.is_swiss else "round_robin",
         "matches": tournament.matches,
         "played": len(played),
+        **builds.for_item(tournament.game.builds, tournament.game.builds),
         "given_up": list(tournament.progress.given_up),
         "standings": [
             {
@@ -254,6 +302,7 @@ def table(tournament: Tournament, played: list[Played]) -> dict[str, Any]:
                 "buchholz": round(each.buchholz, 4),
                 "played": each.played,
                 "won": each.won,
+                "elo": elo(tallies[each.agent], players).rounded(SHOWN_DIGITS) if each.played else None,
             }
             for each in standings(tournament.settings.agents, played)
         ],

@@ -6,6 +6,8 @@ others, so an equal candidate scores ``1 / players``. Intervals and the test cou
 A game without a result is *void*. A program may well crash when it is losing, so the finished games are no random
 sample, and playing others in their place does not make them one. Intervals and decisions therefore hold for every
 result that the void games could have had.
+
+The games of one opening are correlated. So where a match reports its rotations, they are the samples.
 """
 
 from __future__ import annotations
@@ -16,11 +18,11 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 from ringraft.base.outcomes import ELO_SHOWN_MAX as ELO_SHOWN_MAX
 from ringraft.games.points import NO_POINTS, PointSums
-from ringraft.state.training.match_counts import Shared, sum_shared
+from ringraft.state.training.match_counts import POINT, Rotations, Shared, sum_rotations, sum_shared
 
 Z_95: Final = 1.959963984540054
 """The two-sided 95 % quantile of the normal distribution."""
@@ -28,6 +30,11 @@ ELO_SCALE: Final = 400.0
 """Elo points for odds of ten to one."""
 UNSEEN_COUNT: Final = 1e-3
 """The count of an outcome that has not occurred, so that every mean score is possible. Fishtest uses the same."""
+NORMALIZED_SCALE: Final = 800 / math.log(10)
+"""Normalized Elo for a lead of one standard deviation of a game's score."""
+NORMALIZED_MAX: Final = 100
+"""The largest bound in normalized Elo. A test of such bounds is over after a hundred games."""
+FIT_STEPS_MAX, FIT_TOLERANCE = 50, 1e-10
 BISECTIONS: Final = 48
 """Enough for 14 digits."""
 LENGTH_FACTOR: Final = 4.2
@@ -53,6 +60,7 @@ class Tally:
     """The games without a result, for whatever reason. They are not among ``games``."""
     points: PointSums = NO_POINTS
     """In a game for points, where each of the ``games`` is a round."""
+    rotations: Rotations = ()
 
     @classmethod
     def of(
@@ -76,7 +84,8 @@ class Tally:
         counts = self.wins + other.wins, self.draws + other.draws, self.losses + other.losses
         repeats = self.pairs + other.pairs, self.equal_pairs + other.equal_pairs
         shared = sum_shared((self.shared, other.shared))
-        return Tally(*counts, *repeats, shared, self.void + other.void, self.points + other.points)
+        rotations = sum_rotations((self.rotations, other.rotations)) if other.rotations else self.rotations
+        return Tally(*counts, *repeats, shared, self.void + other.void, self.points + other.points, rotations)
 
     def __sub__(self, part: Tally) -> Tally:
         counts, pairs = (
@@ -86,7 +95,8 @@ class Tally:
         # Rounding must leave no equal pairs where none were compared.
         equal_pairs = min(max(round(self.equal_pairs - part.equal_pairs, 9), 0.0), pairs)
         shared = sum_shared((self.shared, [-count for count in part.shared]))
-        return Tally(*counts, pairs, equal_pairs, shared, self.void - part.void, self.points - part.points)
+        rotations = sum_rotations((self.rotations, [(score, -count) for score, count in part.rotations]))
+        return Tally(*counts, pairs, equal_pairs, shared, self.void - part.void, self.points - part.points, rotations)
 
     @property
     def games(self) -> int:
@@ -109,8 +119,31 @@ class Tally:
         among_all = self.draws - sum(count for _, count in shared)
         return [(1.0, self.wins), *shared, (1 / players, among_all), (0.0, self.losses)]
 
+    def is_paired(self, players: int) -> bool:
+        """Return whether the rotations have all games, but for the rest of those with a void game and of a last one."""
+        if not self.rotations:
+            return False
+        return self.games - players * sum(count for _, count in self.rotations) <= (players - 1) * (self.void + 1)
+
+    def samples(self, players: int, void_score: float | None = None) -> tuple[list[tuple[float, int]], int]:
+        """Return the mean scores of the independent samples with their counts, and the games of one sample.
+
+        With a ``void_score`` of 0 or 1, the samples that have a void game count as lost or as won.
+        """
+        if not self.is_paired(players):
+            tally = self if void_score is None else self.at_best if void_score else self.at_worst
+            return tally.outcomes(players), 1
+        counts = {points * POINT // 2: 0 for points in range(2 * players + 1)} | dict(self.rotations)
+        if self.void and void_score is not None:
+            broken = math.ceil((self.games + self.void) / players) - sum(counts.values())
+            counts[round(void_score * players * POINT)] += broken
+        return [(score / (players * POINT), count) for score, count in sorted(counts.items())], players
+
     def dispersion(self, players: int) -> float:
-        """Return the variance of the score, as a share of what it would be without draws."""
+        """Return the variance of the score, as a share of what it would be for independent games without draws."""
+        if self.is_paired(players):
+            mean, variance = _moments(_with_extremes(self.samples(players)[0], self.weight))
+            return players * variance / (mean * (1 - mean))
         if not self.draws:
             return 1.0
         # A virtual win and a virtual loss keep the variance of a match of draws above zero.
@@ -123,7 +156,8 @@ class Tally:
     @property
     def turned(self) -> Tally:
         """The tally from the other side, in a game of two players."""
-        return replace(self, wins=self.losses, losses=self.wins, points=self.points.turned)
+        rotations = tuple((2 * POINT - score, count) for score, count in reversed(self.rotations))
+        return replace(self, wins=self.losses, losses=self.wins, points=self.points.turned, rotations=rotations)
 
     @property
     def has_points(self) -> bool:
@@ -149,12 +183,12 @@ class Tally:
     @property
     def at_worst(self) -> Tally:
         """The tally if every void game was lost."""
-        return replace(self, losses=self.losses + self.void, void=0) if self.void else self
+        return replace(self, losses=self.losses + self.void, void=0, rotations=()) if self.void else self
 
     @property
     def at_best(self) -> Tally:
         """The tally if every void game was won."""
-        return replace(self, wins=self.wins + self.void, void=0) if self.void else self
+        return replace(self, wins=self.wins + self.void, void=0, rotations=()) if self.void else self
 
     @property
     def distinct(self) -> float:
@@ -171,6 +205,18 @@ class Tally:
     def weight(self) -> float:
         """The evidence of one game: 1 if no game is a repeat."""
         return self.distinct / self.games if self.games else 1.0
+
+
+def _moments(outcomes: Sequence[tuple[float, float]]) -> tuple[float, float]:
+    """Return the mean and the variance of (score, count) ``outcomes``."""
+    total = sum(count for _, count in outcomes)
+    mean = sum(score * count for score, count in outcomes) / total
+    return mean, sum(count * (score - mean) ** 2 for score, count in outcomes) / total
+
+
+def _with_extremes(outcomes: Sequence[tuple[float, float]], weight: float = 1.0) -> list[tuple[float, float]]:
+    """Add a virtual win and a virtual loss, which keep the variance of equal outcomes above zero."""
+    return [*((score, weight * count) for score, count in outcomes), (0.0, 1.0), (1.0, 1.0)]
 
 
 def _expected_distinct(games: int, chance: float) -> float:
@@ -232,6 +278,14 @@ def score_interval(tally: Tally, players: int = 2, z: float = Z_95) -> Interval:
     return wilson(tally, z * math.sqrt(dispersion), players)
 
 
+def pairs_view(tally: Tally, players: int) -> dict[str, Any]:
+    """Return the fields that show a paired tally's rotations. Only two players have a pentanomial."""
+    if not tally.is_paired(players):
+        return {}
+    counts = [count for _, count in tally.samples(players)[0]]
+    return {"pairs": sum(counts)} | ({"pentanomial": counts} if players == 2 else {})
+
+
 def is_uneven(against_itself: Tally, players: int) -> bool:
     """Return whether agents that played against themselves clearly did not score evenly.
 
@@ -280,7 +334,8 @@ class Sprt:
     """A sequential probability ratio test of the Elo difference ``elo1`` against ``elo0``.
 
     ``alpha`` is the false positive rate, and ``beta`` is the false negative rate. Unlike a fixed interval, the test may
-    be evaluated after every game.
+    be evaluated after every game. In *normalized* Elo, a lead is measured in standard deviations of a game's score, so
+    the length of a test depends on its bounds alone.
     """
 
     elo0: float = 0.0
@@ -288,10 +343,14 @@ class Sprt:
     alpha: float = 0.05
     beta: float = 0.05
     players: int = 2
+    is_normalized: bool = False
 
     def __post_init__(self) -> None:
         if not self.elo0 < self.elo1:
-            raise ValueError(f"elo0 {self.elo0} must be below elo1 {self.elo1}")
+            raise ValueError(f"elo0 {self.elo0:g} must be below elo1 {self.elo1:g}")
+        if self.is_normalized and max(-self.elo0, self.elo1) > NORMALIZED_MAX:
+            limit = f"within ±{NORMALIZED_MAX} normalized Elo; give larger bounds in logistic Elo"
+            raise ValueError(f"elo0 {self.elo0:g} and elo1 {self.elo1:g} must be {limit}")
         for name, value in (("alpha", self.alpha), ("beta", self.beta)):
             if not 0 < value < 0.5:
                 raise ValueError(f"{name} {value} must be a probability between 0 and 0.5")
@@ -303,48 +362,103 @@ class Sprt:
 
     @property
     def games_needed(self) -> int:
-        """A limit of games, in hundreds, that cuts off so few tests that the error rates hold. Draws shorten a test."""
-        score0, score1 = self._scores
-        win, loss = math.log(score1 / score0), math.log((1 - score1) / (1 - score0))
-        drift = min(abs(score * win + (1 - score) * loss) for score in (score0, score1))
-        games = LENGTH_FACTOR * max(map(abs, self.bounds)) / max(drift, 1e-12)
+        """The games, in hundreds, within which so many tests end that a limit there would keep the error rates."""
+        games = LENGTH_FACTOR * max(map(abs, self.bounds)) / (self._variance(Tally()) / 2)
         return 100 * math.ceil(games / 100)
+
+    def games_left(self, tally: Tally) -> int:
+        """Estimate the games until the decision, with the ratio as a Brownian motion that keeps its trend so far.
+
+        Before the first game, the true gain is taken to lie midway between the hypotheses, where a test takes longest.
+        """
+        (low, high), ratio, variance = self.bounds, self.ratio(tally), self._variance(tally)
+        if not low < ratio < high:
+            return 0
+        drift = ratio / tally.distinct if tally.games else 0.0
+        # The distances to the bound that the ratio moves away from, and to the one that it moves towards.
+        behind, ahead = (ratio - low, high - ratio) if drift >= 0 else (high - ratio, ratio - low)
+        pull = 2 * abs(drift) / variance
+        if pull < FIT_TOLERANCE**0.5:
+            return math.ceil(behind * ahead / variance)
+        reaches_ahead = math.expm1(-pull * behind) / math.expm1(-pull * (behind + ahead))
+        return math.ceil((reaches_ahead * (behind + ahead) - behind) / abs(drift))
+
+    def _variance(self, tally: Tally) -> float:
+        """Return the variance that one game adds to the ratio."""
+        if self.is_normalized:
+            gap = (self.elo1 - self.elo0) / NORMALIZED_SCALE
+        else:
+            score0, score1 = self._scores
+            middle = (score0 + score1) / 2
+            gap = (score1 - score0) / math.sqrt(middle * (1 - middle) * tally.dispersion(self.players))
+        return max(gap**2, FIT_TOLERANCE)
 
     @property
     def _scores(self) -> tuple[float, float]:
         return expected_score(self.elo0, self.players), expected_score(self.elo1, self.players)
 
-    def ratio(self, tally: Tally) -> float:
-        """Return the generalized log-likelihood ratio: Fishtest's for wins, draws and losses, in logistic Elo.
+    def ratio(self, tally: Tally, void_score: float | None = None) -> float:
+        """Return the generalized log-likelihood ratio, as Fishtest defines it. ``void_score`` is as in ``Tally``.
 
-        Each hypothesis fixes the mean score, and takes the draw rate that fits the games best.
+        Each hypothesis fixes the lead, and takes the distribution of outcomes that fits the samples best.
         """
-        if not tally.games:
+        samples, games = tally.samples(self.players, void_score)
+        if not any(count for _, count in samples):
             return 0.0
-        outcomes = [(points, count or UNSEEN_COUNT) for points, count in tally.outcomes(self.players)]
-        score0, score1 = self._scores
-        return tally.weight * (_log_likelihood(outcomes, score1) - _log_likelihood(outcomes, score0))
+        outcomes = [(score, count or UNSEEN_COUNT) for score, count in samples]
+        if self.is_normalized:
+            leads = (bound / NORMALIZED_SCALE * math.sqrt(games) for bound in (self.elo0, self.elo1))
+            null, alternative = (_fit_normalized(outcomes, 1 / self.players, lead) for lead in leads)
+        else:
+            null, alternative = (_fit([(score - mean, count) for score, count in outcomes]) for mean in self._scores)
+        terms = zip(outcomes, null, alternative, strict=True)
+        return tally.weight * sum(count * math.log(second / first) for (_, count), first, second in terms)
 
     def decide(self, tally: Tally) -> Decision:
         """Return the decision for the games so far."""
         low, high = self.bounds
-        ratio = self.ratio(tally.at_worst)
+        ratio = self.ratio(tally, 0.0)
         if ratio >= high:
             return Decision.BETTER
         if tally.void:
-            ratio = self.ratio(tally.at_best)
+            ratio = self.ratio(tally, 1.0)
         return Decision.NOT_BETTER if ratio <= low else Decision.UNDECIDED
 
+    def is_hopeless(self, tally: Tally) -> bool:
+        """Return whether a long test has so many void games that they could give either decision."""
+        if not tally.void or tally.games + tally.void < self.games_needed:
+            return False
+        low, high = self.bounds
+        return self.ratio(tally, 0.0) <= low and self.ratio(tally, 1.0) >= high
 
-def _log_likelihood(outcomes: Sequence[tuple[float, float]], mean: float) -> float:
-    """Return the highest log-likelihood of (points, count) ``outcomes`` among the distributions with this ``mean``.
 
-    It is relative to that of the observed frequencies. The best distribution divides each frequency by
-    ``1 + x * (points - mean)``, where the Lagrange multiplier ``x`` makes the probabilities add up to 1.
+def _fit(offsets: Sequence[tuple[float, float]]) -> list[float]:
+    """Return the likeliest distribution of (offset, count) outcomes with a mean offset of 0, scaled like the counts.
+
+    It divides each count by ``1 + x * offset``, where the Lagrange multiplier ``x`` keeps the sum of the counts.
     """
-    offsets = [(points - mean, count) for points, count in outcomes]
     x = _multiplier_of_three(offsets) if len(offsets) == 3 else _multiplier(offsets)
-    return -sum(count * math.log(max(1 + x * by, sys.float_info.epsilon)) for by, count in offsets)
+    return [count / max(1 + x * by, sys.float_info.epsilon) for by, count in offsets]
+
+
+def _fit_normalized(outcomes: Sequence[tuple[float, float]], even: float, lead: float) -> list[float]:
+    """Like ``_fit``, for a mean score that is ``lead`` standard deviations above ``even``.
+
+    That condition is not linear. Each step fits its tangent at the last distribution, as in section 4.1 of Van den
+    Bergh's "Comments on normalized Elo". The first is the one with only wins and losses that meets it.
+    """
+    mean = (2 * even + lead**2 + lead * math.sqrt(lead**2 + 4 * even * (1 - even))) / (2 + 2 * lead**2)
+    deviation = math.sqrt(mean * (1 - mean))
+    scores = [score for score, _ in outcomes]
+    for _ in range(FIT_STEPS_MAX):
+        tangents = (score - even - lead * (deviation + (score - mean) ** 2 / deviation) / 2 for score in scores)
+        fitted = _fit([(by, count) for by, (_, count) in zip(tangents, outcomes, strict=True)])
+        before = mean, deviation
+        mean, variance = _moments(list(zip(scores, fitted, strict=True)))
+        deviation = math.sqrt(variance)
+        if math.dist(before, (mean, deviation)) < FIT_TOLERANCE:
+            break
+    return fitted
 
 
 def _multiplier(offsets: Sequence[tuple[float, float]]) -> float:

@@ -13,6 +13,7 @@ from ringraft.base import approval
 from ringraft.base.extras import missing_for_built_in_games
 from ringraft.base.schema import Checker
 from ringraft.games.arguments import INPUTS
+from ringraft.games.builds import sources_of
 from ringraft.training import catalog
 from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners.steps import OPTIMISER_FIELD
@@ -70,4 +71,5 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
 
 
 def _unapproved(directory: Path, item: Mapping[str, Any]) -> str | None:
-    return approval.refusal(directory, item["game"]["bundle"])
+    bundles = (item["game"]["bundle"], *sources_of(item["config"]).values())
+    return next(filter(None, (approval.refusal(directory, sha256) for sha256 in bundles)), None)

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ringraft.games import points
+from ringraft.games.arguments import TUNING_FIELD
 from ringraft.state.legacy import ids
 from ringraft.state.model import Purpose
 from ringraft.state.training.match_counts import COUNTS, void_games
@@ -37,7 +38,7 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int, node_id: str | Non
         return GameResult.of_map({**row, "key": key, **_picked(config, ("config", "agents", "counts", "points"))})
     game = catalog.of_item(item)
     key = game.variant(config)
-    if not key or not isinstance(reported, Mapping):
+    if not key or not isinstance(reported, Mapping) or config.get(TUNING_FIELD):
         return None
     row |= {"key": f"{work_id.lower()}@{finished_wall_ms}", "config": key, "node": node_id}
     simulations = config.get("simulations", game.defaults.get("match", {}).get("simulations"))

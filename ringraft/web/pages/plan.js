@@ -1,10 +1,10 @@
-// Plan: one loop, gauntlet, tournament or CMA-ES search.
+// Plan: one loop, gauntlet, tournament, CMA-ES search or SPSA tuning.
 
 import { actionButton } from "../actions.js";
 import { href } from "../address.js";
 import { get, optional } from "../api.js";
 import { trainingLink } from "../branches.js";
-import { chart } from "../chart.js";
+import { chart, curveLook } from "../chart.js";
 import { generationHref } from "../curves.js";
 import { h } from "../dom.js";
 import {
@@ -15,6 +15,7 @@ import {
   duration,
   eloParts,
   evenWins,
+  hundredths,
   localTimes,
   NONE,
   number,
@@ -34,16 +35,18 @@ import {
   loadGauntlet,
   namerOf,
   opponentsTable,
+  pentanomial,
   planBadge,
   pointsColumns,
   testChart,
+  testGauge,
   warningNotice,
   withGivenNames,
 } from "../plans.js";
 import { loadProblems, problemNotices, useFigures, verdictLines } from "../strength.js";
 import { badge, card, crumbs, empty, figures, itemLink, json, muted, notice, settingPairs, table } from "../widgets.js";
 
-const VIEWS = { loop, gauntlet, tournament, cmaes };
+const VIEWS = { loop, gauntlet, tournament, cmaes, spsa };
 
 export const title = ({ path }) => path[2];
 
@@ -100,6 +103,7 @@ export function view(report, { path: [, kind, id] }) {
           "div.actions",
           h("a.button", { href: href("work", { group: report.id }) }, "List its items"),
           report.busy_s && loopButton(report),
+          isRunning(report) && "priority" in report && !id.startsWith("loop-") && pauseButton(kind, report),
           isRunning(report) && cancel,
         ),
       ),
@@ -148,6 +152,16 @@ function loopButton({ id, state }) {
   return actionButton({ role: "submitter", verb, title: `${verb} ${id}`, path, body: { id }, text, done });
 }
 
+function pauseButton(kind, { id, state }) {
+  const [verb, past, text] =
+    state === "paused"
+      ? ["Resume", "running", "It goes on with the same code and builds."]
+      : ["Pause", "paused", "It starts no more games. Those that run finish, and count."];
+  const path = `${kind}/${verb.toLowerCase()}`;
+  const done = `${id} is ${past}.`;
+  return actionButton({ role: "submitter", verb, title: `${verb} ${id}`, path, body: { id }, text, done });
+}
+
 function interval(elo) {
   if (!elo) return muted(NONE);
   const [value, range] = eloParts(elo);
@@ -174,6 +188,7 @@ function gauntlet(report) {
         ["Games", count(report.games)],
         !isCheck(report.id) && ["Wins / draws / losses", record(report), evenWins(report)],
         report.errors > 0 && ["Games without a result", count(report.errors), voidByWorker(report)],
+        ...(isCheck(report.id) ? [] : testFigures(report, nameOf)),
       ),
     ),
     card(
@@ -182,6 +197,92 @@ function gauntlet(report) {
       testChart(report, nameOf) ?? empty("No games yet", "The test starts with the first result."),
     ),
     card(isCheck(report.id) ? "Checked models" : "Opponents", { flush: true }, opponentsTable(report, nameOf)),
+    buildsCard(report),
+  ];
+}
+
+/** The figures of the test against the opponent that is furthest from letting the candidate pass. */
+function testFigures(report, nameOf) {
+  const { test, opponents = [] } = report;
+  const [row] = opponents.filter((one) => one.games > 0).sort((a, b) => a.llr - b.llr);
+  if (!test || !row) return [];
+  const against = opponents.length > 1 && `against ${nameOf(row.opponent)}`;
+  const left = Math.max(0, Math.min(row.games_left, (test.num_games ?? Infinity) - row.games));
+  return [
+    ["LLR", hundredths(row.llr), testGauge(row.llr, row.bounds)],
+    ["Bounds", `[${number(test.elo0)}, ${number(test.elo1)}]`, `in ${test.elo_model} Elo`],
+    ["Elo", interval(row.elo), against],
+    row.pentanomial && ["Pentanomial", pentanomial(row), "pairs with 0, ½, 1, 1½ and 2 points"],
+    isRunning(report) && ["Games still expected", count(left), `at priority ${report.priority}`],
+  ];
+}
+
+/** Options as they follow an agent's name in a command. */
+const optionsText = (options = {}) =>
+  Object.entries(options)
+    .map(([name, value]) => `${name}=${typeof value === "string" ? value : JSON.stringify(value)}`)
+    .join(",");
+
+function buildsCard({ builds, signatures = {} }) {
+  if (!builds) return false;
+  const columns = [
+    ["Build", ([name]) => name],
+    ["Source or agent", ([, build]) => h("code", shortHash(build.source ?? build.agent))],
+    ["Signature", ([name, build]) => build.signature ?? signatures[name] ?? muted(NONE), "wide"],
+    ["Options", ([, build]) => optionsText(build.options) || muted(NONE), "grow"],
+  ];
+  return card(
+    "Builds",
+    { flush: true },
+    table("Builds", columns, Object.entries(builds), ([name]) => name),
+  );
+}
+
+const estimateCard = (estimate) =>
+  card(
+    "Estimate",
+    { aside: muted("To test it, write it after an agent and a comma") },
+    h("code.command", optionsText(estimate)),
+  );
+
+function spsa(report) {
+  const { parameters = [], trace = [] } = report;
+  // Parameters differ in size, so they share an axis as parts of their ranges.
+  const curve = ({ name, start, min, max }, index) => ({
+    label: name,
+    ...curveLook(index),
+    values: trace.map((point) => (100 * (point[index + 1] - start)) / (max - min)),
+  });
+  const columns = [
+    ["Parameter", (one) => one.name, "grow"],
+    ["Value", (one) => h("b", number(one.value)), "number"],
+    ["Start", (one) => number(one.start), "number"],
+    ["Bounds", (one) => `${number(one.min)} to ${number(one.max)}`, "number wide"],
+  ];
+  const label = "Change of each parameter, in % of its range";
+  return [
+    card(
+      null,
+      {},
+      figures(
+        ["Agent", withGivenNames(report, shortHash)(report.candidate)],
+        ["Games", ofTotal(report.games, report.num_games)],
+        report.errors > 0 && ["Games without a result", count(report.errors)],
+      ),
+    ),
+    trace.length > 1 &&
+      card(
+        label,
+        {},
+        chart({ label, xLabel: "Games", size: "tall", x: trace.map(([games]) => games), series: parameters.map(curve) }),
+      ),
+    card(
+      "Parameters",
+      { flush: true },
+      table("Parameters", columns, parameters, (one) => one.name),
+    ),
+    estimateCard(report.estimate),
+    buildsCard(report),
   ];
 }
 
@@ -286,16 +387,18 @@ function tournament(report) {
           ["Points", (one) => number(one.points), "number"],
           ["Played", (one) => count(one.played), "number"],
           ["Won", (one) => count(one.won), "number wide"],
+          ["Elo against its opponents", (one) => interval(one.elo), "number"],
           ["Buchholz", (one) => number(one.buchholz), "number wide"],
         ],
         standings,
         (one) => one.agent,
       ),
     ),
+    buildsCard(report),
   ];
 }
 
-function cmaes({ generation, generations, population, best, sigma, history }) {
+function cmaes({ generation, generations, population, best, estimate, sigma, history }) {
   const series = (label, color, name) => ({ label, color, style: "marked", values: history.map((one) => one[name]) });
   return [
     card(
@@ -304,7 +407,7 @@ function cmaes({ generation, generations, population, best, sigma, history }) {
       figures(
         ["Generations", ofTotal(generation, generations)],
         ["Population", count(population)],
-        ["Best fitness", number(best?.score)],
+        ["Mean fitness", number(best?.score), "of the last generation"],
         ["Step size", number(sigma)],
       ),
     ),
@@ -320,6 +423,6 @@ function cmaes({ generation, generations, population, best, sigma, history }) {
           series: [series("Best", "blue", "best"), series("Mean", "gray", "mean")],
         }),
       ),
-    best && card("Best weights", {}, json(best.weights, "Best weights")),
+    best && (estimate ? estimateCard(estimate) : card("Estimate", {}, json(best.weights, "Estimate"))),
   ];
 }

@@ -25,6 +25,7 @@ from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
 from ringraft.data.traffic import CAUSE, loop_id_of
 from ringraft.data.transfer import TransferFailed
+from ringraft.games.builds import sources_of
 from ringraft.state.training.results import DIVERGED, SUSPECT
 from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables
@@ -54,6 +55,7 @@ from ringraft.worker.attempt.states import (
 )
 from ringraft.worker.attempt.succession import Slot, Succession
 from ringraft.worker.attempt.waiting import GPU_WAIT, SETUP_EVERY_S, SETUP_FIRST_S, LeaseField, upload_wait
+from ringraft.worker.bundles import builds
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_code
@@ -424,7 +426,7 @@ class Attempt:
         self._capture.follow(log)
         if self._context.unenforced_limits is not None:
             log.note(f"ringraft: warning: this worker cannot enforce {self._context.unenforced_limits}")
-        outcome = await self._prepare_bundle()
+        outcome = await self._prepare_bundle() or await self._compile_builds()
         if outcome is None and services.gpus.is_waiting(self.token):
             await self._wait_for_gpus()
         return outcome
@@ -460,6 +462,25 @@ class Attempt:
                 return _failure(error, retryable=True)
             self._context = replace(self._context, variables=variables)
         await services.bundles.evict()
+        return None
+
+    async def _compile_builds(self) -> Outcome | None:
+        """Give the program each source's directory as an input. A failure is the item's, so it is not passed on."""
+        bundles, game, directories = self._services.bundles, self._context.bundle, {}
+        if self._executor.build is None or self._bundle is None or game is None:
+            return None
+        if not (sources := sources_of(self._item["config"])):
+            return None
+        try:
+            setup = await in_thread(self._executor.build, game.directory)
+            for name, source in sources.items():
+                key = builds.key_of(source, self._bundle)
+                self._until_report().enter_context(bundles.in_use(key))
+                with self._reporting_setup(key):
+                    directories[source] = await builds.compiled(bundles, name, key, setup, self.work_id, self._log)
+        except (SetupFailed, TransferFailed, BundleError, ArgumentError) as error:
+            return _failure(str(error)[:ERROR_CHARS_MAX], retryable=isinstance(error, SetupFailed | TransferFailed))
+        self._context = replace(self._context, inputs=directories)
         return None
 
     @contextlib.contextmanager
@@ -613,7 +634,7 @@ class Attempt:
             # The kernel does not say who has opened a file, so a checked item shares none.
             share = None if self._context.checks_inputs else partial(shared.place, self.token, self.work_type)
             inputs = await staging.stage(files, self.directory / INPUTS_DIRECTORY, share, ordered or ())
-            self._context = replace(self._context, inputs=inputs)
+            self._context = replace(self._context, inputs={**self._context.inputs, **inputs})
 
     async def _stage_window(self) -> None:
         item, context = self._item, self._context

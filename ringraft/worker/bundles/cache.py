@@ -45,7 +45,7 @@ logger = logging.getLogger(__name__)
 
 CODE: Final = "code"
 SHA256_CHARS: Final = 64
-"""A cache key is a bundle's SHA-256. For ``ringraft run`` a hash of the setup command follows it."""
+"""A cache key is a bundle's SHA-256. For ``ringraft run`` and a build, a hash of how it is set up follows it."""
 READY_FILE: Final = "ready.json"
 SETUP_LOG: Final = "setup.log"
 BUNDLES_MAX: Final = 32
@@ -200,11 +200,13 @@ class Bundles:
             return None
         return time.monotonic() - build.setup_began_s
 
-    async def prepare(self, sha256: str, read_setup: ReadSetup, work_id: str, log: ItemLog) -> Prepared:
+    async def prepare(
+        self, sha256: str, read_setup: ReadSetup, work_id: str, log: ItemLog, *, retries_at_once: bool = True
+    ) -> Prepared:
         """Return the bundle, ready to run. Raises SetupFailed, TransferFailed, BundleError, ArgumentError.
 
         Concurrent items share one setup, which is cancelled when no item waits for it. They also share its failure, but
-        a new attempt of the same item runs the setup again.
+        a new attempt of the same item runs the setup again, unless ``retries_at_once`` is false.
         """
         await self._discard_if_changed(sha256, log.note)
         while (build := self._building.get(sha256)) is not None and build.task.cancelling():
@@ -216,6 +218,8 @@ class Bundles:
                 os.utime(ready.prepared.directory.parent)
                 return ready.prepared
         if build is None and self.has_failed(sha256, FAILURE_SHARED_S) and work_id not in self._failed[sha256].seen_by:
+            build = self._failed[sha256]
+        if build is None and not retries_at_once and self.has_failed(sha256):
             build = self._failed[sha256]
         if build is None:
             self._failed.pop(sha256, None)

@@ -23,8 +23,9 @@ from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
 from ringraft.data.store import StoreError
 from ringraft.games import points, repeats
+from ringraft.games.builds import SIGNATURES
 from ringraft.games.manifest import data_matcher
-from ringraft.state.training.match_counts import COUNTS, read_shared
+from ringraft.state.training.match_counts import COUNTS, read_rotations, read_shared
 from ringraft.state.training.results import PLAYED_BY, UNPLAYED_GAMES, VIEWER_FILE
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.machine.user import open_own
@@ -38,7 +39,7 @@ NAMES_SHOWN: Final = 5
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
     *COUNTS, "shared", "void", "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files",
-    "window_share", points.FIELD, UNREAD_INPUTS, PLAYED_BY, UNPLAYED_GAMES,
+    "pairs", "window_share", SIGNATURES, points.FIELD, UNREAD_INPUTS, PLAYED_BY, UNPLAYED_GAMES,
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
 
@@ -196,6 +197,11 @@ class Run:
             warning = (
                 f"shared = {shown(result['shared'])} is ignored; report how many of the draws were shared by "
                 f'2 to {players} seats, such as {{"2": 1}}'
+            )
+        if read_rotations(result | counts, players) is None:
+            warning = (
+                f"pairs = {shown(result['pairs'])} is ignored; report the candidate's points from each opening whose "
+                f"{players} games have all ended, such as [1.5, 1]"
             )
         if not void and result.get("void"):
             warning = f"void = {shown(result['void'])} is ignored; report the games that are in no other count"

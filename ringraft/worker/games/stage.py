@@ -19,18 +19,28 @@ from typing import Any, Final, NamedTuple
 from ringraft.base import as_typed, packed_directory, schema
 from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
-from ringraft.games import command, manifest, points
+from ringraft.games import builds, command, manifest, points
 from ringraft.games.description import why_fixed
-from ringraft.games.manifest import FILE_NAME, SIMULATIONS, TOTALS, Manifest, ManifestError, Stage
+from ringraft.games.manifest import (
+    CLOCK_SCALE,
+    FILE_NAME,
+    OF_BUILDS,
+    OPTIONS,
+    SIMULATIONS,
+    TOTALS,
+    Manifest,
+    ManifestError,
+    Stage,
+)
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
 from ringraft.run_key import RunKey
-from ringraft.state.training.match_counts import count_places
+from ringraft.state.training.match_counts import count_places, pairs_field
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.files.artifacts import DATA_FILE, MODEL_FILE
 from ringraft.worker.files.window import LINKS_DIRECTORY, link_names, unpack_overflow
 from ringraft.worker.files.workdir import copy_file
-from ringraft.worker.games import models_dir, unread
+from ringraft.worker.games import bench, models_dir, unread
 from ringraft.worker.games.results import Run, stored, winners_share
 from ringraft.worker.machine.user import open_own
 from ringraft.worker.plan import ENGINE_MODELS, ENGINE_OUT, UNREAD_INPUTS, Command, Note, Steps, Stream
@@ -91,12 +101,23 @@ def setup_of(directory: Path) -> Setup | None:
     return None if game.setup is None else Setup(game.setup, game.env, game.setup_files, game.setup_secrets)
 
 
+def build_of(directory: Path) -> Setup:
+    """The command that compiles a source for the game in ``directory``. Raises ArgumentError."""
+    try:
+        game = _load(directory)
+    except ManifestError as error:
+        raise ArgumentError("; ".join(error.faults)) from None
+    if game.build is None:
+        raise ArgumentError(f"/config/builds: this version of {game.name} has no 'build'; add it to {FILE_NAME}")
+    return Setup(tuple(command.fill(game.build.command, {"game": str(directory.absolute())})), game.env)
+
+
 def with_stage(executor: Executor) -> Executor:
     """Return an executor that runs its work type as a stage of the item's bundle."""
     warm = functools.partial(is_warm, executor.work_type)
     roles = functools.partial(unread.roles, executor.work_type)
     executor = replace(executor, continuous=_is_continuous if executor.work_type == "selfplay" else None)
-    executor = replace(executor, stage_secrets=functools.partial(_secrets_of, executor.work_type))
+    executor = replace(executor, build=build_of, stage_secrets=functools.partial(_secrets_of, executor.work_type))
     return replace(executor, entry_point=None, plan=plan, collect=True, setup=setup_of, warm=warm, roles=roles)
 
 
@@ -121,7 +142,9 @@ def plan(task: Task, note: Note) -> Result:
     item = _Item(task, config, game, name, players, note)
     for unknown in sorted(config.get("params", {}).keys() - game.params.keys()):
         note(f"warning: {FILE_NAME} has no parameter {unknown!r}; it is ignored")
-    result = yield from _RUNNERS[task.work_type](item)
+    measured = yield from bench.measure(game, config, task)
+    result = yield from _RUNNERS[task.work_type](replace(item, clock_scale=measured.clock_scale))
+    result |= measured.fields
     result.pop(UNREAD_INPUTS, None)
     if (roles := item.unread_roles(result)) is not None:
         result[UNREAD_INPUTS] = roles
@@ -162,6 +185,7 @@ class _Item:
     inputs: dict[str, Sequence[Path]] = field(default_factory=dict)
     """What the command should open: the paths of each model by its SHA-256, or those of a training's games."""
     opened: dict[str, bool | None] = field(default_factory=dict)
+    clock_scale: float = 1.0
 
     @property
     def run_dir(self) -> Path:
@@ -197,7 +221,8 @@ class _Item:
             return seed if seed < SEED_LIMIT else _derived(seed)
         if seed < SEED_LIMIT and not self.config.keys() & {"first_game", "match"}:
             return seed
-        return _derived(seed, *map(self.config.get, ("first_game", "match", "candidate", "opponent", "seats")))
+        seats = sorted(self.config.get("seats", ())) or None  # The games of a rotation have the same opening.
+        return _derived(seed, *map(self.config.get, ("first_game", "match", "candidate", "opponent")), seats)
 
     def file(self, sha256: str) -> str:
         """The path of a model's file or directory. Raises FileMissing, ArgumentError."""
@@ -238,8 +263,15 @@ class _Item:
         opponent = self.player(self.config["opponent"]) if "opponent" in self.config else model
         return {"model": model, "opponent": opponent}
 
+    def build(self, name: str) -> Mapping[str, Any]:
+        """The definition of a player. Any other agent is a build of itself without options."""
+        return builds.builds_of(self.config).get(name, {"agent": name})
+
     def player(self, name: str) -> str:
-        """The path of a model, or the name of an agent."""
+        """The path of a model or of a build's directory, or the name of an agent."""
+        if "source" in (build := self.build(name)):
+            return str(self.task.inputs[build["source"]])
+        name = build["agent"]
         if model := unread.MODEL.fullmatch(name):
             return self.file(model[1])
         if name not in self.game.agents:
@@ -250,23 +282,28 @@ class _Item:
 
     def simulations(self, name: str) -> str:
         """A player's search budget in a match: that of ``MODEL@800``, or else the parameter's value."""
-        if (model := unread.MODEL.fullmatch(name)) and model[2]:
+        if (model := unread.MODEL.fullmatch(self.build(name).get("agent", ""))) and model[2]:
             return model[2].removeprefix("@")
         return _text({**self.game.spelled_params, **self.config.get("params", {})}[self.stage.simulations])
 
     def match_players(self, candidate: str, opponent: str, seats: Sequence[str] = ()) -> dict[str, str | Sequence[str]]:
         """The values of the placeholders for a match's agents."""
         values: dict[str, str | Sequence[str]] = {}
+        options = {name: _text(self.build(name).get("options", {})) for name in (candidate, opponent, *seats)}
         roles = {"candidate": candidate} if self.seats == 1 else {"candidate": candidate, "opponent": opponent}
         for role, name in roles.items():
-            values[role] = self.player(name)
+            values[role], values[OPTIONS[role]] = self.player(name), options[name]
             if self.stage.simulations:
                 values[SIMULATIONS[role]] = self.simulations(name)
         if seats:
             values["agents"] = [self.player(name) for name in seats]
+            values[OPTIONS["agents"]] = [options[name] for name in seats]
             if self.stage.simulations:
                 values[SIMULATIONS["agents"]] = [self.simulations(name) for name in seats]
-        return values
+        values[CLOCK_SCALE] = _text(self.clock_scale)
+        return {
+            name: value for name, value in values.items() if name in self.stage.placeholders or name not in OF_BUILDS
+        }
 
     def call(
         self, values: Mapping[str, str | Sequence[str]], out: Path | None = None, stream: Stream | None = None
@@ -463,7 +500,9 @@ def _rotate_seats(item: _Item, candidate: str, opponent: str) -> Result:
                 result = run.points(item.players)
                 shares.append(result.pop("points")[own_seat])
         item.task.progress({"games": len(shares), "of": item.num_games})
-    others = {key: value for key, value in result.items() if key not in ("shared", "void")}
+    others = {key: value for key, value in result.items() if key not in ("shared", "void", "pairs")}
+    if "first_game" in item.stage.placeholders:
+        others |= pairs_field(shares, item.first_game, item.players)
     return others | count_places(shares, item.players) | {"errors": shares.count(None)}
 
 
@@ -533,7 +572,8 @@ def _tournament(item: _Item) -> Result:
 
 
 def _cmaes(item: _Item) -> Result:
-    run = yield from item.call({"weights": _text(item.config["weights"])})
+    options = {"options": _text(item.config.get("options", {}))} if "options" in item.stage.placeholders else {}
+    run = yield from item.call({"weights": _text(item.config["weights"]), **options})
     return run.fitness() | {"candidate": item.config.get("candidate", 0)}
 
 

@@ -101,7 +101,7 @@ async def test_tournaments_and_matches_share_the_lines_of_a_book(run):
         await run.until(lambda item: False)
         assert (await run.get(f"/tournament/status?id={started['id']}"))["played"] == 4
     await run.post("/work/add", work_type="evaluation", config=TOY | pair)
-    assert lines == list(range(30, 38)) and (await run.claim())["config"]["first_game"] == 76
+    assert lines == [30, 30, 31, 31, 32, 32, 33, 33] and (await run.claim())["config"]["first_game"] == 68
 
 
 async def test_a_seed_gives_the_same_numbers_in_another_run(run):

@@ -64,7 +64,7 @@ async def test_a_gauntlet_from_start_to_verdict(cluster: FakeCluster) -> None:
         await work(api, won, items_max=2)
         _, report, _ = await api.get(where)
         assert (report["state"], report["decision"], report["games"]) == ("running", "undecided", 40)
-        assert report["items"] == {"COMPLETED": 2, "PENDING": 2}
+        assert report["items"] == {"COMPLETED": 1, "PENDING": 4}
         await work(api, won)
         _, report, _ = await api.get(where)
         assert (report["state"], report["passed"], report["losses"]) == ("done", True, 0)

@@ -55,6 +55,8 @@ async def test_a_campaign_reports_the_progress_of_its_sprt(cluster: FakeCluster)
         assert (await api.post("/work/complete", {**token, "result": won}))[0] == 200
         after = (await api.get("/campaigns/better"))[1]["stop"]["sprt"]
     asked = {"elo0": 0, "elo1": 100, "alpha": 0.05, "beta": 0.05, "bounds": [-2.9444, 2.9444]}
+    assert (before.pop("games_left"), after.pop("games_left")) == (109, 0)
+    asked["elo_model"] = "logistic"
     assert before == {**asked, "llr": 0.0, "decision": "undecided"} and str(before["llr"]) == "0.0"
     assert after == {**asked, "llr": after["llr"], "decision": "better"} and after["llr"] == pytest.approx(
         3.788, abs=0.005

@@ -302,6 +302,7 @@ EVERY_OP_SINCE_13 = (
 )
 EVERY_OP_SINCE_13 += (ops.SetSecret("K", (b"a",), "me"), ops.ResealSecret("K", (b"a",), (b"b",)), ops.RemoveSecret("K"))
 EVERY_OP_SINCE_14 = (ops.NoteProblems((("ab", 5),), ("cd",)), ops.NodeStatus("w1", 1, False, has_left=True))
+EVERY_OP_SINCE_14 += (ops.SteerPlan("gauntlet-1", True, 70), ops.TakeStep("g.1", 0, counted=("g.0",), keeps_items=True))
 
 
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
@@ -679,6 +680,10 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
         machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (Command(make()),)))
     of_files = (Command(ops.DeleteRuns((), outputs=("the group g",))), Command(ops.NoteUpload(bytes(32))))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, of_files))
+    with_book = ops.AddGame("book", bytes(32), ("a",), (), msgpack.packb({"match_placeholders": ["first_game"]}))
+    match = NewItem("evaluation", b"\x80", class_key="book_2p", not_before_wall_ms=2 * machine.wall_ms)
+    of_book = (Command(with_book), Command(ops.Add(match)))
+    machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, of_book))
     secret = Command(ops.SetSecret("KEY", (b"sealed",)))
     machine.apply(machine.index + 1, Entry(machine.log_ms, machine.wall_ms, machine.epoch, (secret,)))
     problem = Command(ops.NoteProblems((("ab", 5),)))
@@ -686,7 +691,7 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
     play_with_a_copy(machine)
     assert tables.pools["cheap"].ended
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
-    assert all(tables.by_kind.values()), "the log does not create every record type"
+    assert [kind for kind, records in tables.by_kind.items() if not records] == [], "the log creates no such record"
     assert any(item.spec.minted for item in tables.items.values())
     assert tables.items["s"].set_priority == 80
     assert len(tables.items["g"].members) == 2

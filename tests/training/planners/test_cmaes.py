@@ -196,3 +196,23 @@ def test_a_failed_candidate_is_the_worst_and_a_search_without_any_score_fails():
     assert report["best"]["score"] == -5 and report["best"]["weights"][0] <= 0
     report = tune(2, lambda weights: FinishedItem("FAILED", None, "no engine"))
     assert (report["state"], report["why"]) == ("failed", Naming("no candidate", "no engine"))
+
+
+def test_the_result_of_a_noisy_search_is_its_mean_by_name_and_not_its_luckiest_try():
+    rng, tries = random.Random(1), []
+
+    def play(item):
+        options = item["config"]["options"]
+        assert type(options["Margin"]) is int and 0 <= options["Margin"] <= 400 and 0 <= options["Scale"] <= 2
+        tries.append((-(((options["Margin"] - 100) / 100) ** 2) + rng.gauss(0, 0.1), options))
+        return FinishedItem("COMPLETED", {"fitness": tries[-1][0]})
+
+    parameters = {"Margin": {"start": 250, "min": 0, "max": 400}, "Scale": {"start": 0.5, "min": 0, "max": 2}}
+    config = {"planner": "cmaes", "board_type": "mine", "source": "bundle", "parameters": parameters, "population": 20}
+    queue = PlanQueue(play)
+    queue.add(plan_item("s", "s", config))
+    queue.run()
+    result = queue.last()
+    assert result["best"] == {"score": result["history"][-1]["mean"], "weights": result["mean_weights"]}
+    assert result["estimate"]["Margin"] == round(result["mean_weights"][0]) == pytest.approx(100, abs=25)
+    assert result["best"]["score"] < max(score for score, _ in tries) - 0.1

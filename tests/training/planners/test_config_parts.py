@@ -4,11 +4,11 @@ import pytest
 
 from ringraft.games.loop_settings import SETTINGS
 from ringraft.training.plan_item import CLUSTER_FIELD
-from ringraft.training.planners import cmaes, gauntlet, loop_progress, tournament
+from ringraft.training.planners import cmaes, gauntlet, loop_progress, spsa, tournament
 from ringraft.training.planners.game import GAME_KEYS
 
 OF_EVERY_PLAN = {*GAME_KEYS, "trainer_plays", "planner", CLUSTER_FIELD}
-PLANNERS = pytest.mark.parametrize("planner", [cmaes, gauntlet, tournament])
+PLANNERS = pytest.mark.parametrize("planner", [cmaes, gauntlet, spsa, tournament])
 
 
 def test_no_setting_of_a_loop_has_the_name_of_a_part_of_its_progress():

@@ -235,13 +235,6 @@ def test_a_running_gauntlets_warning_names_a_model_by_its_generation(known: dict
     assert gauntlet.report("g.1", step.then["config"], done)["warning"].startswith(f"against {name}: distinct games")
 
 
-@pytest.mark.parametrize(("body", "limit"), [({}, 1300), ({"elo0": -150, "elo1": 200}, 400), ({"elo1": 1e-9}, 10_000)])
-def test_the_default_limit_of_games_follows_from_the_test(body: dict[str, Any], limit: int) -> None:
-    assert gauntlet.Gauntlet.of({"board_type": "hex5", "candidate": MODEL, **body}).judge.gate.games == limit
-    stated = {"board_type": "hex5", "candidate": MODEL, "num_games": limit}
-    assert gauntlet.Gauntlet.of(stated).judge.gate.games == limit
-
-
 def test_no_game_is_played_twice() -> None:
     seen: Counter[tuple[str, int]] = Counter()
     good = evaluator({"random": 0.5, "mcts-16": 0.52}, random.Random(5))
@@ -322,8 +315,8 @@ def test_three_players_meet_in_every_seat() -> None:
 def test_swiss_rounds_find_the_best_of_many(board: str, players: int) -> None:
     agents = [f"mcts-{number + 1}" for number in range(players**2)]
     _, table = run_tournament(player(random.Random(0), 0.2), board_type=board, agents=agents, format="swiss")
-    assert (table["state"], table["matches"], table["played"]) == ("done", 2 * players, 2 * players)
-    assert (table["standings"][0]["agent"], table["standings"][0]["points"]) == (agents[-1], 2)
+    assert (table["state"], table["matches"], table["played"]) == ("done", 2 * players**2, 2 * players**2)
+    assert (table["standings"][0]["agent"], table["standings"][0]["points"]) == (agents[-1], 2 * players)
 
 
 def test_tournament_fails_if_every_match_keeps_failing() -> None:

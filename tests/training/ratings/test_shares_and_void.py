@@ -11,7 +11,7 @@ from ringraft.state.training.result_exclusions import ResultFilter
 from ringraft.training.history import result_table
 from ringraft.training.ratings.fit import rate_sums
 from ringraft.training.ratings.results import GameResult
-from ringraft.training.ratings.statistics import Decision, Sprt, Tally, _log_likelihood, is_uneven
+from ringraft.training.ratings.statistics import Decision, Sprt, Tally, _fit, is_uneven
 from ringraft.training.ratings.sums import ResultSums
 from ringraft.training.stages.results import result_of
 from tests.training.ratings.rating import rate
@@ -89,7 +89,8 @@ def test_the_likelihood_of_more_than_three_outcomes_agrees_with_the_closed_form(
         wins, draws, losses, mean = *(rng.randint(1, 99) for _ in range(3)), rng.uniform(0.1, 0.9)
         split = [(1.0, wins), (0.25, draws / 3), (0.25, 2 * draws / 3), (0.0, losses)]
         whole = [(1.0, wins), (0.25, draws), (0.0, losses)]
-        assert _log_likelihood(split, mean) == pytest.approx(_log_likelihood(whole, mean))
+        by_four, by_three = (_fit([(score - mean, count) for score, count in each]) for each in (split, whole))
+        assert [by_four[0], by_four[1] + by_four[2], by_four[3]] == pytest.approx(by_three)
 
 
 def test_a_score_against_oneself_is_uneven_only_beyond_luck_and_void_games():

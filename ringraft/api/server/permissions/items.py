@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.auth import effects
 from ringraft.auth.effects import Effect
+from ringraft.games.builds import sources_of
 from ringraft.games.loop_settings import SETTINGS, fields_where
 from ringraft.games.loop_traits import Guard
 from ringraft.state.model import RUN_TYPE, NewItem
@@ -17,13 +18,12 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.games import STAGE_TYPES, TRAINING
+from ringraft.state.training.plans import MEASURING_PLANNERS
 from ringraft.training.ratings.results import RECORDED
 from ringraft.training.requests import game_catalog
 
 TELLING_TYPES: Final = frozenset({RUN_TYPE, PLAN_TYPE, RECORDED, *STAGE_TYPES})
 """An item of any other type is routine, whatever its config says."""
-MEASURING_PLANNERS: Final = ("cmaes", "gauntlet", "tournament")
-"""These promote nothing, unless a gauntlet has ``promote``. Any other planner may."""
 NOT_MODELS: Final = ("files", *fields_where(lambda setting: setting.traits.guard is Guard.NONE))
 """The fields of a config in which ringraft takes no SHA-256 for a model."""
 SHOWN_FIELDS: Final = ("planner", "candidate", "model", "promote", "gate", "judge")
@@ -51,6 +51,8 @@ def acts_of_item(tables: Tables, new: NewItem, trained: bytes | None = None) -> 
     if new.work_type == RECORDED:
         yield Act(effects.RECORD_RESULT, f"{key_of(new)} {_text(config)}")
         return
+    for name, source in _sources(config):
+        yield Act(effects.BUILD, f"{name} from {source}")
     if new.work_type == TRAINING or (new.work_type == PLAN_TYPE and _may_promote(config)):
         if new.class_key:
             yield Act(effects.TRAIN, f"{new.work_type} of {key_of(new)} {shown_settings(config)}")
@@ -89,6 +91,14 @@ def _models_in(config: Mapping[str, Any]) -> Iterator[bytes]:
 
 def shown_settings(config: Mapping[str, Any]) -> str:
     return _text({name: config[name] for name in SHOWN_SETTINGS if name in config})
+
+
+def _sources(value: Any) -> Iterator[tuple[str, str]]:
+    """Search at any depth, because a training passes a part of its config on to its gate."""
+    if isinstance(value, Mapping):
+        yield from sources_of(value).items()
+        for part in value.values():
+            yield from _sources(part)
 
 
 def _may_promote(config: Mapping[str, Any]) -> bool:

@@ -159,6 +159,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.Cancel: effects.STEER,
     ops.Retry: effects.STEER,
     ops.SetPriority: effects.STEER,
+    ops.SteerPlan: effects.STEER,
     ops.PauseType: effects.STEER,
     ops.ResumeType: effects.STEER,
     ops.LiftQuarantine: effects.STEER,

@@ -39,7 +39,7 @@ from ringraft.training.ratings.results import RECORDED
 from ringraft.training.requests import game_catalog
 
 PRIORITY_DEFAULT: Final = 50
-STARTED_ID: Final = re.compile(r"(loop|gauntlet|tournament|cmaes|match|elo)-[0-9a-f]{4,}")
+STARTED_ID: Final = re.compile(r"(loop|gauntlet|tournament|cmaes|spsa|match|elo)-[0-9a-f]{4,}")
 """The id of a plan that a user has started, or of a recorded result."""
 GENERATED_ID: Final = re.compile(r"w([0-9a-f]+)-[0-9a-f]+")
 """The id of an item that was added without one, such as a gate. It has the index of its log entry."""

@@ -148,7 +148,7 @@ class NewItems:
             if existing is not None:
                 self.answers.append({"status": "exists", "work_id": existing.spec.work_id})
                 continue
-            item = self._create(tables.bound(new), self._added_by[number == len(requested)])
+            item = self._create(tables.bound(new, self._finishing), self._added_by[number == len(requested)])
             if new.rerun_of:
                 item = self._as_rerun(item, f"{pointer}/rerun_of", faults[number])
             fresh.append((item, number))

@@ -26,17 +26,22 @@ from ringraft.state.training.campaign_workers import fails_alone
 from ringraft.state.training.campaigns import class_of
 from ringraft.state.training.continuous import games_counted
 from ringraft.state.training.datasets import DATASETS_SINCE, games_of, key_of, source_of
-from ringraft.state.training.games import GAMES_SINCE
+from ringraft.state.training.games import GAMES_SINCE, game_of
 from ringraft.state.training.loops import LOOPS_SINCE, TRAINER_PLAYS_SINCE
 from ringraft.state.training.match_counts import (
     COUNTS,
     MATCH_DETAILS_SINCE,
+    Rotations,
     Shared,
+    players_in,
+    read_rotations,
     read_shared,
+    sum_rotations,
     sum_shared,
     void_games,
 )
 from ringraft.state.training.outliers import OUTLIERS_SINCE
+from ringraft.state.training.plans import TESTS_SINCE
 from ringraft.state.training.records import (
     CANCELLED,
     DONE,
@@ -99,6 +104,9 @@ def create(
         return full("classes_max", tables.limits.classes_max, "classes of live items and campaigns")
     order = op.order
     record = CampaignRecord(campaign_id, born, order, ACTIVE, order.target, "", at.wall_ms, at.wall_ms, op.by)
+    game = game_of(tables, order.work_type, order.class_key)
+    if order.sprt is not None and game is not None and tables.version >= TESTS_SINCE:
+        record = replace(record, game_version=game.version)
     tally = TallyRecord(campaign_id, spent=_initial_time(tables, key))
     if order.is_training:
         tally = replace(tally, fresh=min(games_of(tables, key_of(order)).totals.games, UNITS_MAX))
@@ -332,7 +340,7 @@ class _Counts:
             is_its_own = len(nodes) != 1 or not fails_alone(self._tables, campaign, min(nodes))
             tally = replace(tally, failed=tally.failed + 1, failures=tally.failures + is_its_own, error=error)
         if campaign.order.sprt is not None and self._tables.version >= MATCH_DETAILS_SINCE:
-            tally = _with_details(tally, item, units)
+            tally = _with_details(self._tables, tally, item, units)
         self._tallies[name] = tally
 
     def feed(self, item: Item) -> None:
@@ -413,23 +421,27 @@ def _games_of(tables: TrainingTables, item: Item) -> tuple[int, list[bytes]]:
     return _count_in(result, "games"), [] if file is None else [file]
 
 
-def _with_details(tally: TallyRecord, item: Item, units: int) -> TallyRecord:
-    """Add an ended item's shared draws and void games. All games of an item that did not complete are void."""
+def _with_details(tables: TrainingTables, tally: TallyRecord, item: Item, units: int) -> TallyRecord:
+    """Add an ended item's shared draws, void games and pairs. All games of an item that did not complete are void."""
     asked, owners = unpacked_map(item.spec.new.config).get("num_games"), [""]
     shared: Shared = ()
+    rotations: Rotations = ()
     if item.state is WorkState.COMPLETED:
         result = _result_of(item)
         shared = read_shared(result.get("shared"), _count_in(result, "draws")) or ()
         void = void_games(result, sum(_count_in(result, name) for name in COUNTS), asked)
+        if tables.version >= TESTS_SINCE:
+            rotations = read_rotations(result, players_in(item.spec.new.class_key)) or ()
         if item.grant is not None:
             owners.append(item.grant.node_id.lower())
     else:
         void = void_games({}, 0, asked) or units
     listed = {"", *(node_id for node_id, *_ in tally.by_worker)}
     details = {one.node_id: one for one in tally.details if one.node_id in listed}
-    for owner in owners if shared or void else ():
+    for owner in owners if shared or void or rotations else ():
         before = details.get(owner, MatchDetails(owner))
-        details[owner] = MatchDetails(owner, sum_shared((before.shared, shared)), before.void + void)
+        sums = sum_shared((before.shared, shared)), before.void + void, sum_rotations((before.rotations, rotations))
+        details[owner] = MatchDetails(owner, *sums)
     return replace(tally, details=tuple(details.values()))
 
 

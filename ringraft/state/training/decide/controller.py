@@ -8,14 +8,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import msgpack
+
 from ringraft.state.model import COMPLETED, PENDING, Done, Rejected, WorkState
+from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decide.add import NewItems
-from ringraft.state.queue.decide.item import failed_event, item_event_data
+from ringraft.state.queue.decide.control import PRIORITY_MAX, key_lifetime
+from ringraft.state.queue.decide.item import cancelled, failed_event, item_event_data, place
 from ringraft.state.queue.decide.retries import avoiding
 from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.queue.records import ACTIVE, End, Item
 from ringraft.state.training import commands as ops
-from ringraft.state.training import generations, loops
+from ringraft.state.training import generations, loops, plans
 from ringraft.state.training.books import Books
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide.generation import Ledger, with_promoted
@@ -32,12 +36,41 @@ OUTDATED = Rejected("conflict", "the run has changed since this was decided")
 @decides(ops.TakeStep)
 def take_step(tables: TrainingTables, op: ops.TakeStep, at: EntryContext) -> Decision | Rejected:
     step = tables.item(op.work_id)
-    if step is None or step.state is not PENDING:
+    if step is None or not (step.state is PENDING or (step.state is WorkState.BLOCKED and op.counted is not None)):
         return OUTDATED
+    if op.revision != loops.revision_of_step(tables, step):
+        return OUTDATED
+    decision = _take_step(tables, step, op, at)
+    if isinstance(decision, Rejected) or op.counted is None:
+        return decision
+    return _with_uncounted(tables, step, op, decision, at)
+
+
+def _with_uncounted(
+    tables: TrainingTables, step: Item, op: ops.TakeStep, decision: Decision, at: EntryContext
+) -> Decision:
+    """Pass the items that a step has not counted on to the next step, or else cancel them."""
+    items, events, counted = dict(decision.items), list(decision.events), set(op.counted or ())
+    taken = items[step.spec.id]
+    if taken is None or taken.end is None:
+        return decision  # It waits for room in the queue.
+    uncounted = [item for item in loops.awaited_by(tables, step) if item.spec.work_id not in counted]
+    unfinished = [item for item in uncounted if not item.is_final]
+    then = items.get((taken.end.then or "").lower())
+    if then is not None and op.keeps_items:
+        awaited = (*(item.spec.work_id for item in uncounted), *then.spec.new.depends_on)
+        then = then._replace(spec=replace(then.spec, new=replace(then.spec.new, depends_on=awaited)))
+        items[then.spec.id] = place(then, WorkState.BLOCKED, at) if unfinished else then
+    else:
+        for item in unfinished:
+            items[item.spec.id], event = cancelled(item, at, tables.limits, "its plan needs it no more")
+            events.append(event)
+    return Decision(decision.outcome, items, events, records=decision.records, added=decision.added)
+
+
+def _take_step(tables: TrainingTables, step: Item, op: ops.TakeStep, at: EntryContext) -> Decision | Rejected:
     key = key_of(step.spec.new)
     loop = loops.loop_of(tables, step)
-    if op.revision != loops.revision_of(tables, key, loop):
-        return OUTDATED
     if op.error:
         return _fail_step(tables, step, op.error, at)
     promotion = promoted(tables, step, op.result, at)
@@ -83,6 +116,28 @@ def _fail_step(tables: TrainingTables, step: Item, error: str, at: EntryContext)
 
 def _ended(step: Item, state: WorkState, end: End, error: str | None) -> Item:
     return step._replace(state=state, end=end, error=error, wake_log_ms=None, wake_wall_ms=None)
+
+
+@decides(ops.SteerPlan)
+def steer_plan(tables: TrainingTables, op: ops.SteerPlan, at: EntryContext) -> Decision | Rejected:
+    step = plans.live_step(tables, op.plan)
+    if step is None:
+        return Rejected("conflict", f"{op.plan} has ended, or belongs to a loop; start another, or change that loop")
+    if op.priority is not None and not 0 <= op.priority <= PRIORITY_MAX:
+        return Rejected("invalid_field", f"priority {op.priority} is not from 0 to {PRIORITY_MAX}")
+    changes = {plans.PAUSED: op.is_paused, "priority": op.priority, plans.CHANGES: plans.changes_made(tables, step) + 1}
+    config = unpacked_map(step.spec.new.config) | {name: value for name, value in changes.items() if value is not None}
+    new = replace(step.spec.new, config=msgpack.packb(config))
+    items: dict[str, Item | None] = {step.spec.id: step._replace(spec=replace(step.spec, new=new))}
+    for item in (one for one in loops.awaited_by(tables, step) if one.state is PENDING):
+        if op.priority is not None:
+            item = item._replace(set_priority=None if op.priority == item.spec.new.priority else op.priority)
+        if op.is_paused:
+            item = item._replace(wake_log_ms=None, wake_wall_ms=loops.HELD_WALL_MS)
+        elif op.is_paused is False and item.wake_wall_ms == loops.HELD_WALL_MS:
+            item = place(item, PENDING, at)
+        items[item.spec.id] = item
+    return Decision(Done({"status": "set", "id": op.plan}), items, key_lifetime=key_lifetime(tables, at))
 
 
 @decides(ops.ExtendRound)

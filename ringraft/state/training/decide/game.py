@@ -17,6 +17,7 @@ from ringraft.state.training import commands as ops
 from ringraft.state.training.boards import board_of, registered_name
 from ringraft.state.training.decide.change import with_version
 from ringraft.state.training.games import STAGE_TYPES, game_of, loops_of, versions_of
+from ringraft.state.training.plans import versions_in_use
 from ringraft.state.training.records import GameHistoryRecord, GameRecord, TrainingTables
 
 GAMES_MAX = 256
@@ -98,7 +99,9 @@ def _as_current(tables: TrainingTables, record: GameRecord, at: EntryContext) ->
         return {("game", name): record}
     kept = [replace(one, restored_wall_ms=None) for one in versions_of(tables, name) if one.version != record.version]
     newest = max(record.version, _newest(tables, name))
-    history = GameHistoryRecord(name, newest, tuple(kept[-VERSIONS_KEPT:]), at.wall_ms)
+    in_use = versions_in_use(tables, name)
+    kept = [*(one for one in kept[:-VERSIONS_KEPT] if one.version in in_use), *kept[-VERSIONS_KEPT:]]
+    history = GameHistoryRecord(name, newest, tuple(kept), at.wall_ms)
     return {("game", name): record, ("game_history", name): history}
 
 
@@ -172,12 +175,17 @@ def remove(tables: TrainingTables, op: ops.RemoveGame, at: EntryContext) -> Deci
 
 
 def _without_versions(tables: TrainingTables, name: str, at: EntryContext) -> dict[RecordId, Any]:
-    """Keep only a removed game's highest number, and that only for the ``GAMES_MAX`` games that were removed last."""
+    """Keep only a removed game's highest number, and that only for the ``GAMES_MAX`` games that were removed last.
+
+    A version that a plan runs stays too, because the game may be added again before the plan's next step.
+    """
     if tables.version < VERSIONS_SINCE:
         return {}
     removed = [(one.changed_wall_ms, key) for key, one in tables.game_histories.items() if key not in tables.games]
     dropped: dict[RecordId, Any] = {("game_history", min(removed)[1]): None} if len(removed) >= GAMES_MAX else {}
-    return dropped | {("game_history", name): GameHistoryRecord(name, _newest(tables, name), (), at.wall_ms)}
+    in_use = versions_in_use(tables, name)
+    kept = tuple(one for one in versions_of(tables, name) if one.version in in_use)
+    return dropped | {("game_history", name): GameHistoryRecord(name, _newest(tables, name), kept, at.wall_ms)}
 
 
 def _fault(tables: TrainingTables, op: ops.AddGame) -> str | None:

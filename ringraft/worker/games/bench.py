@@ -1,0 +1,55 @@
+"""Runs a game's ``build.bench`` before an item's games, which checks the builds and measures the machine.
+
+It runs for each item, because a machine's speed depends on what else it runs at the time.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from ringraft.base.endings import ProgramFailed
+from ringraft.base.schema import shown
+from ringraft.games import builds, command
+from ringraft.games.manifest import CLOCK_SCALE, FILE_NAME, Manifest
+from ringraft.worker.plan import Command, Steps
+from ringraft.worker.task import ArgumentError, Task, WrongResult
+
+
+class Measured(NamedTuple):
+    clock_scale: float
+    """How many times longer this machine needs than the reference."""
+    fields: dict[str, Any]
+    """What the item's result says of the builds."""
+
+
+def measure(game: Manifest, config: Mapping[str, Any], task: Task) -> Steps[Measured]:
+    """Bench each of the item's sources. Raises ProgramFailed if one has not its signature, so another worker tries."""
+    sources, defined = builds.sources_of(config), builds.builds_of(config)
+    if not set(sources.values()) <= task.inputs.keys():
+        raise ArgumentError("/config/builds: only a worker compiles a build; run the item in a cluster")
+    if game.build is None or game.build.bench is None:
+        if stated := [name for name in sources if "signature" in defined[name]]:
+            raise ArgumentError(f"the signature of {stated[0]} cannot be checked; add build.bench to {FILE_NAME}")
+        return Measured(1.0, {})
+    reports: dict[str, dict[str, Any]] = {}
+    for source in sorted(set(sources.values())):
+        arguments = command.fill(game.build.bench, {"build": str(task.inputs[source])})
+        reports[source] = (yield Command("bench", arguments, game.env)).json_object or {}
+    signatures = {name: str(reports[own]["signature"]) for name, own in sources.items() if "signature" in reports[own]}
+    for name in sources:
+        if (expected := defined[name].get("signature")) not in (None, signatures.get(name)):
+            found = f"the signature {signatures[name]}" if name in signatures else "no signature"
+            raise ProgramFailed(
+                f"{builds.BUILD_FAILED.format(name)} its bench: it has {found} here, and not {expected}"
+            )
+    fields: dict[str, Any] = {builds.SIGNATURES: signatures} if signatures else {}
+    if game.build.reference_speed is None or not sources:
+        return Measured(1.0, fields)
+    # Both sides get one clock, which follows the base. Otherwise a patch would gain time by being slow.
+    speed = reports[sources.get(config.get("opponent", ""), sources[min(sources)])].get("speed")
+    if not isinstance(speed, int | float) or not 0 < speed < math.inf:
+        raise WrongResult(f'bench reported speed = {shown(speed)}; expected a number above 0, as in {{"speed": 9e5}}')
+    scale = float(f"{game.build.reference_speed / speed:.3g}")
+    return Measured(scale, fields | {CLOCK_SCALE: scale})

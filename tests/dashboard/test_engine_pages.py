@@ -1,0 +1,35 @@
+"""The pages of a patch's test and of a tuning, in Chromium."""
+
+from tests.api import conftest
+from tests.api.fake_node import SECRET
+from tests.api.training import test_engine_tests
+from tests.api.training.test_engine_tests import DUEL, MARGIN, OF_BUILDS
+from tests.dashboard.browser import browser, needs_chromium
+from tests.dashboard.test_dashboard import sign_in
+
+pytestmark = needs_chromium
+
+cluster, fleet = conftest.cluster, test_engine_tests.fleet
+PLOTTED = "document.querySelector('data-chart canvas') !== null"
+
+
+async def test_a_test_shows_its_figures_and_a_tuning_its_parameters(fleet, tmp_path):
+    test = await fleet.post("/gauntlet/start", **OF_BUILDS, elo1=2, elo_model="normalized")
+    tuning = await fleet.post("/spsa/start", **DUEL, **MARGIN, candidate="base")
+    for number, item in enumerate(await fleet.claim(48)):
+        await fleet.finish(item, number % 3)
+    async with browser(tmp_path) as page:
+        await page.open("about:blank")
+        await sign_in(page, fleet.api.node.url, f"#/plan/gauntlet/{test['id']}", SECRET)
+        await page.shows(".page", "Sequential test")
+        shown = await page.text(".page")
+        assert all(
+            words in shown for words in ("80 / 0 / 80 / 0 / 80", "still expected", "normalized", "Hash=8", "Pause")
+        )
+        await page.until(PLOTTED)
+        await page.screenshot(tmp_path / "test.png")
+        await page.evaluate(f"location.hash = '#/plan/spsa/{tuning['id']}'")
+        await page.until("document.body.textContent.includes('Margin=')")
+        await page.until(PLOTTED)
+        await page.screenshot(tmp_path / "tuning.png")
+        assert [line for line in page.console if "Failed to load resource" not in line] == []
