@@ -57,7 +57,8 @@ def standing_of(plan: Plan, item: Item) -> Standing:
 def why_loop_waits(plan: Plan, source: str) -> str | None:
     """Return why other work keeps a loop, or a campaign, from going on; None if nothing does."""
     snapshot = plan.snapshot
-    is_running = any(source == running for _, running in snapshot.tables.indexes.running)
+    starting = (decision.item.queue.key.source for decision in plan.decisions if decision.action is Action.START)
+    is_running = source in {*starting, *(running for _, running in snapshot.tables.indexes.running)}
     for decision in plan.decisions:
         item, queue = decision.item, decision.item.queue
         if queue.key.source != source or not item.is_first or (is_running and not queue.work.is_loop_stage):
