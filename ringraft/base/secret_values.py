@@ -60,7 +60,7 @@ def parse(data: bytes) -> str:
 def refuse_credentials(variables: Mapping[str, str]) -> None:
     """Raise ValueError, without the value, if a variable looks like a credential."""
     for name, value in variables.items():
-        if _looks_secret(name, value):
+        if looks_secret(name, value):
             raise ValueError(
                 f"the variable {name} looks like a credential, and every reader and worker could see it; store it "
                 f"with ringraft secret set {name}, and name it as a secret. If it is none, start the command "
@@ -68,7 +68,7 @@ def refuse_credentials(variables: Mapping[str, str]) -> None:
             )
 
 
-def _looks_secret(name: str, value: str) -> bool:
+def looks_secret(name: str, value: str) -> bool:
     if _VALUE.search(value):
         return True
     return bool(_VARIABLE.search(name)) and len(value) >= VALUE_CHARS_MIN and not _SETTING.fullmatch(value)

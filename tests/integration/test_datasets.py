@@ -26,6 +26,7 @@ echo "{\\"rows\\": $(($2 * 10))}" """,
     "train.sh": """{ echo "$3 $4 $(ls "$2" | wc -l)"; xargs stat -c '%.3Y %i %n' < "$1"; } > "$5/model" """,
     "match.sh": """echo "{\\"wins\\": $1, \\"draws\\": 0, \\"losses\\": 0}" """,
 }
+OF_ONE_RUN = ("dataset.json", "README.md", "generations.csv")
 SUMS = ("games", "rows", "files", "bytes")
 
 
@@ -42,7 +43,7 @@ def answer(cluster, *words):
 
 
 def tree(directory):
-    files = (path for path in directory.rglob("*") if path.is_file() and path.name != "dataset.json")
+    files = (path for path in directory.rglob("*") if path.is_file() and path.name not in OF_ONE_RUN)
     return {str(path.relative_to(directory)): path.read_bytes() for path in files}
 
 

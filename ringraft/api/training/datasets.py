@@ -37,8 +37,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.boards import share_boards
 from ringraft.state.training.datasets import COUNT_MAX
-from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
-from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
+from ringraft.state.training.decide.dataset import GENERATION_MAX, IMPORT_FILES_MAX, IMPORT_MODELS_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.exclusions import Filter, filter_of, rules_of
 from ringraft.state.training.health import use_view
 from ringraft.state.training.league import OPPONENT_CHARS_MAX
@@ -81,7 +80,11 @@ IMPORT = Object(
             Nullable(Object({name: Field(AMOUNT, required=True) for name in ("games", "items", "files")})),
             "The dataset's window size until the next training.",
         ),
-        "models": Field(Array(SHA256, MODEL_HISTORY_MAX), "Trained models, oldest first."),
+        "models": Field(Array(SHA256, IMPORT_MODELS_MAX), "Trained models, oldest first. `state` is the last one's."),
+        "generations": Field(
+            Array(Integer(1, GENERATION_MAX), IMPORT_MODELS_MAX),
+            "The numbers of the first `models`. A model gets the run's next number if that is higher.",
+        ),
         "model": Field(Nullable(SHA256), "The new best model."),
         "state": Field(Nullable(TRAINER_STATE), "The trainer's state, as a packed directory."),
     }
@@ -274,6 +277,7 @@ def _import_op(key: str, body: Body) -> ImportGames:
         state.get("bytes", 0),
         tuple(map(_without_opponent, origins)) if any(one != UNKNOWN for one in origins) else (),
         opponents if any(opponents) else (),
+        tuple(zip(map(bytes.fromhex, body.get("models", ())), body.get("generations", ()), strict=False)),
     )
 
 

@@ -59,6 +59,7 @@ BODY: Final = Object(
             String(16, 1, "^[0-9a-z]+$", "lower-case letters or digits"),
             "Take the results of excluded imports as new. This is appended to `import_id`, after a `-`.",
         ),
+        "keeps_keys": Field(Boolean(), "Store each result under its `exported_key`, which no other result may have."),
         "dry_run": Field(Boolean(), "Only say which results are known."),
     }
 )
@@ -121,7 +122,8 @@ async def _places(call: Call, variant: str, excluded: set[str]) -> list[_LogPosi
     exported = [result.get("exported_key", "") for result in results]
     known = await log.work_ids(variant, [*keys, *filter(None, exported)])
     places = [
-        _LogPosition(key, known.get(key) or known.get(origin)) for key, origin in zip(keys, exported, strict=True)
+        _LogPosition(origin if origin and call.body.get("keeps_keys") else key, known.get(key) or known.get(origin))
+        for key, origin in zip(keys, exported, strict=True)
     ]
     waiting = [number for number, place in enumerate(places) if place.known_as in excluded]
     while waiting:

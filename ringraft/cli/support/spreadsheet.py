@@ -46,15 +46,21 @@ def without_guard(text: str) -> str:
     return next((plain for plain in (bare.removeprefix("'"), bare) if cell(plain) == text), text)
 
 
-def print_csv(headings: Sequence[str], rows: Iterable[Iterable[Any]]) -> None:
-    """Print a table on stdout. Numbers keep all their digits, and a missing value is an empty cell."""
+def csv_text(headings: Sequence[str] | None, rows: Iterable[Iterable[Any]]) -> str:
+    """Return a table. Numbers keep all their digits, and a missing value is an empty cell."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
-    if output_options().has_headings:
+    if headings is not None:
         writer.writerow(map(cell, headings))
     writer.writerows(map(cell, row) for row in rows)
+    return text.getvalue()
+
+
+def print_csv(headings: Sequence[str], rows: Iterable[Iterable[Any]]) -> None:
+    """Print a table on stdout."""
+    text = csv_text(headings if output_options().has_headings else None, rows)
     tables = output_options().csv_tables
     if tables is None:
-        print(text.getvalue(), end="", flush=True)
+        print(text, end="", flush=True)
     else:
-        tables.append(text.getvalue())
+        tables.append(text)

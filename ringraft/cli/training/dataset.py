@@ -16,7 +16,6 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.output import (
     ago,
-    count_bar,
     echo,
     games_in_files,
     options,
@@ -159,9 +158,11 @@ async def include(target: Target, run: RunKey, **fields: Any) -> None:
               help="The directory to write into.")  # fmt: skip
 @cluster_command
 async def export(target: Target, run: RunKey, to: Path) -> None:
-    """Download the games, game records, models and trainer's state.
+    """Download a whole run, to keep, publish or move it.
 
-    Run the command again to resume it, or to add what is new. "dataset import" reads the directory.
+    That is its code, a table of its generations, their models, the results, the games and the trainer's state. Files
+    and values that look like credentials are left out. Run the command again to resume it, or to add what is new.
+    "dataset import" reads the directory.
 
     \b
     Examples:
@@ -169,15 +170,23 @@ async def export(target: Target, run: RunKey, to: Path) -> None:
     """
     from ringraft.cli.training.dataset_export import export_to
 
-    with local_files(), count_bar("files") as progress:
-        done = await export_to(target.client, run.run, to, progress)
-    state = ", the trainer's state" if done["state"] else ""
-    state += f", {plural(done['records'], 'file')} of game records" if done["records"] else ""
+    with local_files():
+        done = await export_to(target.client, run.run, to)
+    warn(done["warnings"])
+    parts = [
+        games_in_files(done),
+        plural(done["models"], "model"),
+        done["versions"] and f"{plural(done['versions'], 'version')} of the code",
+        done["results"] and plural(done["results"], "result"),
+        done["state"] and "the trainer's state",
+        done["records"] and f"{plural(done['records'], 'file')} of game records",
+    ]
+    old_models = f"{plural(done['expired_models'], 'older model')} had expired" if done["expired_models"] else ""
     expired = f"{plural(done['expired'], 'older file')} had expired (data.games_retention_s)" if done["expired"] else ""
     excluded = f"left out {plural(done['excluded'], 'excluded file')}" if done["excluded"] else ""
-    render(done, f"{games_in_files(done)}, {plural(done['models'], 'model')}{state} in {to}", expired, excluded)
+    render(done, f"{', '.join(filter(None, parts))} in {to}", expired, old_models, excluded)
     if done["missing"]:
-        message = f"no reachable node has {plural(done['missing'], 'file')} of the window, the models or the state"
+        message = f"no reachable node has {plural(done['missing'], 'file')} of the window, models, code or state"
         raise CommandFailed(ExitCode.ERROR, f"{message}; run the command again when all voters are up")
 
 
@@ -192,7 +201,7 @@ async def export(target: Target, run: RunKey, to: Path) -> None:
 @click.option("--any-game", is_flag=True, help="Accept an export of another game or variant.")
 @cluster_command
 async def import_(target: Target, run: RunKey, replace: bool, any_game: bool, **given: Any) -> None:
-    """Add games that were played elsewhere, to continue a run.
+    """Continue a run from an export, or from games that were played elsewhere.
 
     A PATH is a file of games, a directory of such files, or a directory that "dataset export" wrote. Files are ordered
     by their modification times. Run the command again to resume it; no game is added twice.
@@ -206,12 +215,15 @@ async def import_(target: Target, run: RunKey, replace: bool, any_game: bool, **
 
     with local_files():
         source = read_source(**given)
-    with local_files(), count_bar("items") as progress:
-        done = await upload(target.client, run.run, source, progress, may_replace=replace, any_game=any_game)
+    with local_files():
+        done = await upload(target.client, run.run, source, may_replace=replace, any_game=any_game)
     warn(done["warnings"])
-    more = [what for key, what in (("model", "the best model"), ("state", "the trainer's state")) if done[key]]
+    more = [plural(done["generations"], "generation")] if done["generations"] else []
+    more += [plural(done["rating_games"], "rating game")] if done["rating_games"] else []
+    more += [what for key, what in (("model", "the best model"), ("state", "the trainer's state")) if done[key]]
     before = f"; {plural(done['skipped'], 'file')} had been imported before" if done["skipped"] else ""
-    render(done, f"{done['dataset']}: imported {', '.join([games_in_files(done), *more])}{before}")
+    hint = f"next: {done['next']}" if done["next"] else ""
+    render(done, f"{done['dataset']}: imported {', '.join([games_in_files(done), *more])}{before}", hint)
 
 
 @dataset.command()

@@ -1,8 +1,4 @@
-"""Writes a dataset into a directory.
-
-``games/<number>/<name>`` are the files of games in order of play, and ``items.jsonl`` has their counts and origins.
-``models/``, ``state/`` and ``records/<generation>/`` hold the rest, and ``dataset.json`` describes the whole.
-"""
+"""Writes a run into a directory, whose parts ``README`` describes."""
 
 from __future__ import annotations
 
@@ -10,26 +6,58 @@ import asyncio
 import json
 import os
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base import bundle
 from ringraft.base.atomic_file import write_durably
 from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
 from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import echo_err
+from ringraft.cli.support.output import count_bar
+from ringraft.cli.support.spreadsheet import csv_text
+from ringraft.cli.training.export_credentials import Credentials
+from ringraft.cli.training.generations import all_details, generations_table
+from ringraft.cli.training.result_export import counted_results, labels_of, results_table
 from ringraft.client import ApiError, Client, artifacts
 from ringraft.client.errors import TransferError
-from ringraft.client.training import Datasets, Models
+from ringraft.client.plans import Loops
+from ringraft.client.ratings import Ratings
+from ringraft.client.subject import if_found
+from ringraft.client.training import Datasets, Games, Models
 from ringraft.client.transfer import get_file, hash_file
 from ringraft.data.store import Store, StoreError
+from ringraft.games.manifest import FILE_NAME
+from ringraft.run_key import RunKey
 from ringraft.worker.files.checkpoint_files import BadCheckpoint, unpack
 from ringraft.worker.files.scratch import remove_tree
 
 MANIFEST, ITEMS, STATE = "dataset.json", "items.jsonl", "state"
+CODE, GENERATIONS, RESULTS = "code", "generations.csv", "results.csv"
 FORMAT_KEY, FORMAT = "ringraft_dataset", 1
 TRANSFERS_MAX: Final = 4
+RESULTS_PER_FILE: Final = 50_000
+"""So many rows stay below the size that an import reads, with any number of players."""
+README: Final = """# The training run {run}
+
+| Path | Content |
+|---|---|
+| `generations.csv` | Each generation's rating (`elo`, with the 95 % `error`), losses, settings and parameters. |
+| `models/` | Their models. The column `file` has the path. A `.tar` file is a model that is a directory. |
+| `code/VERSION/` | The game's code. The column `version` says which one trained a generation. |
+| `results.csv` | The results of the rating games. |
+| `games/` | The training games, in the order of play. `items.jsonl` says which model played each file. |
+| `records/GENERATION/` | A sample of games to look at. |
+| `state/` | The trainer's directory, as the last training left it. |
+| `dataset.json` | The best `model`, the `code` and the `loop` settings to go on with, and each version's commit. |
+
+A part that the run does not have is absent. To continue the run on a ringraft cluster, type this here:
+
+    ringraft dataset import {run} .
+
+It prints the commands that add the code and start the loop.
+"""
 
 
 def manifest_in(directory: Path) -> dict[str, Any] | None:
@@ -41,8 +69,8 @@ def manifest_in(directory: Path) -> dict[str, Any] | None:
     return found if isinstance(found, dict) and FORMAT_KEY in found else None
 
 
-async def export_to(client: Client, name: str, to: Path, progress: Callable[[int, int], None]) -> dict[str, Any]:
-    """Download the dataset as it is now, and return what was written. Raises CommandFailed, ClientError, OSError."""
+async def export_to(client: Client, name: str, to: Path) -> dict[str, Any]:
+    """Download the run as it is now, and return what was written. Raises CommandFailed, ClientError, OSError."""
     found = await Datasets(client).get(name)
     if not (found["items"] or found["model"] or found["trained"] or found["state"]):
         raise CommandFailed(
@@ -50,46 +78,62 @@ async def export_to(client: Client, name: str, to: Path, progress: Callable[[int
         )
     manifest = {FORMAT_KEY: FORMAT, "dataset": found["dataset"], "born": found["window"]["born"]}
     await asyncio.to_thread(_begin, to, manifest)
-    export = _Export(client, to, lambda done: progress(done, found["files"] - found["expired"]["files"]))
+    export = _Export(client, found["dataset"], to)
     # Models and the state come first, because the next training may replace them.
     hashes = dict.fromkeys(filter(None, (*found["trained"], found["model"])))
     models = {sha256: path for sha256 in hashes if (path := await export.file(sha256, f"models/{sha256}"))}
     has_state = found["state"] is not None and await export.state(found["state"]["files"])
     export.counts["missing"] += len(hashes) - len(models) + (found["state"] is not None and not has_state)
+    generations = await export.generations(models)
     await export.games(found)
-    await export.records(found["dataset"])
+    await export.records()
+    line = [row for row in generations if row["file"] and (not row["is_abandoned"] or row["model"] == found["model"])]
+    manifest |= await export.code(generations)
     manifest |= {
         "window_size": found["window_size"],
         "model": models.get(found["model"] or ""),
         "trained": [models[sha256] for sha256 in found["trained"] if sha256 in models],
         "state": STATE if has_state else None,
+        "state_generation": found["state"].get("generation") if found["state"] else None,
+        "generations": [{"generation": row["generation"], "file": row["file"]} for row in line],
+        "loop": await export.loop(),
+        "results": await export.results(),
         "is_complete": True,
     }
     await asyncio.to_thread(write_durably, to / MANIFEST, json.dumps(manifest, indent=2).encode() + b"\n")
-    counts = {name: export.counts[name] for name in ("files", "bytes", "expired", "missing", "excluded", "records")}
+    names = ("files", "bytes", "expired", "missing", "excluded", "records", "versions", "results", "expired_models")
+    counts = {name: export.counts[name] for name in names} | {"generations": len(generations), "models": len(models)}
     totals: dict[str, Any] = {name: found[name] for name in ("dataset", "games", "rows")}
     totals["games"] -= found["excluded"]["games"] if counts["excluded"] else 0
-    return totals | counts | {"models": len(models), "state": has_state, "directory": str(to)}
+    if removed := export.credentials.removed:
+        export.warnings.append(f"left out as credentials: {', '.join(sorted(removed))}")
+    return totals | counts | {"state": has_state, "directory": str(to), "warnings": export.warnings}
 
 
 def _begin(to: Path, manifest: Mapping[str, Any]) -> None:
     """Mark the export as incomplete. Raises CommandFailed if it would overwrite anything but an earlier export."""
     earlier = manifest_in(to)
-    taken = [name for name in (MANIFEST, ITEMS, STATE, "games", "models") if os.path.lexists(to / name)]
+    parts = (MANIFEST, ITEMS, STATE, CODE, GENERATIONS, RESULTS, "games", "models")
+    taken = [name for name in parts if os.path.lexists(to / name)]
     if taken and (earlier is None or any(earlier.get(name) != value for name, value in manifest.items())):
         message = f"{to / taken[0]} exists and is not from an export of this dataset; export into a new directory"
         raise CommandFailed(ExitCode.USAGE, message)
     to.mkdir(parents=True, exist_ok=True)
     write_durably(to / MANIFEST, json.dumps(manifest).encode())
+    if not os.path.lexists(to / "README.md"):  # People add to it before they publish a run.
+        (to / "README.md").write_text(README.format(run=manifest["dataset"]), encoding="utf-8")
 
 
 class _Export:
-    def __init__(self, client: Client, to: Path, progress: Callable[[int], None]) -> None:
+    def __init__(self, client: Client, key: str, to: Path) -> None:
         self._client = client
+        self._key = key
         self._to = to
-        self._progress = progress
         self._turn = asyncio.Semaphore(TRANSFERS_MAX)
+        self._played_versions: set[int | None] = set()
         self.counts: Counter[str] = Counter()
+        self.credentials = Credentials()
+        self.warnings: list[str] = []
 
     async def file(self, sha256: str, folder: str) -> str | None:
         """Download a file into its own folder unless it is there. Returns its relative path; None if no node has it."""
@@ -121,18 +165,108 @@ class _Export:
                 await asyncio.to_thread(unpack, store, files[0], unpacked, None)
             except (BadCheckpoint, StoreError) as error:
                 raise CommandFailed(ExitCode.ERROR, f"the trainer's state cannot be unpacked: {error}") from None
+            await asyncio.to_thread(self.credentials.remove_files, unpacked, STATE)
             await asyncio.to_thread(remove_tree, self._to / STATE)
             await asyncio.to_thread(unpacked.rename, self._to / STATE)
         return True
 
-    async def records(self, key: str) -> None:
+    async def generations(self, paths: dict[str, str]) -> list[dict[str, Any]]:
+        """Download the models that ``paths`` lacks, and add them to it. Write and return the table of generations."""
+        run = await if_found(Models(self._client).get(self._key))
+        details = await all_details(Models(self._client), run, 1) if run else []
+        wanted = list(dict.fromkeys(row["model"] for row in details if row["model"] not in paths))
+        with count_bar("models") as progress:
+            for first in range(0, len(wanted), TRANSFERS_MAX):
+                progress(first, len(wanted))
+                some = wanted[first : first + TRANSFERS_MAX]
+                saving = (self.file(sha256, f"models/{sha256}") for sha256 in some)
+                # After a failure the other downloads finish, so that the next export need not repeat them.
+                for sha256, saved in zip(some, await asyncio.gather(*saving, return_exceptions=True), strict=True):
+                    if isinstance(saved, BaseException):
+                        raise saved
+                    paths |= {sha256: saved} if saved else {}
+        self.counts["expired_models"] = sum(sha256 not in paths for sha256 in wanted)
+        rows = [self.credentials.masked_generation(row) | {"file": paths.get(row["model"])} for row in details]
+        headings, cells = generations_table(rows)
+        with_files = ([*one, row["file"]] for one, row in zip(cells, rows, strict=True))
+        await self._write(GENERATIONS, csv_text([*headings, "file"], with_files))
+        return rows
+
+    async def _has(self, path: str) -> bool:
+        return await asyncio.to_thread(os.path.lexists, self._to / path)
+
+    async def _write(self, name: str, text: str) -> None:
+        await asyncio.to_thread((self._to / name).write_bytes, text.encode())
+
+    async def code(self, generations: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+        """Download the game's current version and those that the run has used. Return their part of the manifest."""
+        game = await if_found(Games(self._client).get(RunKey.of(self._key).variant))
+        kept = await Games(self._client).versions(game["name"]) if game else []
+        trained = [row["version"] for row in generations if row["version"] and not row["is_abandoned"]]
+        used = set(filter(None, (*self._played_versions, *(row["version"] for row in generations))))
+        versions = {}
+        for one in kept:
+            if one["version"] in used or one["is_current"]:
+                path = f"{CODE}/{one['version']}"
+                if await self._version(one["bundle"], path):
+                    facts = {name: one.get(name) for name in ("version", "bundle", "added_at", "git")}
+                    versions[one["version"]] = facts | {"directory": path}
+                else:
+                    self.counts["missing"] += 1
+        self.counts["versions"] = len(versions)
+        if lost := [str(one) for one in sorted(used) if not await self._has(f"{CODE}/{one}")]:
+            self.warnings.append(f"the cluster does not have the code of version {', '.join(lost)}")
+        # The current version may be that of a later experiment, whose code cannot load this run's models.
+        last = next((versions[one] for one in (*trained[-1:], game.get("version")) if one in versions), None)
+        return {"code": last and last["directory"], "versions": [versions[one] for one in sorted(versions)]}
+
+    async def _version(self, sha256: str, path: str) -> bool:
+        """Unpack a bundle, unless an earlier export has. Returns False if no node has it."""
+        if await self._has(path):
+            return True
+        with scratch_directory(self._to) as scratch:
+            if (archive := await self._get(sha256, scratch / "bundle.tar")) is None:
+                return False
+            await asyncio.to_thread(self._place_version, archive, scratch / CODE, path)
+        return True
+
+    def _place_version(self, archive: Path, unpacked: Path, path: str) -> None:
+        try:
+            bundle.unpack(archive, unpacked)
+            self.credentials.remove_from_yaml(unpacked / FILE_NAME, path)
+        except (bundle.BundleError, ValueError) as error:
+            raise CommandFailed(ExitCode.ERROR, f"{path} cannot be unpacked: {error}") from None
+        self.credentials.remove_files(unpacked, path)
+        (self._to / CODE).mkdir(exist_ok=True)
+        unpacked.rename(self._to / path)
+
+    async def loop(self) -> dict[str, Any] | None:
+        """Return the settings of the run's last loop, as ``loop start`` takes them."""
+        found = await if_found(Loops(self._client).status(self._key))
+        if found.get("config") != self._key:
+            return None
+        settings: dict[str, Any] = ({"endless": True} if found.get("endless") else {}) | found.get("settings", {})
+        return settings | ({"params": self.credentials.masked(found["params"])} if found.get("params") else {})
+
+    async def results(self) -> list[str]:
+        """Write the results that count in the ratings, and return the names of their files."""
+        ratings, names = Ratings(self._client), list[str]()
+        results = await counted_results(ratings, self._key)
+        labels = labels_of(await ratings.all(results[0]["config"])) if results else {}
+        for first in range(0, len(results), RESULTS_PER_FILE):
+            names.append(f"results-{len(names) + 1}.csv" if names else RESULTS)
+            await self._write(names[-1], csv_text(*results_table(results[first : first + RESULTS_PER_FILE], labels)))
+        self.counts["results"] = len(results)
+        return names
+
+    async def records(self) -> None:
         """Download the game records that are kept. No run needs them, so a lost one is only a warning."""
-        sampled = await Models(self._client).records(key)
+        sampled = await Models(self._client).records(self._key)
         wanted = artifacts.plan_records(sampled, self._to / "records")
         try:
             await artifacts.download(self._client, wanted, self._to, None)
         except TransferError as error:
-            echo_err(f"warning: some game records are left out: {error}")
+            self.warnings.append(f"some game records are left out: {error}")
         self.counts["records"] = await asyncio.to_thread(lambda: sum(file.path.exists() for file in wanted))
 
     async def games(self, dataset: Mapping[str, Any]) -> None:
@@ -142,7 +276,13 @@ class _Export:
         """
         window, unlisted = dataset["window"], dataset["expired"]
         first, number = unlisted["items"], unlisted["files"]
-        with await asyncio.to_thread((self._to / ITEMS).open, "w", encoding="ascii") as lines:
+        lines = await asyncio.to_thread((self._to / ITEMS).open, "w", encoding="ascii")
+        with lines, count_bar("files") as progress:
+
+            def advance() -> None:
+                done = sum(self.counts[name] for name in ("files", "expired", "missing", "excluded"))
+                progress(done, dataset["files"] - unlisted["files"])
+
             if first:
                 print(json.dumps({"games": unlisted["games"], "rows": unlisted["rows"], "time_ms": 0, "files": []}),
                       file=lines)  # fmt: skip
@@ -151,12 +291,16 @@ class _Export:
                 page = await Datasets(self._client).items(dataset["dataset"], **bounds, excluded=True)
                 saving = []
                 for position, item in enumerate(page["items"], first):
-                    saving.append(self._item(item, number, "missing" if position >= window["first"] else "expired"))
+                    if_gone = "missing" if position >= window["first"] else "expired"
+                    saving.append(self._item(item, number, if_gone, advance))
+                    self._played_versions.add(item.get("version"))
                     number += len(item["files"])
                 lines.writelines(json.dumps(item) + "\n" for item in await asyncio.gather(*saving))
                 first = page["next"]
 
-    async def _item(self, item: Mapping[str, Any], first_number: int, if_gone: str) -> dict[str, Any]:
+    async def _item(
+        self, item: Mapping[str, Any], first_number: int, if_gone: str, advance: Callable[[], None]
+    ) -> dict[str, Any]:
         paths = []
         for number, file in enumerate(item["files"]):
             if item.get("excluded"):  # An earlier export may have it.
@@ -168,7 +312,7 @@ class _Export:
                 paths.append(path)
                 self.counts["bytes"] += await asyncio.to_thread(_dated, self._to / path, item["time_ms"] + number)
             self.counts[if_gone if path is None else "files"] += 1
-            self._progress(sum(self.counts[name] for name in ("files", "expired", "missing", "excluded")))
+            advance()
         return {**{name: item[name] for name in item if name != "position"}, "files": paths}
 
 

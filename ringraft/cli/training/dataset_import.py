@@ -1,4 +1,4 @@
-"""Reads files of games, models and a trainer's state from this machine, and adds them to a dataset."""
+"""Reads an export, or files of games, a model and a trainer's state, and adds them to a run."""
 
 from __future__ import annotations
 
@@ -6,32 +6,41 @@ import asyncio
 import hashlib
 import json
 import os
+import shlex
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
-from ringraft.base import credential_files
+from ringraft.base import bundle, credential_files
 from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
+from ringraft.base.rows import RowsError
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Checker, Field, Integer, Nullable, Object, String
+from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import plural
+from ringraft.cli.support.output import count_bar, plural
 from ringraft.cli.support.reasons import warn
+from ringraft.cli.training import result_files
 from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, TRANSFERS_MAX, manifest_in
 from ringraft.cli.training.model_files import measure_model, put_model
+from ringraft.cli.training.result_export import is_generation_label
+from ringraft.cli.training.result_import import import_exported
 from ringraft.client import Client
 from ringraft.client.file_limit import check_sizes
+from ringraft.client.ratings import Ratings
 from ringraft.client.subject import if_found
-from ringraft.client.training import Datasets, Models
+from ringraft.client.training import Datasets, Games, Models
 from ringraft.client.transfer import put_file
 from ringraft.data.checkpoints import TRAINER_STATE
 from ringraft.data.store import Store, StoreError
+from ringraft.games.loop_settings import SETTINGS
 from ringraft.run_key import RunKey
-from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX, ORIGIN_CHARS_MAX
-from ringraft.state.training.decide.file import MODEL_HISTORY_MAX
+from ringraft.state.training.decide.dataset import GENERATION_MAX, IMPORT_FILES_MAX, IMPORT_MODELS_MAX, ORIGIN_CHARS_MAX
+from ringraft.state.training.decide.generation import GENERATIONS_MAX
 from ringraft.state.training.league import OPPONENT_CHARS_MAX
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.files.checkpoint_files import (
@@ -64,6 +73,9 @@ ITEM: Final = Checker(
         }
     )
 )
+GENERATION: Final = Object(
+    {"generation": Field(Integer(1, GENERATION_MAX), required=True), "file": Field(PATH, required=True)}
+)
 EXPORT: Final = Checker(
     Object(
         {
@@ -73,6 +85,11 @@ EXPORT: Final = Checker(
             "window_size": Field(Object(dict.fromkeys(("games", "items", "files"), AMOUNT)), required=True),
             "trained": Field(Array(PATH, 1000), required=True),
             **dict.fromkeys(("model", "state"), Field(Nullable(PATH), required=True)),
+            "generations": Field(Array(GENERATION, GENERATIONS_MAX)),
+            "state_generation": Field(Nullable(Integer(1))),
+            "results": Field(Array(PATH, 1000)),
+            "code": Field(Nullable(PATH)),
+            "loop": Field(Nullable(Object({}, open=True))),
         },
         open=True,
     )
@@ -104,6 +121,14 @@ class Source:
     """The variant that an export is of."""
     named: tuple[str, ...] = ()
     """Which of ``model`` and ``state`` the user named, and so wants to be replaced."""
+    numbers: dict[Path, int] = field(default_factory=dict)
+    """The generations of those in ``trained`` that have one. They come first there, in this order."""
+    state_model: Path | None = None
+    """The model whose training left ``state``. Default: the last one."""
+    results: Sequence[result_files.ResultFile] = ()
+    code: Path | None = None
+    loop: dict[str, Any] | None = None
+    """The settings of an export's last loop."""
 
 
 def _usage(message: str) -> CommandFailed:
@@ -129,9 +154,10 @@ def read_source(
     if exports and len(paths) > 1:
         raise _usage(f"{exports[0]} is an export; import it by itself, and the other paths with a second command")
     source = _export(exports[0], games, rows) if exports else _plain(paths, games, rows or 0)
-    trained = [*source.trained, model] if model else source.trained
+    if model:
+        source = replace(source, trained=[*source.trained, model], model=model, state_model=None)
     named = tuple(name for name, path in (("model", model), ("state", state)) if path)
-    return replace(source, model=model or source.model, state=state or source.state, trained=trained, named=named)
+    return replace(source, state=state or source.state, named=named)
 
 
 def _plain(paths: Sequence[Path], games: int | None, rows: int) -> Source:
@@ -212,20 +238,35 @@ def _export(directory: Path, games: int | None, rows: int | None) -> Source:
     model, state = (manifest[name] and inside(manifest[name]) for name in ("model", "state"))
     # A later export into the same directory starts with the same items, so its import adds only the new ones.
     described = json.dumps([manifest.get("dataset"), manifest.get("born"), start])
-    trained = [inside(name) for name in manifest["trained"]]
     digest, variant = hashlib.sha256(described.encode()).hexdigest(), RunKey.of(manifest.get("dataset", "")).variant
-    return Source(digest, items, model, state, trained, manifest["window_size"], variant)
+    source = Source(digest, items, model, state, window=manifest["window_size"], variant=variant)
+    return _with_history(source, manifest, inside)
 
 
-async def upload(
-    client: Client,
-    name: str,
-    source: Source,
-    progress: Callable[[int, int], None],
-    *,
-    may_replace: bool,
-    any_game: bool,
-) -> dict[str, Any]:
+def _with_history(source: Source, manifest: dict[str, Any], inside: Callable[[str], Path]) -> Source:
+    """Add an export's generations, results, code and settings. One of release 0.9 has only its ``trained`` models."""
+    files = {row["generation"]: inside(row["file"]) for row in manifest.get("generations", ())}
+    numbers: dict[Path, int] = {}
+    for number in sorted(files):
+        numbers.setdefault(files[number], number)
+    try:
+        results = [result_files.read(str(inside(name))) for name in manifest.get("results", ())]
+    except RowsError as error:
+        raise _usage(str(error)) from None
+    for file in results:
+        file.names = {model: name for model, name in file.names.items() if not is_generation_label(name)}
+    return replace(
+        source,
+        trained=list(numbers) or [inside(name) for name in manifest["trained"]],
+        numbers=numbers,
+        state_model=files.get(manifest.get("state_generation")),
+        results=[file for file in results if file.entries],
+        code=inside(manifest["code"]) if manifest.get("code") else None,
+        loop=manifest.get("loop"),
+    )
+
+
+async def upload(client: Client, name: str, source: Source, *, may_replace: bool, any_game: bool) -> dict[str, Any]:
     """Upload what the dataset lacks, and return what was added. Raises CommandFailed, ClientError, OSError."""
     turn = asyncio.Semaphore(TRANSFERS_MAX)
     send = partial(Datasets(client).add, name, source.digest)
@@ -238,6 +279,7 @@ async def upload(
         counts = {"games": one.games, "rows": one.rows, "time_ms": one.time_ms}
         return {**counts, **dict(one.origin), "files": await asyncio.gather(*map(put, one.files))}
 
+    warnings = [] if any_game else await _check_code(client, source)
     begun = await send()
     offset, new = begun["offset"], source.items[begun["offset"] :]
     if source.variant not in ("", variant := RunKey.of(begun["dataset"]).variant) and not any_game:
@@ -245,22 +287,30 @@ async def upload(
         raise _usage(f"this is an export of {source.variant}, not of {variant}; {fix}")
     if source.window is not None and new and not offset:
         await _refuse_the_original(client, begun["dataset"], new[0])
-    trained = source.trained[-MODEL_HISTORY_MAX:]
-    sizes = await asyncio.to_thread(_stored_sizes, replace(source, items=new, trained=trained))
+    sizes = await asyncio.to_thread(_stored_sizes, replace(source, items=new))
     await check_sizes(client, sizes, "make it smaller, or leave it out")
-    # The model and the state come before the games, which may start a training at once.
-    others: dict[str, Any] = {"models": [await put_model(client, one) for one in trained]}
     # A window tells the cluster that the games have been trained on.
-    others["window"] = source.window if trained or source.model or source.state else None
+    others: dict[str, Any] = {"window": source.window if source.trained or source.model or source.state else None}
     others["model"] = source.model and await put_model(client, source.model)
     others["state"] = source.state and await _put_state(client, source.state)
     if not may_replace:
         await _refuse_to_replace(client, begun["dataset"], {**others, **dict.fromkeys(source.named)})
-    warnings = (await send(**others)).get("warnings", [])
-    for some in _requests(new):
-        progress(offset, len(source.items))
-        await send(offset=offset, items=await asyncio.gather(*map(sent, some)))
-        offset += len(some)
+    # The results come before the models, or a model that is only rated would be listed as the run's newest.
+    rating_games = 0
+    for file in source.results if source.variant == variant else ():
+        done = await import_exported(Ratings(client), variant, file)
+        rating_games += done["games"]
+        warnings += done["warnings"]
+    # The models and the state come before the games, which may start a training at once.
+    *earlier, last = await _put_models(client, source)
+    for fields in earlier:
+        await send(**fields)
+    warnings += (await send(**last, **others)).get("warnings", [])
+    with count_bar("items") as progress:
+        for some in _requests(new):
+            progress(offset, len(source.items))
+            await send(offset=offset, items=await asyncio.gather(*map(sent, some)))
+            offset += len(some)
     return {
         "dataset": begun["dataset"],
         "games": sum(one.games for one in new),
@@ -269,8 +319,53 @@ async def upload(
         "skipped": sum(len(one.files) for one in source.items[: begun["offset"]]),
         "model": others["model"],
         "state": others["state"] is not None,
+        "generations": len(source.numbers),
+        "rating_games": rating_games,
+        "next": None if source.loop is None else _start_line(begun["dataset"], source.loop),
         "warnings": warnings,
     }
+
+
+async def _check_code(client: Client, source: Source) -> list[str]:
+    """Warn if the game has other code than the export. Raises CommandFailed if the cluster lacks the game.
+
+    The user adds the code, because workers will run it, and because all runs of a game share it.
+    """
+    if source.code is None:
+        return []
+    add = f"ringraft game add {shlex.quote(str(source.code))}"
+    game = await if_found(Games(client).get(source.variant))
+    if not game:
+        raise _usage(f"this cluster has no game {source.variant}; add its code first, if you trust it: {add}")
+    with scratch_directory() as scratch, suppress(bundle.BundleError):
+        if (await asyncio.to_thread(bundle.pack, source.code, scratch / "bundle.tar")).sha256 == game["bundle"]:
+            return []
+    return [f"{game['name']} has other code here than the export; to use the export's in all its runs, run: {add}"]
+
+
+async def _put_models(client: Client, source: Source) -> list[dict[str, Any]]:
+    """Upload the trained models, and return the fields of one or more requests that add them."""
+    hashes = {}
+    with count_bar("models") as progress:
+        for done, path in enumerate(source.trained):
+            progress(done, len(source.trained))
+            hashes[path] = await put_model(client, path)
+    size = IMPORT_MODELS_MAX - 1
+    batches = [source.trained[first : first + size] for first in range(0, max(1, len(source.trained)), size)]
+    if source.state_model is not None:
+        batches[-1] = [*(path for path in batches[-1] if path != source.state_model), source.state_model]
+    requests = []
+    for paths in batches:
+        numbers = [source.numbers[path] for path in paths if path in source.numbers]
+        requests.append({"models": [hashes[path] for path in paths]} | ({"generations": numbers} if numbers else {}))
+    return requests
+
+
+def _start_line(key: str, settings: dict[str, Any]) -> str:
+    """Return the command that starts a loop with these settings."""
+    known = {name: value for name, value in settings.items() if name in SETTINGS}
+    pairs = (f"{name}={value if isinstance(value, str) else json.dumps(value)}" for name, value in known.items())
+    return shlex.join(("ringraft", "loop", "start", key, *pairs))
 
 
 def _stored_sizes(source: Source) -> dict[str, int]:

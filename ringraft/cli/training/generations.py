@@ -10,15 +10,15 @@ import click
 from ringraft.cli.support import losses
 from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.output import ago, echo, render
+from ringraft.cli.support.output import ago, count_bar, echo, render
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import DRY_RUN, Answer, Cell, Rows
 from ringraft.cli.support.run_argument import run_argument
-from ringraft.cli.support.spreadsheet import print_csv
 from ringraft.cli.training.agents import HASH_CHARS, rating_text
 from ringraft.client.training import Models
 from ringraft.run_key import RunKey
 
+DETAILS_AT_ONCE = 500
 CSV_FIELDS = (
     "generation",
     "elo",
@@ -65,8 +65,19 @@ def print_generations(found: Answer) -> None:
     Rows("items", columns, f"{found['config']} has no generations yet")(found)
 
 
-def print_generations_csv(rows: Iterable[Mapping[str, Any]]) -> None:
-    """Print the details of generations, with a column for each loss, statistic and setting."""
+async def all_details(models: Models, run: Answer, first: int | None) -> list[Answer]:
+    rows = []
+    with count_bar("generations") as progress:
+        while first is not None:
+            progress(first, run.get("newest_generation", first))
+            page = await models.details(run["config"], first=first, limit=DETAILS_AT_ONCE)
+            rows += page["items"]
+            first = page["next"]
+    return rows
+
+
+def generations_table(rows: Iterable[Mapping[str, Any]]) -> tuple[list[str], list[list[Any]]]:
+    """Return the details of generations, with a column for each loss, statistic and setting."""
     flat_rows = []
     for row in rows:
         stats = row["stats"] or {"games": None, "means": {}}
@@ -87,7 +98,7 @@ def print_generations_csv(rows: Iterable[Mapping[str, Any]]) -> None:
         flat_rows.append(flat)
     others = {name for flat in flat_rows for name in flat}.difference(CSV_FIELDS)
     headings = [*CSV_FIELDS, *sorted(others, key=lambda name: ("." in name, name))]
-    print_csv(headings, (map(flat.get, headings) for flat in flat_rows))
+    return headings, [list(map(flat.get, headings)) for flat in flat_rows]
 
 
 @click.command()

@@ -19,7 +19,6 @@ from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.output import (
     OutputFormat,
     ago,
-    count_bar,
     echo_err,
     output_format,
     printed,
@@ -29,12 +28,14 @@ from ringraft.cli.support.output import (
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.support.request import Answer, Rows
 from ringraft.cli.support.run_argument import ABOUT_RUNS, best_model, config_of, given_twice, model_of, run_argument
+from ringraft.cli.support.spreadsheet import print_csv
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import model_info, model_show
 from ringraft.cli.training.generations import (
+    all_details,
+    generations_table,
     print_generations,
-    print_generations_csv,
     rollback,
 )
 from ringraft.cli.work.model_names import PREFIX, full_hash, unknown
@@ -50,7 +51,6 @@ if TYPE_CHECKING:
     from ringraft.client import Client
 
 NONE = "none"
-DETAILS_AT_ONCE = 500
 DETAILS_S = 10.0
 """The list of generations waits this long for the ratings. A rollback needs the list, and not them."""
 ABOUT = f"Show, download and roll back the models of a run.\n\n{ABOUT_RUNS} Self-play uses the run's best model."
@@ -107,7 +107,7 @@ async def _list_generations(client: Client, config: str, first: int | None) -> N
     models = Models(client)
     found = await models.get(config)
     if output_format() is OutputFormat.CSV:
-        print_generations_csv(await _all_details(models, found, first or 1))
+        print_csv(*generations_table(await all_details(models, found, first or 1)))
         return
     page: Answer
     try:
@@ -121,17 +121,6 @@ async def _list_generations(client: Client, config: str, first: int | None) -> N
     if not page["items"] and found.get("experiments"):
         echo_err(f"{found['config']} has no generations to list; try {', '.join(found['experiments'][:5])}")
     render({**own, **page}, print_generations, hint)
-
-
-async def _all_details(models: Models, run: Answer, first: int | None) -> list[Answer]:
-    rows = []
-    with count_bar("generations") as progress:
-        while first is not None:
-            progress(first, run.get("newest_generation", first))
-            page = await models.details(run["config"], first=first, limit=DETAILS_AT_ONCE)
-            rows += page["items"]
-            first = page["next"]
-    return rows
 
 
 async def _count_copies(client: Client, rows: list[dict[str, Any]]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 import sys
 import zlib
 from collections import Counter
@@ -22,6 +23,11 @@ if TYPE_CHECKING:
     from ringraft.responses.ratings import RatedResult, Rating
 
 Row = Mapping[str, Any]
+
+
+def is_generation_label(label: str) -> bool:
+    """Return whether ``labels_of`` has made this label for a model without a name."""
+    return re.fullmatch(r"\S+ generation \d+", label) is not None
 
 
 def labels_of(ratings: Sequence[Rating]) -> dict[str, str]:
@@ -76,15 +82,25 @@ def _csv_row(result: Row, labels: Mapping[str, str], players: int) -> dict[str, 
     return row
 
 
+def results_table(results: Sequence[RatedResult], labels: Mapping[str, str]) -> tuple[list[str], list[list[Any]]]:
+    """Return the headings and rows of some results of one variant."""
+    rows = [_csv_row(result, labels, players_of(result["config"])) for result in results]
+    if any(result.get("points_lead") is not None for result in results):
+        rows = [row | {"points_lead": result["points_lead"]} for row, result in zip(rows, results, strict=True)]
+    return list(rows[0]), [list(row.values()) for row in rows]
+
+
+async def counted_results(ratings: Ratings, run: str) -> list[RatedResult]:
+    """Return a run's results that count in the ratings, oldest first."""
+    return [result for result in reversed(await ratings.results(run)) if _counts(result)]
+
+
 def _print(results: Sequence[RatedResult], labels: Mapping[str, str]) -> None:
     variant = results[0]["config"]
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # The locale's encoding may lack the letters of a name.
     if wants_csv():
-        rows = [_csv_row(result, labels, players_of(variant)) for result in results]
-        if any(result.get("points_lead") is not None for result in results):
-            rows = [row | {"points_lead": result["points_lead"]} for row, result in zip(rows, results, strict=True)]
-        print_csv(list(rows[0]), (row.values() for row in rows))
+        print_csv(*results_table(results, labels))
     elif players_of(variant) > 2:
         raise CommandFailed(ExitCode.USAGE, f"PGN has two players, but {variant} has more; pass -o csv")
     else:
@@ -94,7 +110,7 @@ def _print(results: Sequence[RatedResult], labels: Mapping[str, str]) -> None:
 
 async def export_results(ratings: Ratings, run: str) -> None:
     """Print a run's results in the chosen format. Raises CommandFailed, ClientError."""
-    results = [result for result in reversed(await ratings.results(run)) if _counts(result)]
+    results = await counted_results(ratings, run)
     if wants_document():
         render({"items": results})
         return

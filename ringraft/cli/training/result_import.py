@@ -123,6 +123,8 @@ class Sender:
     file: ResultFile
     scope: str
     progress: Callable[[int, int], None]
+    keeps_keys: bool = False
+    """Whether the file is one cluster's export, so that its keys can stand for its results in every cluster."""
     sent: dict[str, str] = field(default_factory=dict)
     """By key, the import of each result that earlier parts of the file have added, or would add in a dry run."""
 
@@ -157,6 +159,7 @@ class Sender:
         agents = {agent for entry in batch.values() for agent in entry.agents}
         models = {agent.partition("@")[0] for agent in agents}
         names = {model: self.file.names[model] for model in sorted(models & self.file.names.keys())}
+        fields = fields | {"keeps_keys": self.keeps_keys or None}
         try:
             answer = await self.ratings.import_results(self.game, import_id, results, names=names or None, **fields)
         except ApiError as error:
@@ -387,6 +390,12 @@ def _summary(done: dict[str, Any]) -> str:
     elif done["id"]:
         text += f"; undo it with: ringraft elo exclude {done['config']} --item {done['id']}"
     return text
+
+
+async def import_exported(ratings: Ratings, game: str, file: ResultFile) -> dict[str, Any]:
+    """Import the results of an exported run, and return what came of it. Raises CommandFailed, ClientError."""
+    with count_bar(file.name) as progress:
+        return await _import(Sender(ratings, game, file, "", progress, keeps_keys=True), is_again=False, is_dry=False)
 
 
 async def import_file(ratings: Ratings, game: str, file: str, scope: str, *, is_again: bool, is_dry: bool) -> None:

@@ -357,6 +357,8 @@ class ImportGames(Op):
     """The ``pages.Origin`` of each item without its opponent, or none."""
     opponents: Annotated[tuple[str, ...], Since(10, is_hint=True)] = ()
     """``Origin.opponent`` of each item, or none."""
+    numbers: Annotated[tuple[tuple[bytes, int], ...], Since(14, is_hint=True)] = ()
+    """The generation that a model had where it comes from."""
 
     def weight(self) -> int:
         return GROUP_WEIGHT

@@ -2,6 +2,8 @@
 
 Each result's key derives from what identifies its games. The result log is a set by key, so a repeated import changes
 nothing, however late it comes and whichever voter takes it, and the state needs no memory of past imports.
+
+The results of an exported run keep their keys, so they count once on whatever way they come back to a cluster.
 """
 
 from __future__ import annotations
@@ -38,6 +40,8 @@ def pack(variant: str, results: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
 def _row(result: Mapping[str, Any], numbers: Mapping[str, int]) -> list[Any] | dict[str, Any]:
     """The usual result is one game between two agents. Its short form is much cheaper for every voter to check."""
     seats = [numbers[agent] for agent in result["agents"]]
+    if not _KEY.fullmatch(result["key"]):
+        return {**result, "agents": seats, "is_exported": True}
     outcome = _OUTCOMES.get(tuple(result.get("counts", ())))
     if outcome is None or result.keys() != {"key", "agents", "counts"}:
         return {**result, "agents": seats}
@@ -63,7 +67,7 @@ def unpack(config: Mapping[str, Any], item_id: str, at_wall_ms: int) -> list[Gam
                 if first in names and second in names and outcome in ONE_GAME:
                     pair, counts = (names[first], names[second]), ONE_GAME[outcome]
                     results.append(GameResult(key, sample.config, import_id, RECORDED, at_wall_ms, pair, counts))
-            case {"key": str(key), "agents": list(numbers)} if _KEY.fullmatch(key):
+            case {"key": str(key), "agents": list(numbers)} if _KEY.fullmatch(key) or "is_exported" in row:
                 seats = [by_number.get(number) for number in numbers if type(number) is int]
                 results.append(GameResult.of_map({**row, **common, "agents": seats, "node": None, "gate": None}))
     return [result for result in results if result is not None]

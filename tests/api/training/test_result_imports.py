@@ -57,6 +57,7 @@ def test_a_batch_gives_back_its_results_in_their_order_and_drops_invalid_ones():
     outcomes = [{"counts": list(counts)} for counts in (*imports.ONE_GAME.values(), (2, 0, 0))]
     outcomes += [{"counts": [1, 0, 0], "void": 1}, {"points": [1.0, 0.0]}, {"counts": [0, 0, 1]}]
     rows = [{"key": imports.key_of(str(one)), "agents": ["a", "Zoë 2"], **one} for one in outcomes]
+    rows.append({"key": "loop-1.rate.0@1769860800000", "agents": ["a", "Zoë 2"], "counts": [1, 0, 0]})
     config = imports.pack("hex5_2p", rows)
     digits = "0" * imports.KEY_DIGITS
     config["agents"].append("two  spaces")

@@ -3,11 +3,11 @@
 import csv
 import io
 
-import click
 import pytest
 
 from ringraft.base.setup_wait import SetupWait
-from ringraft.cli.training.generations import print_generations_csv
+from ringraft.cli.support.spreadsheet import csv_text
+from ringraft.cli.training.generations import generations_table
 from ringraft.problems.files import waiting_items
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.training import of_training
@@ -156,7 +156,7 @@ async def test_settings_about_games_are_refused_or_said_to_have_no_effect(run):
     assert Naming("window_games", "no effect") in (await run.begin("endless", window_games=100))["warnings"]
 
 
-async def test_the_statistics_of_each_training_are_kept_with_numbers_that_exploded(run, capsys):
+async def test_the_statistics_of_each_training_are_kept_with_numbers_that_exploded(run):
     await run.begin("endless")
     reported = [{"approx_kl": 0.015}, {"approx_kl": 27, "norm": 1e300}, {"approx_kl": "NaN"}]
     for generation, stats in enumerate(reported):
@@ -170,7 +170,5 @@ async def test_the_statistics_of_each_training_are_kept_with_numbers_that_explod
         assert [row["train_stats"] for row in (await run.get(path))[rows]] == reported
     details = (await run.get(f"/models/{KEY}/details"))["items"]
     assert details[0]["settings"] == SIZES | {"params.rate": 1}
-    with click.Context(click.Command("list")):
-        print_generations_csv(details)
-    exported = csv.DictReader(io.StringIO(capsys.readouterr().out))
+    exported = csv.DictReader(io.StringIO(csv_text(*generations_table(details))))
     assert [row["train_stats.approx_kl"] for row in exported] == ["0.015", "27", "NaN"]

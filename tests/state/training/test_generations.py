@@ -80,6 +80,17 @@ def test_a_generation_descends_from_the_state_that_it_resumed_or_else_from_its_m
     assert (third.node_id, third.game_version, third.is_from_state) == ("gpu1", 1, has_state)
 
 
+def test_imported_models_keep_their_numbers_unless_the_run_has_passed_them():
+    queue = with_game()
+    train(queue, 1, 2)
+    models, numbers = tuple(map(model, (10, 12, 13, 11))), ((model(10), 2), (model(11), 40), (model(12), 43))
+    queue.done(ops.ImportGames(KEY, "", bytes(32), models=models, best=model(12), state=state(11), numbers=numbers))
+    train(queue, 14)
+    tables = queue.machine.tables
+    assert [generations.number_of(tables, KEY, model(number)) for number in range(10, 15)] == [3, 40, 43, 44, 45]
+    assert (tables.generations[KEY, 40].state, tables.generations[KEY, 45].parent) == (state(11), 40)
+
+
 def test_a_model_from_elsewhere_takes_the_next_number_also_in_a_running_loop():
     queue = Queue(Limits())
     queue.done(training_run.GAME)

@@ -43,6 +43,10 @@ LISTED_FILES_MAX = 1_000_000
 """Until version 8, a dataset lists this many files. Beyond it, the oldest page is dropped; the totals stay."""
 IMPORT_FILES_MAX = 1000
 """The most files, and the most items, in one command of an import."""
+IMPORT_MODELS_MAX = 100
+"""The most models in one request of an import. Numbering them takes a few milliseconds."""
+GENERATION_MAX = 100_000_000
+"""The highest imported generation. The run can go on from it, within the nine digits of ``RUN@N``."""
 IMPORTS_REMEMBERED = 64
 ORIGIN_CHARS_MAX = 256
 STATE_FILES_MAX = 256
@@ -277,7 +281,7 @@ def import_games(tables: TrainingTables, op: ops.ImportGames, at: EntryContext) 
     if (ledger := Ledger.of(tables, key)) is not None:
         # The state is the newest training's, and the best model may be an older one.
         models = op.models if op.best in (b"", *op.models) else (op.best, *op.models)
-        ledger.add_foreign(models, at, records["dataset", key] if op.state else None)
+        ledger.add_foreign(models, at, records["dataset", key] if op.state else None, op.numbers)
         records |= ledger.records()
     if not op.best:
         return Decision(Done(answer), records=records)
@@ -311,6 +315,8 @@ def _import_fault(op: ops.ImportGames) -> tuple[str, str] | None:
     for work_id, node, model, _, _ in op.origins:
         if max(len(work_id), len(node)) > ORIGIN_CHARS_MAX or len(model) not in (0, SHA256_BYTES):
             return "/items", f"has an origin with an id of over {ORIGIN_CHARS_MAX} characters, or an invalid model"
+    if len(op.numbers) > IMPORT_FILES_MAX or not all(0 < number <= GENERATION_MAX for _, number in op.numbers):
+        return "/generations", f"must have at most {IMPORT_FILES_MAX} numbers, each from 1 to {GENERATION_MAX}"
     counts = (op.offset, *(op.window or ()), *(size for _, size in files), *(n for one in op.items for n in one[1:3]))
     if not all(0 <= count <= COUNT_MAX for count in counts):
         return "/items", f"has a count that is not from 0 to {COUNT_MAX}"

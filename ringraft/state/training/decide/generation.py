@@ -68,14 +68,25 @@ class Ledger:
             if self._tables.version < loops.CONTROLLER_SINCE:
                 self.keep_only(worth_keeping(self._tables, self.ancestry, self.get, self.number_of))
 
-    def add_foreign(self, models: Sequence[bytes], at: EntryContext, imported: DatasetRecord | None = None) -> None:
-        """Number those of the models that have no generation yet. The last comes with the state of ``imported``."""
-        tables, key = self._tables, self._key
+    def add_foreign(
+        self,
+        models: Sequence[bytes],
+        at: EntryContext,
+        imported: DatasetRecord | None = None,
+        numbers: Sequence[tuple[bytes, int]] = (),
+    ) -> None:
+        """Number those of the models that have no generation yet. The last comes with the state of ``imported``.
+
+        A model keeps the number that it has in ``numbers``, if the run has not reached it.
+        """
+        tables, key, wanted = self._tables, self._key, dict(numbers)
         dataset = imported or tables.datasets.get(key) or DatasetRecord(key, 0)
         planned = max((one.trained for one in tables.loops.values() if one.key == key and not one.has_ended), default=0)
-        for model in (one for one in dict.fromkeys(models) if one and not self.number_of(one)):
+        in_order = sorted(dict.fromkeys(models), key=lambda one: (one not in wanted, wanted.get(one, 0)))
+        for model in (one for one in in_order if one and not self.number_of(one)):
             owner, parent, _ = _origin_of(tables, key, model)
-            new = GenerationRecord(key, max(self.ancestry.newest, planned) + 1, model, at.wall_ms)
+            number = max(self.ancestry.newest + 1, planned + 1, wanted.get(model, 0))
+            new = GenerationRecord(key, number, model, at.wall_ms)
             new = replace(new, position=dataset.totals.items, has_state=bool(dataset.state))
             if parent:
                 new = replace(new, parent=parent, parent_key=owner, parent_model=model)
