@@ -64,7 +64,7 @@ def refuse_credentials(variables: Mapping[str, str]) -> None:
             raise ValueError(
                 f"the variable {name} looks like a credential, and every reader and worker could see it; store it "
                 f"with ringraft secret set {name}, and name it as a secret. If it is none, start the command "
-                f"with: env {name}=VALUE"
+                f"with: env {name}=VALUE, which every reader sees too"
             )
 
 

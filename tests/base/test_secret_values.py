@@ -10,7 +10,7 @@ from ringraft.base.secret_values import refuse_credentials
 )
 def test_a_variable_that_looks_like_a_credential_is_refused_without_its_value(text):
     name, value = text.split("=")
-    with pytest.raises(ValueError, match=f"secret set {name}") as refusal:
+    with pytest.raises(ValueError, match=f"secret set {name}.*=VALUE, which every reader sees") as refusal:
         refuse_credentials({name: value})
     assert value not in str(refusal.value)
 

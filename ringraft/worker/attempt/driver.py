@@ -94,7 +94,7 @@ from ringraft.worker.reporting.batches import Batches
 from ringraft.worker.reporting.capture import Uploader
 from ringraft.worker.reporting.logs import Logs
 from ringraft.worker.reporting.metrics import MetricsReader
-from ringraft.worker.reporting.redaction import Redactor, setting_values
+from ringraft.worker.reporting.redaction import Redactor, credential_values, setting_values
 from ringraft.worker.reporting.reports import CREDENTIAL_STATUSES, Cluster, Reports
 from ringraft.worker.reporting.tensorboard import EventFiles
 from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError
@@ -755,7 +755,7 @@ class Attempt:
     def _left_files(self, process: Program) -> LeftFiles:
         context = process.context
         before = process.workdir_before if context.workdir is None else None
-        secrets = set(self._secrets.values()) - setting_values(self._secrets)
+        secrets = credential_values(self._secrets)
         return LeftFiles(
             context.sources, context.user, before, secrets, self._services.staging.files.store.file_bytes_max
         )

@@ -54,7 +54,7 @@ NAME_CHARS_MAX: Final = 200
 CACHE: Final = "it is a cache"
 ENVIRONMENT: Final = "it has installed packages"
 CREDENTIAL: Final = "it looks like a credential"
-HAS_SECRET: Final = "it has the value of a secret"
+HAS_SECRET: Final = "it has the value of a secret; leave that out, or write the file to {out}, which all readers see"
 
 
 class Stamp(NamedTuple):

@@ -1,7 +1,8 @@
 """Removes the values of an item's secrets from everything that its program reports.
 
-A *short* value, such as ``test``, also occurs by chance. So in a result it is masked only as a word of its own in a
-string, and never in a key, a number or a file's name. Any other value is masked wherever it occurs.
+A *plain* value belongs in results too, so it changes no file, key or number. It is a *setting*, such as a project's
+name, which is masked only in output and errors; or it is *short*, such as ``test``, and is also masked as a word of its
+own in a result's strings. Any other value is masked wherever it occurs.
 """
 
 from __future__ import annotations
@@ -19,12 +20,15 @@ START_BYTES_MIN: Final = 8
 
 _SHORT: Final = re.compile(r".{,7}|[A-Z]?[a-z]{,12}", re.DOTALL)
 _SETTING: Final = re.compile(
-    r".*(USER|NAME|DATABASE|DB|SCHEMA|HOST|PORT|REGION|BUCKET|PROJECT|ENTITY|MODE)", re.IGNORECASE
+    r".*(USER|NAME|DATABASE|SCHEMA|HOST|PORT|REGION|BUCKET|PROJECT|ENTITY|MODE)|(.*_)?DB", re.IGNORECASE
 )
+_KEY: Final = re.compile(r"[A-Za-z0-9]{20}")
 _ANCHOR: Final = re.compile(rb"\W*.{,4}", re.DOTALL)
 """The start of a spelling that is searched for. It reaches past the dashes of a PEM key, which output is full of."""
 _ELLIPSIS: Final = "…".encode()
 """The worker ends a text with it that it has shortened, before that text gets here."""
+_DOTS: Final = re.compile(rb"\.\.\.|" + _ELLIPSIS + b"|")
+"""What stays of the spelling of a secret's end."""
 _JOINED_BEFORE: Final = re.compile(rb"\w[./-]?\Z")
 _ESCAPE_BEFORE: Final = re.compile(rb"(%[0-9A-Fa-f]{2}|\\[nrt])\Z")
 """These end in a letter or a digit, but are no part of the next word."""
@@ -35,37 +39,48 @@ _UNDECIDED: Final = (b"", b".", b"..", b"/", b"-", _ELLIPSIS[:1], _ELLIPSIS[:2])
 
 
 def setting_values(secrets: Mapping[str, str]) -> set[str]:
-    """Return the values of the secrets that are only named like settings, as ``PGUSER`` is."""
+    """Return the values that are only named like settings, as ``PGUSER`` is, and hold no password or key."""
     others = {value for name, value in secrets.items() if not _SETTING.fullmatch(name)}
-    return set(secrets.values()) - others
+    return {value for value in set(secrets.values()) - others if not _has_credential(value)}
+
+
+def _has_credential(value: str) -> bool:
+    return bool(secret_spellings.passwords(value) or _KEY.search(value))
+
+
+def credential_values(secrets: Mapping[str, str]) -> set[str]:
+    """Return the values that are not plain."""
+    return {value for value in set(secrets.values()) - setting_values(secrets) if not _SHORT.fullmatch(value)}
 
 
 class Redactor:
     """Masks secrets and their parts, in the spellings of ``secret_spellings``.
 
-    A short value that is among ``settings`` is left in results, and masked only as a word in output and errors.
+    A value that is among ``settings`` is left in results. If it is short, output and errors mask it only as a word.
     """
 
     def __init__(self, secrets: Iterable[str] = (), settings: Collection[str] = ()) -> None:
         anywhere: set[str] = set()
         short: set[str] = set()
+        long_settings: set[str] = set()
         short_settings: set[str] = set()
         for given in secrets:
             secret = given.strip().encode(errors="replace").decode()
-            anywhere |= {piece for piece in secret_spellings.pieces(secret) if not _SHORT.fullmatch(piece)}
+            long = long_settings if given in settings else anywhere
+            long |= {piece for piece in secret_spellings.pieces(secret) if not _SHORT.fullmatch(piece)}
             for value in filter(None, (secret, *secret_spellings.passwords(secret))):
                 if not _SHORT.fullmatch(value):
-                    anywhere |= secret_spellings.escapes(value)
+                    long |= secret_spellings.escapes(value) | secret_spellings.ends(value)
                 elif value in settings:
                     short_settings |= secret_spellings.escapes(value)
                 else:
                     short |= secret_spellings.escapes(value)
                 if len(value) >= START_BYTES_MIN:
-                    anywhere |= secret_spellings.encodings(value)
-        self._has_secrets = bool(anywhere or short or short_settings)
+                    long |= secret_spellings.encodings(value)
+        self._has_secrets = bool(anywhere or short or long_settings or short_settings)
         self._in_output = self._in_results = self._in_names = _NOTHING
         if self._has_secrets:
-            self._in_output = _Matcher(anywhere | short, words=short_settings)
+            self._in_output = _Matcher(anywhere | short | long_settings, words=short_settings)
             self._in_results = _Matcher(anywhere, words=short)
             self._in_names = _Matcher(anywhere, words=())
         self._context = self._held = b""
@@ -172,7 +187,7 @@ class _Matcher:
                 break
             sizes = [size for one, size in matches if self._is_secret(one, size, data, at, is_truncated=is_truncated)]
             if sizes:
-                parts += [data[start:at], MASK.encode()]
+                parts += [data[start:at], _DOTS.findall(data, at, at + max(sizes))[0], MASK.encode()]
                 start = at + max(sizes)
                 end = self._unfinished_anchor(data, start) if has_more else end
             at = max(at + 1, start)

@@ -15,6 +15,8 @@ LINE_CHARS_MIN: Final = 8
 """A shorter line of a secret, such as a closing brace, gives nothing away."""
 KEY_CHARS_MIN: Final = 12
 """A shorter piece of a hexadecimal key would now and then occur in a hash."""
+END_CHARS: Final = range(8, 65)
+"""The lengths at which the end of a secret is masked after an ellipsis. Programs show a shorter one on purpose."""
 
 _RANDOM: Final = re.compile(r"\d[A-Za-z]|[a-z][A-Z]")
 _PASSWORDS: Final = (
@@ -47,6 +49,11 @@ def pieces(secret: str) -> set[str]:
     return lines | set(filter(is_like_a_key, re.findall(r"[\w-]+", text)))
 
 
+def ends(text: str) -> set[str]:
+    """Return ``text`` as it looks when its start or its middle is cut out."""
+    return {dots + text[-size:] for dots in ("...", "…") for size in END_CHARS if size < len(text)}
+
+
 def escapes(text: str) -> set[str]:
     """Return ``text`` as it looks in JSON, Python, URLs, HTML and a shell's trace."""
     once = set(_in_code(text))
@@ -69,7 +76,7 @@ def _in_code(text: str) -> Iterator[str]:
 def encodings(text: str) -> set[str]:
     """Return ``text`` in hexadecimal and base64, also as a part of a longer value such as ``user:password``."""
     data = text.encode()
-    found = {data.hex()}
+    found = {data.hex(), data.hex().upper()}
     for encode in (base64.b64encode, base64.urlsafe_b64encode):
         found.add(encode(data).decode())
         for before, shared_chars in enumerate((0, 2, 3)):

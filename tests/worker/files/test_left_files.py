@@ -14,6 +14,8 @@ from ringraft.worker.files.left_files import CACHE, CREDENTIAL, ENVIRONMENT, HAS
 from tests.waiting import until
 from tests.worker.kit import Config, FakeTransfer
 
+pytestmark = pytest.mark.process
+
 WAIT = "; echo ready; while :; do sleep 0.05; done"
 
 
@@ -195,3 +197,4 @@ async def test_only_new_and_changed_files_without_a_secrets_value_count(tmp_path
     (workdir / "debug.log").write_text("key=key-5e1f0c9b77d24a38")
     await left.add_to_output(None, with_checkpoint=True)
     assert (os.listdir(out), left.not_kept) == (["model.pt"], [("debug.log", 24, HAS_SECRET)])
+    assert "write the file to {out}" in left.not_kept[0].text

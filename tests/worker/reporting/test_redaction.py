@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.base.schema import shown
-from ringraft.worker.reporting.redaction import Redactor, setting_values
+from ringraft.worker.reporting.redaction import Redactor, credential_values, setting_values
 
 PEM = '-----BEGIN KEY-----\nc2VjcmV0"c2VjcmV0\nbWFkZSB1cA+kZm9yIGEgdGVzdA\n-----END KEY-----'
 TOKEN = "hf_Qw3rTy7uI0pAs5dFg9hJk2LzX4cVb6nM"
@@ -60,6 +60,10 @@ def test_output_that_cannot_start_a_secret_is_not_held_back():
         (shlex.quote(PASSWORD), "'***'"),
         (base64.b64encode(PASSWORD.encode()).decode(), "***"),
         (PASSWORD.encode().hex(), "***"),
+        (PASSWORD.encode().hex().upper(), "***"),
+        (f"...{PASSWORD[-10:]}", "...***"),
+        (f"{PASSWORD[:8]}…{PASSWORD[-8:]}", "***…***"),
+        (f"...{PASSWORD[-4:]} Loading...", f"...{PASSWORD[-4:]} Loading..."),
     ],
 )
 def test_a_secret_is_masked_in_each_usual_spelling(printed, expected):
@@ -119,6 +123,28 @@ def test_a_short_password_is_masked_in_output_and_strings_and_a_short_setting_on
     assert of(POSTGRES).text(printed) == "test_acc of train/latest.pt: ***:***@db, -p***"
     assert of(POSTGRES).value(["test:hunter2@db", "pw%3Dhunter2."]) == ["test:***@db", "pw%3D***."]
     assert of({"PGUSER": "test", "PGPASSWORD": "test"}).value(["test", "test.pt"]) == ["***", "test.pt"]
+
+
+@pytest.mark.parametrize("project", ["resnet-sweep", "llama-7b-finetune", "team/ResNet50 sweep"])
+def test_a_setting_of_any_length_changes_no_result_and_is_masked_in_output(project):
+    secrets = {"WANDB_PROJECT": project, "DB_PASSWORD": "test"}
+    body = {"result": {project: f"{project}.pt"}, "artifacts": [{"name": f"{project}.pt"}]}
+    assert of(secrets).report(body) == body and credential_values(secrets) == set()
+    assert of(secrets).text(f"project {project}") == "project ***"
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("DATABASE", "postgres://me:open-sesame@db/x"),
+        ("HF_USER", TOKEN),
+        ("WANDB", "1f0c-9b77-d24a"),
+        ("KEY", "a-b-c-d-e"),
+    ],
+)
+def test_a_credential_is_masked_in_a_files_name_whatever_its_secret_is_called(name, value):
+    assert of({name: value}).report({"artifacts": [{"name": f"x?t={value}"}]}) == {"artifacts": [{"name": "x?t=***"}]}
+    assert credential_values({name: value}) == {value}
 
 
 def test_keys_and_files_stay_apart_when_their_names_are_masked():
