@@ -8,7 +8,7 @@ import os
 import secrets
 import shutil
 import tarfile
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -31,8 +31,11 @@ DOWNLOADS_AT_ONCE: Final = 32
 """Each has a file and a connection open, and macOS allows a process 256."""
 SAVES_TRIED: Final = 5
 """A running job may replace its saved output during a download, which then goes on with the new one."""
+CHECKPOINT_DIRECTORY: Final = "checkpoint"
 
 Item = Mapping[str, Any]
+UnpackCheckpoint = Callable[[Item, Path], Awaitable[None]]
+"""Creates a directory with an item's newest checkpoint."""
 
 
 class _Paths:
@@ -107,9 +110,14 @@ def downloadable(item: Item) -> Item:
         hint = f"; for its checkpoint, run ringraft work download {item['work_id']} --checkpoint"
         raise TransferError(
             f"item {item['work_id']} is {item['state']}; only a completed item has artifacts, "
-            f"and no failed attempt or checkpoint has left a file{hint if item.get('checkpoint') else ''}"
+            f"and no attempt has left any{hint if item.get('checkpoint') else ''}"
         )
     return item
+
+
+def has_last_checkpoint(item: Item) -> bool:
+    """Whether an item has ended with a checkpoint, which is then a part of what it has left."""
+    return item["state"] in ("FAILED", "CANCELLED") and bool(item.get("checkpoint"))
 
 
 async def group_items(client: Client, group: str) -> list[Item]:
@@ -169,24 +177,58 @@ async def folded_note(client: Client, group: str) -> str | None:
 
 
 async def download_items(
-    client: Client, items: Iterable[Item], to: Path, progress: Progress | None, *, by_item: bool
+    client: Client,
+    items: Iterable[Item],
+    to: Path,
+    progress: Progress | None,
+    *,
+    by_item: bool,
+    unpack_checkpoint: UnpackCheckpoint | None = None,
 ) -> list[Artifact]:
-    """Download the artifacts of completed items, and what the others have stored so far."""
+    """Download the artifacts of completed items, and what the others have stored so far.
+
+    With ``unpack_checkpoint``, that includes the last checkpoint of a failed or cancelled item.
+    """
     saved: list[Artifact] = []
     wanted: list[Artifact] = []
     incomplete = []
+    ended: list[tuple[Item, _Paths]] = []
     for item, directory in _directories(items, to, by_item=by_item):
         output = _OutputDownload(client, item, directory, to, progress)
         if not await output.run():
             incomplete.append(item["work_id"])
         saved += output.saved
         wanted += _plan_item(output.item, output.paths, {artifact.sha256 for artifact in output.saved})
+        if has_last_checkpoint(output.item):
+            ended.append((output.item, output.paths))
     saved += await download(client, wanted, to, progress)
+    if unpack_checkpoint is not None:
+        for item, paths in ended:
+            with scratch_directory(to) as scratch:
+                await unpack_checkpoint(item, scratch / CHECKPOINT_DIRECTORY)
+                saved += await asyncio.to_thread(_install_checkpoint, item["work_id"], scratch, paths, to)
     if incomplete:
         raise TransferError(
             f"a part of the saved output of {', '.join(incomplete[:MISSING_SHOWN])} has expired, was replaced, or is "
             f"on no reachable node; {len(saved)} files were saved in {to}. Try again later"
         )
+    return saved
+
+
+def _install_checkpoint(work_id: str, scratch: Path, paths: _Paths, to: Path) -> list[Artifact]:
+    """Move an unpacked checkpoint among the item's files. A link to one of its files becomes a copy, as in a result."""
+    top, saved = scratch.resolve(), []
+    found = [Path(parent, name) for parent, _, names in os.walk(top / CHECKPOINT_DIRECTORY) for name in names]
+    files = [file for file in sorted(found) if os.path.isfile(file) and file.resolve().is_relative_to(top)]
+    for link, target in [(file, file.resolve()) for file in files if file.is_symlink()]:
+        link.unlink()
+        shutil.copyfile(target, link)
+    for file in files:
+        name = str(file.relative_to(top))
+        artifact = Artifact(work_id, name, _hash_of(file), file.stat().st_size, paths.take(name))
+        _make_parents([artifact.path], to)
+        saved.append(replace(artifact, has_replaced=artifact.path.exists() and not _is_downloaded(artifact)))
+        file.replace(artifact.path)
     return saved
 
 

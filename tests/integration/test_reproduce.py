@@ -334,3 +334,15 @@ def test_the_checkpoint_of_a_running_or_failed_item_is_downloaded(toy, tmp_path)
     report = json.loads(toy.cli(*download, "--group", "saving", "--json").stdout)
     assert Path(report["items"][0]["path"], "7/step").read_text() == "8\n" and report["without_checkpoint"] == [without]
     assert toy.cli(*download, without, code=4).stderr == Naming("COMPLETED", "no checkpoint")
+
+
+def test_a_plain_download_of_a_failed_job_brings_its_last_checkpoint(toy, tmp_path):
+    script = "cd {checkpoint}; echo 1 > 3.pt; ln -s 3.pt best.pt; ln -s /etc/passwd other; exit 1"
+    first, again = tmp_path / "first", tmp_path / "again"
+    toy.cli("run", "--id", "broke", "--max-attempts", "1", "--download", first, "--", "sh", "-c", script, code=3)
+    assert (first / "checkpoint/3.pt").exists()
+    assert "replaced" not in toy.cli("work", "download", "broke", "--to", first, code=1).stderr
+    toy.cli("work", "download", "broke", "--to", again, code=1)
+    for to in (first, again):
+        files = {str(path.relative_to(to)): path.read_text() for path in to.rglob("*") if not path.is_dir()}
+        assert files == {"checkpoint/3.pt": "1\n", "checkpoint/best.pt": "1\n"}

@@ -1,4 +1,4 @@
-"""``work download --checkpoint``: fetches an item's newest checkpoint, and unpacks it."""
+"""Fetches an item's newest checkpoint for a download, and unpacks it."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support import items
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import plural, printed, render, transfer_bar
+from ringraft.cli.support.reasons import warn
 from ringraft.client import ApiError, Client
+from ringraft.client.artifacts import CHECKPOINT_DIRECTORY
 from ringraft.client.transfer import get_file
 from ringraft.data.store import Store, StoreError
 from ringraft.worker.files.checkpoint_files import BadCheckpoint, unpack
 
-DIRECTORY: Final = "checkpoint"
 TRIES: Final = 3
 """A running item may replace its checkpoint during a download, which then goes on with the new one."""
 
@@ -30,7 +31,7 @@ async def download_checkpoints(client: Client, found: Sequence[items.Item], to: 
         what = "the group has" if by_item else f"the {found[0]['state']} item {found[0]['work_id']} has"
         why = "one is stored every worker.checkpoint_s, and deleted when its item completes"
         raise CommandFailed(ExitCode.NOT_FOUND, f"{what} no checkpoint: {why}; see ringraft work show")
-    paths = [(to / safe_name(item["work_id"]) if by_item else to) / DIRECTORY for item in saved]
+    paths = [(to / safe_name(item["work_id"]) if by_item else to) / CHECKPOINT_DIRECTORY for item in saved]
     if taken := next((path for path in paths if path.exists()), None):
         raise CommandFailed(ExitCode.ERROR, f"{taken} exists; remove it, or name another directory with --to")
     rows = []
@@ -43,6 +44,14 @@ async def download_checkpoints(client: Client, found: Sequence[items.Item], to: 
     render({"items": rows, "without_checkpoint": without}, *map(printed, paths), told)
 
 
+async def unpack_or_warn(client: Client, item: items.Item, path: Path) -> None:
+    """For a plain download, in which a lost checkpoint must not hold back the files of other items."""
+    try:
+        await _download(client, item, path)
+    except CommandFailed as error:
+        warn([str(error)])
+
+
 async def _download(client: Client, item: items.Item, path: Path) -> Mapping[str, Any]:
     """Return the checkpoint that is now in ``path``."""
     work_id, checkpoint = item["work_id"], item["checkpoint"]
@@ -53,7 +62,7 @@ async def _download(client: Client, item: items.Item, path: Path) -> Mapping[str
             saves = _newest_of_each_rank(checkpoint)
             if await _fetch(client, store, saves, work_id):
                 try:
-                    await asyncio.to_thread(_unpack, store, saves, scratch / DIRECTORY, path)
+                    await asyncio.to_thread(_unpack, store, saves, scratch / CHECKPOINT_DIRECTORY, path)
                 except (BadCheckpoint, StoreError) as error:
                     raise CommandFailed(ExitCode.ERROR, f"{work_id}'s checkpoint cannot be unpacked: {error}") from None
                 return dict(checkpoint)

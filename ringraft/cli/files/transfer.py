@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -102,8 +103,8 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
     """Download items' artifacts or checkpoints.
 
     An item that has not completed gives the files that were stored with its checkpoint, or that its failed attempts
-    left. They may be unfinished, so the exit code is then 1. With --group that is only a warning. Run the command again
-    to resume an interrupted download.
+    left. A failed or cancelled one also gives its last checkpoint, below checkpoint/. They may be unfinished, so the
+    exit code is then 1. With --group that is only a warning. Run the command again to resume an interrupted download.
 
     \b
     Examples:
@@ -111,25 +112,27 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
       ringraft work download --group night --to results
       ringraft work download 7f3a --checkpoint --to rescued
     """
+    from ringraft.cli.files.checkpoint import download_checkpoints, unpack_or_warn
     from ringraft.client import artifacts, reruns
 
     if (work_id is None) == (group is None):
         raise click.UsageError("give either one work id or --group")
     if work_id is not None:
         item = await items.read(target.client, work_id)
-        found = [item if checkpoint else artifacts.downloadable(item)]
+        found = [item if checkpoint or artifacts.has_last_checkpoint(item) else artifacts.downloadable(item)]
     else:
         if note := await artifacts.folded_note(target.client, str(group)):
             echo_err(f"warning: {note}")
         found = reruns.current_items(await artifacts.group_items(target.client, str(group)))
     if checkpoint:
-        from ringraft.cli.files.checkpoint import download_checkpoints
-
         with local_files():
             await download_checkpoints(target.client, found, to, by_item=work_id is None)
         return ExitCode.OK
     with local_files(), transfer_bar(work_id or str(group)) as progress:
-        saved = await artifacts.download_items(target.client, found, to, progress, by_item=work_id is None)
+        unpack = partial(unpack_or_warn, target.client)
+        saved = await artifacts.download_items(
+            target.client, found, to, progress, by_item=work_id is None, unpack_checkpoint=unpack
+        )
     incomplete = [item["work_id"] for item in found if item["state"] != "COMPLETED"]
     for warning in artifacts.download_warnings(found, saved):
         echo_err(f"warning: {warning}")
