@@ -257,6 +257,7 @@ async def test_a_recorded_result_names_its_author(api):
     assert [row["author"] for row in (await ok(api.get("/elo/history")))["items"]] == ["submitter:s"]
 
 
+@pytest.mark.process
 async def test_an_entry_names_its_subject(api):
     model = "1" * 64
     for name in ("wide net", None):

@@ -187,4 +187,4 @@ async def test_a_campaign_names_the_job_that_is_in_its_way(cluster: FakeCluster)
         await api.post("/work/add", {"work_id": "long", "work_type": "job"})
         await api.post("/work/claim", {"node_id": "w1"})
         await api.post("/campaigns", GAMES)
-        assert "too few free resources for it beside long" in (await api.get("/campaigns/games"))[1]["why"]
+        assert "waits for the end of long" in (await api.get("/campaigns/games"))[1]["why"]

@@ -41,6 +41,8 @@ SPELLINGS = (
     "discs:typo", "discs", "discs:-", "discs_3p", "nogame:big",
 )  # fmt: skip
 KEY = re.compile(r"\b(?:discs|hex8|nogame)[\w.]*_[0-9]p(?::\w+)?")
+WHY = re.compile(r'"why": "[^"]*"')
+"""The reason for a wait names whatever other run is in the way."""
 
 
 async def stored(node, path):
@@ -76,7 +78,7 @@ async def answers_to(spelling, run_at, directory):
         for command in COMMANDS:
             before = all_runs(tables)
             code, stdout, stderr = await shell._run(f"{command.format(spelling)} --json")
-            named = sorted(set(KEY.findall(stdout + stderr)))
+            named = sorted(set(KEY.findall(WHY.sub("", stdout) + stderr)))
             if code:
                 named = ["advises discs"] * (spelling.startswith("hex8") and "discs" in stdout + stderr)
             changes = [f"{'-' if key in before else '+'}{key}" for key in sorted(before ^ all_runs(tables))]
