@@ -22,13 +22,13 @@ from pathlib import Path
 from typing import Final
 
 from bench.cluster import plan_nodes
-from bench.features import files
+from bench.features import files, records
 from bench.features.case import WAYS, Case
 from bench.features.rig import Rig, Times
 from chaos.machine import machine_line
 from ringraft.client import SyncQueue
 
-AREAS: Final = (files,)
+AREAS: Final = (files, records)
 HEADER: Final = f"{'case':20}{'input':>14}  {'way':9}{'ratio':>7}{'wall s':>9}{'client':>9}{'voters':>9}{'worker':>9}"
 
 
