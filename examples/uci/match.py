@@ -1,5 +1,7 @@
 """Plays two UCI engines against each other and prints the first one's result as JSON."""
 
+from __future__ import annotations
+
 import argparse
 import json
 import math
@@ -125,7 +127,7 @@ def main() -> None:
     counts, played = {"wins": 0, "draws": 0, "losses": 0}, set()
     records, by_opening = [], {}
     clock_s = tuple(args.clock_scale * seconds for seconds in args.clock)
-    names = [role if "/" in name else name for role, name in zip(("candidate", "opponent"), args.names, strict=True)]
+    names = [role if "/" in name else name for role, name in zip(("candidate", "opponent"), args.names)]
     with (
         start(args.names[0], args.options[0]) as first,
         start(args.names[1], args.options[1]) as second,

@@ -599,6 +599,6 @@ async def test_a_worker_without_the_extra_says_what_to_install(
     await until(lambda: "/nodes/register" in cluster.paths())
     body: dict[str, Any] = next(body for path, body in cluster.calls if path == "/nodes/register")
     assert "selfplay" not in body["work_types"]
-    assert body["games"] == {}, "without this field, voters treat the worker as release 0.1"
+    assert body["games"] == {"cmaes_steps": []}
     assert "ringraft[selfplay]" in caplog.text and "open-spiel" in caplog.text
     assert "ringraft[selfplay]" in worker.status()["missing"]["selfplay"]

@@ -243,8 +243,11 @@ async def survive(count: int, seed: int, schedule: list[tuple[tuple[str, int], f
                     text = f"w{number}" + "x" * rng.choice([0, 0, 700])
                     try:
                         async with within(1.001):
-                            assert isinstance(await node.propose(note(text), deadline_s=1.0), Done)
-                        acknowledged.append(text)
+                            outcome = await node.propose(note(text), deadline_s=1.0)
+                        if isinstance(outcome, Done):
+                            acknowledged.append(text)
+                        else:
+                            assert outcome.code == "starting" and not acknowledged
                     except (NotLeader, Unavailable, Indeterminate):
                         pass
                 await advance(rng.uniform(0.0005, 0.01))

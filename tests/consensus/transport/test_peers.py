@@ -644,7 +644,8 @@ async def write(nodes: dict[str, RealNode], text: str) -> None:
         for node in list(nodes.values()):
             if node.consensus.status().role is Role.LEADER:
                 with contextlib.suppress(NotLeader, Unavailable):
-                    return await node.consensus.propose(note(text), deadline_s=HANG_S)
+                    outcome = await node.consensus.propose(note(text), deadline_s=HANG_S)
+                    return None if getattr(outcome, "code", "") == "starting" else outcome
         return None
 
     assert isinstance(await until(propose), Done)

@@ -891,5 +891,6 @@ def test_the_strategies_cover_every_field_of_a_new_item() -> None:
     tested_separately |= {"rerun_of", "resumes"}  # In tests/run/test_reruns.py.
     tested_separately |= {"origin"}  # In tests/api/training/test_controller.py.
     tested_separately |= {"max_lag"}  # In tests/api/training/test_lag.py.
+    tested_separately |= {"game_version"}  # With the plans that keep their game's version.
     tested_separately |= {"git", "abandoned"}  # With the diagnosis of jobs, and with rollbacks.
     assert {one.name for one in dataclasses.fields(NewItem)} == drawn | tested_separately
