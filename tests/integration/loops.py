@@ -14,7 +14,8 @@ MATCH = """grep -q bad "$1" "$2" 2>/dev/null && echo cannot read the model >&2 &
 [ "$1" = "$2" ] && echo "{\\"wins\\": 0, \\"draws\\": $3, \\"losses\\": 0}" && exit
 echo "{\\"wins\\": $3, \\"draws\\": 0, \\"losses\\": 0}"
 """
-SMALL = ("num_games=4", "games_per_item=2", "judge_games=2")
+SMALL = ("num_games=4", "games_per_item=2", "judge_games=2", "on_collapse=warn")
+"""``MATCH`` lets whoever is named first win, so an older model can seem to beat the best."""
 
 
 class Loops(Cluster):
