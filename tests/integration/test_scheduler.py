@@ -293,17 +293,24 @@ def backlog(cluster, submitter, count, gpus, seconds):
 
 
 def gpu_parts(cluster, looks):
-    """Return each group's part of the GPU time, by looks at what holds a lease. Of turns, only whole rounds count."""
+    """Return each group's part of the GPU time, by looks at the jobs' leases and the engines' processes.
+
+    An engine's leases would count too much, because an item keeps its lease while it uploads. Of turns, only whole
+    rounds count.
+    """
     samples, looked_s = [], time.monotonic()
     for _ in range(looks):
         leave_time(0.5, for_="the next look")
         states = (cluster.get("n1", f"/work/items?state={state}").ok()["items"] for state in ("ASSIGNED", "RUNNING"))
         before_s, looked_s, used = looked_s, time.monotonic(), Counter()
         for item in {item["work_id"]: item for items in states for item in items}.values():
-            used[item["group"]] += item["requirements"]["gpu"]["count"] * (looked_s - before_s)
+            if item["work_type"] == RUN_TYPE:
+                used[item["group"]] += item["requirements"]["gpu"]["count"] * (looked_s - before_s)
+        if engines := len(cluster.engines()):
+            used["loop"] = engines * (looked_s - before_s)
         samples += [used] if used else []
     changes = [at for at in range(1, len(samples)) if "bob" in samples[at] and "bob" not in samples[at - 1]]
-    takes_turns = len(changes) > 1 and all(len(used) == 1 for used in samples)
+    takes_turns = len(changes) > 1 and 2 * sum(len(used) == 1 for used in samples) > len(samples)
     used = sum(samples[changes[0] : changes[-1]] if takes_turns else samples, Counter())
     print("".join("b" if "bob" in used else "." for used in samples))
     return {name: used_s / used.total() for name, used_s in used.items()}
