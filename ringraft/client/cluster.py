@@ -11,7 +11,6 @@ import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from functools import cached_property
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
@@ -79,18 +78,13 @@ A node detects a repeat by its idempotency key, fencing token or node incarnatio
 
 @dataclass(frozen=True)
 class Answer:
-    """A successful response."""
+    """A successful response. ``body`` is parsed JSON, the bytes of a file, or else text."""
 
     status: int
     headers: Mapping[str, str]
-    content_type: str
-    content: bytes = field(repr=False)
+    body: Any
+    content: bytes = field(default=b"", repr=False, compare=False)
     """The raw body."""
-
-    @cached_property
-    def body(self) -> Any:
-        """Parsed JSON, or text when the response is not JSON."""
-        return _parse(self.content, self.content_type)
 
 
 class Client:
@@ -471,7 +465,7 @@ class Client:
                 if response.status >= 400:
                     raise _error_of(response, raw)
                 self.waits.note_answer()
-                return Answer(response.status, response.headers, response.content_type, raw)
+                return Answer(response.status, response.headers, _parse(raw, response.content_type), raw)
         except NoNodeBehindProxy as error:
             self._address_health.failed(address)
             raise Unreachable(f"{address}: {error}", "not_applied" if method in READS else "unknown") from error
@@ -588,6 +582,8 @@ def _error_of(response: aiohttp.ClientResponse, raw: bytes) -> ApiError:
 
 
 def _parse(raw: bytes, content_type: str) -> Any:
+    if content_type == "application/octet-stream":
+        return raw
     if content_type.endswith("json"):
         try:
             return jsonlib.loads(raw)

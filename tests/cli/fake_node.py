@@ -19,7 +19,9 @@ class FakeNode:
     """Serves ``answers[(method, path)]``: a (status, body), or a function of the request's query and body."""
 
     def __init__(self) -> None:
-        self.answers: dict[tuple[str, str], Answer | Callable[[dict[str, str], Any], Answer]] = {}
+        self.answers: dict[tuple[str, str], Answer | Callable[[dict[str, str], Any], Answer]] = {
+            ("GET", "/work/groups"): (200, {"items": [], "next_cursor": None})
+        }
         self.requests: list[tuple[str, str, Any]] = []
         self.credentials: set[str | None] = set()
         """The ``Authorization`` headers received; None for a request without one."""

@@ -220,6 +220,11 @@ def armed_loop(stage: Stage) -> dict:
     return {"work_type": "plan", "config": {**TOY, "planner": "loop", "name": fresh(), "on_collapse": "rollback"}}
 
 
+def gauntlet_of_builds(stage: Stage) -> dict:
+    players = {"candidate": "new", "opponents": ["random"], "builds": {"new": {"source": stage.bundle}}}
+    return {"work_type": "plan", "config": {**TOY, "planner": "gauntlet", **players}}
+
+
 def open_gate(stage: Stage) -> dict:
     config = {**TOY, "planner": "gauntlet", "candidate": "1" * 64, "opponents": [], "promote": True, "gate": False}
     return {"work_type": "plan", "config": config}
@@ -307,6 +312,7 @@ WAYS = {
         *by_route("add", DEVELOPERS, lambda stage: ("/games", {"bundle": stage.bundle})),
         *by_route("restore", DEVELOPERS, lambda stage: ("/games/toy/restore", {"version": 1})),
     ],
+    effects.BUILD: list(as_item(DEVELOPERS, gauntlet_of_builds, workers=TRUSTED)),
     effects.ARM_ROLLBACK: [
         *as_item(DEVELOPERS, armed_loop, workers=TRUSTED),
         *by_route("loop with an end", DEVELOPERS, start(on_collapse="rollback")),

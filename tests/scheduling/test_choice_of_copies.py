@@ -264,7 +264,7 @@ def eventful_log():
 def test_other_thresholds_change_what_the_leader_proposes_but_no_digest(monkeypatch, factor):
     leader = eventful_log()
     proposed = [command.op for entry in leader.entries for command in entry.commands]
-    assert ops.EndCopy in set(map(type, proposed))
+    assert any(isinstance(op, ops.Claim) and op.copies for op in proposed)
     assert any(isinstance(op, ops.Claim) and op.item_games for op in proposed)
     for module in (claims, copies, hangs, speeds):
         for name in module.__annotations__:

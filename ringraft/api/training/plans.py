@@ -77,7 +77,7 @@ STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.", required=True)
 NEWER_FIELDS = frozenset({builds.FIELD, "elo_model", "parameters", "priority"})
 """A leader of release 0.9 would ignore them."""
-_NAMED = {"id": replace(PLAN_ID, refers=True)}
+_NAMED = {"id": PLAN_ID}
 STEERING = {
     "pause": ("paused", Object(_NAMED), "Start no more games of this {}"),
     "resume": ("resumed", Object(_NAMED), "Go on with a paused {}"),

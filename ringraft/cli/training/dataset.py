@@ -201,7 +201,7 @@ async def export(target: Target, run: RunKey, to: Path) -> None:
 @click.option("--any-game", is_flag=True, help="Accept an export of another game or variant.")
 @cluster_command
 async def import_(target: Target, run: RunKey, replace: bool, any_game: bool, **given: Any) -> None:
-    """Continue a run from an export, or from games that were played elsewhere.
+    """Continue a run from an export, or from other games.
 
     A PATH is a file of games, a directory of such files, or a directory that "dataset export" wrote. Files are ordered
     by their modification times. Run the command again to resume it; no game is added twice.

@@ -17,6 +17,7 @@ from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar
 from ringraft.cli.support.spreadsheet import csv_text
+from ringraft.cli.training import game_readme
 from ringraft.cli.training.export_credentials import Credentials
 from ringraft.cli.training.generations import all_details, generations_table
 from ringraft.cli.training.result_export import counted_results, labels_of, results_table
@@ -120,8 +121,8 @@ def _begin(to: Path, manifest: Mapping[str, Any]) -> None:
         raise CommandFailed(ExitCode.USAGE, message)
     to.mkdir(parents=True, exist_ok=True)
     write_durably(to / MANIFEST, json.dumps(manifest).encode())
-    if not os.path.lexists(to / "README.md"):  # People add to it before they publish a run.
-        (to / "README.md").write_text(README.format(run=manifest["dataset"]), encoding="utf-8")
+    if not os.path.lexists(to / game_readme.README):  # People add to it before they publish a run.
+        (to / game_readme.README).write_text(README.format(run=manifest["dataset"]), encoding="utf-8")
 
 
 class _Export:

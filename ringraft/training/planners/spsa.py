@@ -48,14 +48,12 @@ TRACE_VALUES_MAX, TRACE_POINTS_MAX = 2000, 100
 
 BODY: Final = Object(
     {
-        "board_type": Field(ID, "A game whose `match` takes options.", required=True, refers=True),
+        "board_type": Field(ID, "A game whose `match` takes options.", required=True),
         "num_players": PLAYERS,
         "params": PARAMS,
-        "candidate": Field(
-            NAMED_AGENT, "The agent to tune: a build, a model or a fixed agent.", required=True, refers=True
-        ),
+        "candidate": Field(NAMED_AGENT, "The agent to tune: a build, a model or a fixed agent.", required=True),
         "builds": PLAN_BUILDS,
-        "parameters": Field(PARAMETERS, "The options to tune, by their names.", required=True, refers=True),
+        "parameters": Field(PARAMETERS, "The options to tune, by their names.", required=True),
         "num_games": Field(Integer(2, PLAN_GAMES_MAX), f"The games to play. Default: {GAMES:,}."),
         "games_per_item": Field(
             Integer(2, GAMES_MAX),

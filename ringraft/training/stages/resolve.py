@@ -64,7 +64,7 @@ async def plan(cluster: Cluster, item: Item) -> Resolved:
         peer=(await _get(cluster, f"/models/{source}")).get("model") if source else None,
         set_aside={row["node_id"].lower(): wall_ms_of(row["since"]) for row in workers.get("set_aside", ())},
         # A gate would wait long for its check, and without a third worker the games of both would count anyway.
-        workers=1 if workers["has_slow_second"] else workers["available"],
+        workers=1 if workers.get("has_slow_second") else workers.get("available"),
         changes=status.get("changes", {}),
     )
     return Resolved({**config, CLUSTER_FIELD: asdict(standing)}, {"dependencies": found, "best": models.get("model")})

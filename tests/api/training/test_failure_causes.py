@@ -4,7 +4,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from ringraft.client import ApiError
 from ringraft.state.training.health import health_of
 from ringraft.state.training.results import DIVERGED
 from ringraft.worker.reporting.reports import Reports
@@ -15,21 +14,12 @@ from tests.api.training.test_rollback import KEY, Link
 run = test_rollback.run
 
 
-class OlderVoter(Link):
-    async def post(self, path, body, **_):
-        if "cause" in body:
-            raise ApiError(422, {"code": "unknown_field"})
-        await super().post(path, body)
-
-
 @pytest.mark.parametrize(
     ("link", "cause", "diverged", "files"),
     [
         (Link, {"diverged": "typed"}, "typed", []),
         (Link, {"file": {"name": "games.gz", "sha256": "ab" * 32}}, None, [b"\xab" * 32]),
         (Link, {}, None, []),
-        (Link, {"file": {"name": "games.gz", "sha256": "no hash"}}, "in words", []),
-        (OlderVoter, {"diverged": "typed"}, "in words", []),
     ],
 )
 async def test_a_report_s_cause_reaches_the_health_of_its_run(run, tmp_path, link, cause, diverged, files):

@@ -139,11 +139,21 @@ WITH_A_CLUSTER = """
     PLAN = gauntlet start nim@1 'opponents=["random"]'
     gauntlet status $PLAN
     gauntlet list
+    gauntlet pause $PLAN
+    gauntlet priority $PLAN 60
+    gauntlet resume $PLAN
     gauntlet cancel $PLAN
     PLAN = tournament start nim 'agents=["random", "greedy"]'
     tournament status $PLAN
     tournament list
     tournament cancel $PLAN
+    2: spsa start nim candidate=random
+    spsa list
+    4: spsa status spsa-000000000000
+    4: spsa pause spsa-000000000000
+    4: spsa priority spsa-000000000000 60
+    4: spsa resume spsa-000000000000
+    4: spsa cancel spsa-000000000000
     PLAN = cmaes start nim
     cmaes status $PLAN
     cmaes list

@@ -26,11 +26,6 @@ class MixedCluster:
         return self.answers[path]
 
 
-async def test_game_add_names_the_voters_to_upgrade_before_it_uploads():
-    with pytest.raises(ApiError, match="upgrade n2, then"):
-        await check_may_upload_code(MixedCluster("developer"), "adding a game")
-
-
 async def test_game_add_suggests_a_token_command_that_exists():
     with pytest.raises(ApiError) as refused:
         await check_may_upload_code(MixedCluster("submitter"), "adding a game")

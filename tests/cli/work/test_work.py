@@ -325,7 +325,6 @@ def test_markup_and_control_characters_in_errors_are_shown_as_text(node: FakeNod
     ])  # fmt: skip
     node.answers["GET", "/work/item/a1"] = (200, failed)
     node.answers["GET", "/work/items"] = (200, {"items": [failed], "next_cursor": None})
-    node.answers["GET", "/work/groups"] = (200, {"items": [], "next_cursor": None})
     for words in (("show", "a1"), ("list",)):
         code, out, _ = run(*words)
         assert code == 0 and shown in out, out

@@ -351,7 +351,7 @@ def test_training_gets_a_list_of_its_files_and_the_totals(task):
     made = task("training", '{ cat "$1"; echo $2 $3; } > $out/args', *TOTALS_AND_LIST, config=config)
     run(made)
     assert lines(made) == [str(made.inputs[B]), str(made.inputs[A]), "9 80"]
-    assert "until every voter runs" in run(task("training", "", *TOTALS_AND_LIST)).error
+    assert "has no dataset" in run(task("training", "", *TOTALS_AND_LIST)).error
 
 
 @pytest.mark.parametrize(("count", "fits"), [(5000, True), (50_000, False)])

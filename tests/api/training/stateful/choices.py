@@ -139,6 +139,7 @@ FULLEST_GAME = Game(
 """Its game.yaml has every field that is drawn."""
 IRRELEVANT_GAME_FIELDS = {
     "only the worker reads it": (
+        "build",
         "setup",
         "setup_files",
         "setup_secrets",
