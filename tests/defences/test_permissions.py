@@ -312,7 +312,7 @@ WAYS = {
         *by_route("add", DEVELOPERS, lambda stage: ("/games", {"bundle": stage.bundle})),
         *by_route("restore", DEVELOPERS, lambda stage: ("/games/toy/restore", {"version": 1})),
     ],
-    effects.BUILD: list(as_item(DEVELOPERS, gauntlet_of_builds, workers=TRUSTED)),
+    effects.BUILD: list(as_item(DEVELOPERS, gauntlet_of_builds, workers=set())),
     effects.ARM_ROLLBACK: [
         *as_item(DEVELOPERS, armed_loop, workers=TRUSTED),
         *by_route("loop with an end", DEVELOPERS, start(on_collapse="rollback")),

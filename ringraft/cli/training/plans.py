@@ -172,7 +172,7 @@ def group_of(kind: Kind) -> click.Group:
 def _add_steering(commands: Commands, kind: Kind) -> None:
     named, noun = _id_argument(kind), kind.noun
     commands.write(
-        "pause", StreamingPlans.pause, f"Pause a {noun}. Running games finish, and count.",
+        "pause", StreamingPlans.pause, f"Pause a {noun} after its running games.",
         "{id} is paused", example=_example(kind, "pause"), options=[named],
     )  # fmt: skip
     commands.write(
