@@ -147,7 +147,7 @@ WITH_A_CLUSTER = """
     tournament status $PLAN
     tournament list
     tournament cancel $PLAN
-    2: spsa start nim candidate=random
+    1: spsa start nim candidate=random
     spsa list
     4: spsa status spsa-000000000000
     4: spsa pause spsa-000000000000
