@@ -78,7 +78,7 @@ A node detects a repeat by its idempotency key, fencing token or node incarnatio
 
 @dataclass(frozen=True)
 class Answer:
-    """A successful response. ``body`` is parsed JSON, the bytes of a file, or else text."""
+    """A successful response. ``body`` is parsed JSON, or else text. A piece of a file has only ``content``."""
 
     status: int
     headers: Mapping[str, str]
@@ -465,7 +465,8 @@ class Client:
                 if response.status >= 400:
                     raise _error_of(response, raw)
                 self.waits.note_answer()
-                return Answer(response.status, response.headers, _parse(raw, response.content_type), raw)
+                body = None if response.status == 206 else _parse(raw, response.content_type)
+                return Answer(response.status, response.headers, body, raw)
         except NoNodeBehindProxy as error:
             self._address_health.failed(address)
             raise Unreachable(f"{address}: {error}", "not_applied" if method in READS else "unknown") from error
@@ -582,8 +583,6 @@ def _error_of(response: aiohttp.ClientResponse, raw: bytes) -> ApiError:
 
 
 def _parse(raw: bytes, content_type: str) -> Any:
-    if content_type == "application/octet-stream":
-        return raw
     if content_type.endswith("json"):
         try:
             return jsonlib.loads(raw)

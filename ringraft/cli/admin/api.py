@@ -32,9 +32,7 @@ async def api(target: Target, path: str, fields: tuple[str, ...], method: str | 
     method = method or ("GET" if body is None else "POST")
     key = None if method == "GET" else target.client.new_key()
     answer = (await target.client.request(method, path, json=body, key=key)).body
-    if isinstance(answer, bytes):
-        click.echo(answer, nl=False)
-    elif isinstance(answer, str):
+    if isinstance(answer, str):
         echo(*answer.split("\n"), wrap=False)
     else:
         print_json(answer)
