@@ -35,7 +35,7 @@ fingerprint() {
 # The search starts Python twice, which takes longer than most commands. So it is repeated only after a change.
 venv=${RINGRAFT_VENV:-$root/.venv}
 chosen=$venv/chosen-for-$needs
-if ! { read -r python && [ "$(cat)" = "$(fingerprint)" ]; } 2>/dev/null <"$chosen"; then
+if ! { read -r python && found=$(fingerprint) && [ "$(cat)" = "$found" ]; } 2>/dev/null <"$chosen"; then
     base=$(find_python) || exit 1
     python=$("$base" "$root/bin/environment.py" "$needs") || exit 1
     if [ "${python%/bin/*}" -ef "$venv" ] && found=$(fingerprint); then
