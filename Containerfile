@@ -1,7 +1,7 @@
 # An image with one release of ringraft. Build in a checkout: podman build -t ringraft .
 # Run: podman run -v ringraft:/var/lib/ringraft -p 8770:8770 ringraft node --voter --node-id n1 --bind 0.0.0.0:8770 …
 # Workers with the same Python get their packages from the voters, and need no package index.
-ARG PYTHON=3.12
+ARG PYTHON=3.14
 FROM docker.io/library/python:${PYTHON}-slim AS build
 WORKDIR /source
 COPY requirements requirements

@@ -24,8 +24,8 @@ ROOT = Path(__file__).resolve().parent.parent
 LOCKS = {"run": ("run",), "test": ("run", "test"), "docs": ("run", "docs")}
 """The lock files that each environment satisfies. The test and docs locks include the run lock."""
 MARKER = "ringraft-environment.json"
-FROM_SOURCE = "pysyncobj" if sys.version_info < (3, 15) else "pysyncobj,pyyaml"
-"""The locked packages without a wheel for this Python, as in ``ringraft/fleet/onhost/packages.py``."""
+FROM_SOURCE = "pysyncobj"
+"""The locked packages without a wheel, as in ``ringraft/fleet/onhost/packages.py``."""
 
 
 def main() -> int:

@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 90
     container:
       # .ci/run installs Debian's packages. The tests mount disks, make namespaces, and need an init that reaps orphans.
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
@@ -40,5 +40,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: PATH=$PWD/bin:$PATH .ci/macos --ship-wheels

@@ -31,7 +31,7 @@ COPY_BYTES_PER_S_MIN = 256 * 1024
 """An upload slower than this times out."""
 DETAIL_CHARS = 2000
 READ_BYTES = 1 << 20
-PYTHONS = ("python3", "python3.13", "python3.12", "python3.11", "python3.14")
+PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.15")
 FIND_PYTHON = (
     "for p in {candidates}; do command -v $p >/dev/null 2>&1 && "
     "$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' && command -v $p && exit 0; done; exit 3"

@@ -9,7 +9,6 @@ import importlib.util
 import json
 import os
 import re
-import runpy
 import shutil
 import subprocess
 import sys
@@ -119,10 +118,8 @@ def test_locks_have_openspiel_only_for_the_pythons_that_it_has_wheels_for(name: 
         assert ("open-spiel" in {one.name for one in locked(name, python_full_version=version)}) == has_it
 
 
-def test_scripts_and_hosts_build_the_same_packages_from_source(environment: ModuleType, monkeypatch) -> None:
-    monkeypatch.setattr(sys, "version_info", (3, 15, 0))
-    found = {runpy.run_path(module.__file__)["FROM_SOURCE"] for module in (environment, packages)}
-    assert found == {"pysyncobj,pyyaml"}
+def test_scripts_and_hosts_build_the_same_packages_from_source(environment: ModuleType) -> None:
+    assert environment.FROM_SOURCE == packages.FROM_SOURCE
 
 
 @pytest.mark.parametrize(

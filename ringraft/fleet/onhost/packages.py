@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Refused, free_bytes, run
 
 PIP_S = 1800
-FROM_SOURCE = "pysyncobj" if sys.version_info < (3, 15) else "pysyncobj,pyyaml"
-"""The locked packages without a wheel for this Python. They need no compiler. ``bin/environment.py`` has the same."""
+FROM_SOURCE = "pysyncobj"
+"""The locked packages without a wheel. They need no compiler. ``bin/environment.py`` has the same."""
 LOCKS: dict[str, tuple[str, ...]] = {"build.txt": (), "run.txt": ("--no-binary", FROM_SOURCE, "--no-build-isolation")}
 """The locks in order, with pip's options. Packages without a wheel are built with the tools of the first."""
 
