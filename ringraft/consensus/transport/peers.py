@@ -17,6 +17,7 @@ import hmac
 import logging
 import secrets
 import socket as sockets
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
@@ -56,6 +57,8 @@ TCP doubles its pause before each retransmission, so after a longer outage a new
 REDIAL_FIRST_S = 0.02
 REDIAL_MAX_S = 0.25
 """The longest pause between connection attempts. It is below the election timeout, so that links recover first."""
+TCP_NOTSENT_LOWAT = 25
+"""From ``linux/tcp.h``. The portable builds of Python, as uv installs them, lack this name."""
 UNSENT_BYTES_MAX = 128 * 1024
 """The limit on unsent bytes in a socket's kernel buffer, where a heartbeat cannot overtake them.
 
@@ -364,9 +367,8 @@ class PeerLinks:
         raw_socket = socket.get_extra_info("socket")
         if raw_socket is None or raw_socket.fileno() < 0:
             return
-        if hasattr(sockets, "TCP_NOTSENT_LOWAT"):
-            raw_socket.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
-        if hasattr(sockets, "TCP_USER_TIMEOUT"):
+        if sys.platform == "linux":
+            raw_socket.setsockopt(sockets.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
             limit_s = max(UNACKNOWLEDGED_S, self._listener.election_timeout_s())
             raw_socket.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_USER_TIMEOUT, round(limit_s * 1000))
 
