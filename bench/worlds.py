@@ -84,7 +84,8 @@ class World:
 
     def play(self, player: Player, opponent: Player, games: int, random: np.random.Generator) -> Tally:
         if not self.has_points:
-            return Tally(*random.multinomial(games, self.chances(player, opponent)).tolist())
+            wins, draws, losses = random.multinomial(games, self.chances(player, opponent)).tolist()
+            return Tally(wins, draws, losses)
         rare = (random.random((2, games)) < RARE_CHANCE) - RARE_CHANCE
         styles = (player.style * rare[0] - opponent.style * rare[1]) / math.sqrt(RARE_CHANCE * (1 - RARE_CHANCE))
         luck = (styles + _heavy_tailed(random, games)) / math.sqrt(self.deals)

@@ -381,7 +381,7 @@ def hash_paths(archive: Path, paths: Iterable[str]) -> dict[str, str]:
                 if member.issym():
                     targets.add(_link_target(member))
                 elif (source := tar.extractfile(member)) is not None:
-                    content = hashlib.file_digest(source, "sha256").hexdigest()  # type: ignore[arg-type]
+                    content = hashlib.file_digest(source, "sha256").hexdigest()  # type: ignore[call-overload]
                 hashes[member.name] = f"{member.mode:o} {content}"
             wanted = targets
     return hashes

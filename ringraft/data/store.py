@@ -298,7 +298,7 @@ class Store:
 
     def _take_over(self, source: Path, file: BinaryIO) -> Stored | None:
         """Store an open file by a hard link. Returns None if that fails, or other links could change the file."""
-        sha256 = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
+        sha256 = hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[call-overload]
         status = os.fstat(file.fileno())
         if self.use(sha256):
             return Stored(sha256, status.st_size)

@@ -161,7 +161,8 @@ class Table:
             for row in self._rows
         ]
         for index, column in enumerate(self._columns):
-            numbers = [row[index].numbers if isinstance(row[index], Quantity) else {} for row in self._rows]
+            cells = [row[index] for row in self._rows]
+            numbers = [cell.numbers if isinstance(cell, Quantity) else {} for cell in cells]
             for name in dict.fromkeys(name for of_row in numbers for name in of_row):
                 headings.append(f"{column.heading} {name.upper().replace('_', ' ')}")
                 for row, of_row in zip(rows, numbers, strict=True):

@@ -69,7 +69,7 @@ def pgn_games(result: Row, labels: Mapping[str, str]) -> Iterator[str]:
 def _csv_row(result: Row, labels: Mapping[str, str], players: int) -> dict[str, Any]:
     """Every row of a variant has the same columns. With two players, one game's points are written as counts."""
     is_by_seat = players > 2 and result["points"] is not None
-    pair = [None, None] if is_by_seat else result["agents"]
+    pair: list[Any] = [None, None] if is_by_seat else result["agents"]
     row = {"key": result["key"], "at": result["at"]}
     for role, agent in zip(("candidate", "opponent"), pair, strict=True):
         row |= {role: agent, f"{role}_name": labels.get(agent, agent)}

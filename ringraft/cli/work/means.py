@@ -30,7 +30,7 @@ def means_of(table: Table, over: Sequence[str], sorted_by: str | None) -> dict[s
     members: dict[tuple[Any, ...], list[Mapping[str, Any]]] = {}
     for row in table["items"]:
         members.setdefault(tuple(row[name] for name in shared), []).append(row)
-    groups = []
+    groups: list[dict[str, Any]] = []
     for values, rows in members.items():
         counted = [row for row in rows if row["state"] == "COMPLETED" and not row["diverged"]]
         repeats: dict[tuple[Any, ...], list[Mapping[str, Any]]] = {}

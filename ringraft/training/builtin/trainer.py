@@ -242,7 +242,7 @@ def read(of: Board, path: Path) -> Positions:
     except (KeyError, ValueError, IndexError, TypeError) as fault:
         raise FileDamaged(f"file {path.name} holds no games: {fault!r}") from fault
     wanted = (game.observation_tensor_size(), game.num_distinct_actions(), of.players)
-    if shapes != wanted or found.legal.shape != found.policy.shape or not 0 <= found.player.max() < of.players:
+    if shapes != wanted or found.legal.shape != found.policy.shape or not 0 <= np.max(found.player) < of.players:
         raise FileDamaged(
             f"file {path.name} is not from {of.name}: its (inputs, actions, players) are {shapes}, not {wanted}"
         )

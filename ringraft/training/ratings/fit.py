@@ -106,7 +106,7 @@ class _Table(NamedTuple):
     def of(cls, contests: Sequence[Contest], place: Mapping[str, int]) -> _Table:
         """The rows are sorted by their newest agent, and do not depend on the order of ``contests``."""
         taken = np.array([len(one.agents) for one in contests])
-        is_taken = np.arange(taken.max()) < taken[:, None]
+        is_taken = np.arange(np.max(taken)) < taken[:, None]
         agents, copies, points = np.zeros(is_taken.shape, np.intp), is_taken.astype(float), np.zeros(is_taken.shape)
         agents[is_taken] = [place[agent] for one in contests for agent in one.agents]
         agents = np.where(is_taken, agents, agents[:, :1])

@@ -94,7 +94,7 @@ def solve(contests: Contests, fixed: NDArray[np.bool_]) -> Solution:
     matrix = np.empty((len(fixed), len(fixed)))
     strengths, virtual = _first_guess(contests, fixed, matrix), np.zeros(seats.shape)
     is_taken = np.isfinite(contests.bias)
-    floor = INFORMATION_MIN * contests.points.max() * (is_taken[:, :, None] & is_taken[:, None, :])
+    floor = INFORMATION_MIN * np.max(contests.points) * (is_taken[:, :, None] & is_taken[:, None, :])
     for iteration in range(ITERATIONS_MAX):
         chances = _chances(contests, strengths)
         games = (contests.points + virtual).sum(1, keepdims=True)
@@ -104,7 +104,7 @@ def solve(contests: Contests, fixed: NDArray[np.bool_]) -> Solution:
         step = _damped(contests, contests.points + virtual, strengths, factored)
         strengths = strengths + step
         # The first iteration's information lacks the virtual games.
-        if iteration and np.abs(step).max() < CONVERGED:
+        if iteration and np.max(np.abs(step)) < CONVERGED:
             break
     covariance = factored.inverse()
     if (contests.dispersion < 1).any():
@@ -190,7 +190,7 @@ def _damped(contests: Contests, points: Floats, strengths: Floats, factored: Fac
     slope = gradient(strengths)
     step = factored.solve(slope)
     allowed = STEP_MAX + spread(strengths[contests.seats] + contests.bias) / 2
-    step /= max(1.0, (spread(step[contests.seats]) / allowed).max())
+    step /= max(1.0, np.max(spread(step[contests.seats]) / allowed))
     for _ in range(HALVINGS_MAX):
         if gradient(strengths + step) @ step >= -(slope @ step) / 2:
             break

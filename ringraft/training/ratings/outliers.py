@@ -144,7 +144,7 @@ def weigh(items: Items) -> dict[int, Evidence]:
         rises = sums - np.minimum.accumulate(sums, axis=1)
         test, end = divmod(int(rises.argmax()), rises.shape[1])
         # Of equal starts this takes the first, and so includes the matches before that the worker played alone.
-        start = int(sums[test, : end + 1].argmin())
+        start = int(np.argmin(sums[test, : end + 1]))
         (statistic, shift), stretch = tests[test], own[start:end][cells.other_games[own[start:end]] > 0]
         games = float(cells.games[stretch].sum())
         others = (statistic.other_points[stretch] / cells.other_games[stretch]) @ cells.games[stretch]

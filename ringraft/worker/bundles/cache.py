@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from ringraft.base.bundle import unpack
 from ringraft.base.endings import SETUP_FAILED
@@ -338,7 +338,7 @@ class Bundles:
         return setup, unpacked
 
     async def _record(self, entry: Path, ready: _Ready) -> _Ready:
-        record = asdict(ready) | {"valid_for": self._valid_for(entry)}
+        record: dict[str, Any] = asdict(ready) | {"valid_for": self._valid_for(entry)}
         del record["prepared"]["directory"]
         await in_thread((entry / READY_FILE).write_text, json.dumps(record, default=sorted))
         with self._lock:

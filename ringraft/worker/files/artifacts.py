@@ -138,7 +138,7 @@ def _rename_earlier(newest: Sequence[Artifact], earlier: Sequence[Artifact], uid
     for artifact in newest:
         if artifact.path is not None and artifact.entry["name"] in earlier_names:
             with open_plain(artifact.path, uid) as file:
-                version = artifact.entry["name"], hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[arg-type]
+                version = artifact.entry["name"], hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[call-overload]
             versions.append(version)
             by_version.pop(version, None)
     names = result_names(versions, (artifact.entry["name"] for artifact in newest if artifact.path is not None))

@@ -271,7 +271,7 @@ class _Item:
         """The path of a model or of a build's directory, or the name of an agent."""
         if "source" in (build := self.build(name)):
             return str(self.task.inputs[build["source"]])
-        name = build["agent"]
+        name = str(build["agent"])
         if model := unread.MODEL.fullmatch(name):
             return self.file(model[1])
         if name not in self.game.agents:
