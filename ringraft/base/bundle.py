@@ -401,15 +401,15 @@ def _find(tar: tarfile.TarFile, name: str) -> tarfile.TarInfo | None:
 class _Header(tarfile.TarInfo):
     """A tar header that refuses the entries which ``tarfile`` would read into memory without a size limit."""
 
-    @classmethod
-    def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:
-        header = super().frombuf(buf, encoding, errors)
-        is_long_name = header.type in (tarfile.GNUTYPE_LONGNAME, tarfile.GNUTYPE_LONGLINK)
-        if header.size < 0 or (is_long_name and header.size > PATH_BYTES_MAX):
-            raise tarfile.ReadError(f"{header.name!r} has an invalid size")
-        if not is_long_name and header.type not in (tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE):
-            raise tarfile.ReadError(f"{header.name!r} is not a file, a directory or a symbolic link")
-        return header
+    def _proc_member(self, archive: tarfile.TarFile) -> Self:
+        """This is ``tarfile``'s hook for subclasses. Newer releases of Python read a header without ``frombuf``."""
+        is_long_name = self.type in (tarfile.GNUTYPE_LONGNAME, tarfile.GNUTYPE_LONGLINK)
+        if self.size < 0 or (is_long_name and self.size > PATH_BYTES_MAX):
+            raise tarfile.ReadError(f"{self.name!r} has an invalid size")
+        if not is_long_name and self.type not in (tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE):
+            raise tarfile.ReadError(f"{self.name!r} is not a file, a directory or a symbolic link")
+        member: Self = super()._proc_member(archive)  # type: ignore[misc]
+        return member
 
 
 @contextlib.contextmanager
