@@ -78,15 +78,7 @@ def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files
             fix = f"give a path relative to {directory} that no ignore file lists"
             fix = notes[0] if min(missing) in walk.credentials else fix
             raise BundleError(f"the setup file {min(missing)} is not in the bundle; {fix}")
-        with tarfile.open(to, "w", format=tarfile.GNU_FORMAT, encoding="utf-8") as archive:
-            archive.copybufsize = CHUNK_BYTES  # type: ignore[attr-defined]
-            for member in members:
-                if member.isreg():
-                    _add_file(archive, member, root / member.name)
-                else:
-                    archive.addfile(member)
-        with to.open("rb") as file:
-            sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+        sha256 = _write_archive(root, members, to)
         files = sum(not member.isdir() for member in members)
         notes += [*git_notes, *_empty_submodules(root, members, tracked), *_warnings(walk, members, outer_files)]
         return Bundle(sha256, to.stat().st_size, files, tuple(notes))
@@ -118,12 +110,36 @@ def _empty_submodules(root: Path, members: Sequence[tarfile.TarInfo], tracked: s
     ]
 
 
-def _add_file(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
-    git_lfs.refuse_pointer(path)
-    with path.open("rb") as file:
-        if os.fstat(file.fileno()).st_size != member.size:
+def _write_archive(root: Path, members: Iterable[tarfile.TarInfo], to: Path) -> str:
+    """Write the bytes that ``tarfile.TarFile`` would, in a part of its time, and return their SHA-256."""
+    digest = hashlib.sha256()
+    with to.open("wb", buffering=CHUNK_BYTES) as archive:
+
+        def write(data: bytes) -> None:
+            digest.update(data)
+            archive.write(data)
+
+        for member in members:
+            write(member.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape"))
+            for chunk in _content(root, member) if member.isreg() else ():
+                write(chunk)
+        write(bytes(2 * tarfile.BLOCKSIZE))
+        write(bytes(-archive.tell() % tarfile.RECORDSIZE))
+    return digest.hexdigest()
+
+
+def _content(root: Path, member: tarfile.TarInfo) -> Iterator[bytes]:
+    """Yield a file's bytes, and the padding of its last block."""
+    if member.size <= git_lfs.POINTER_BYTES_MAX:
+        git_lfs.refuse_pointer(root / member.name)
+    left = member.size
+    with open(f"{root}/{member.name}", "rb", buffering=0) as file:
+        while left and (chunk := file.read(min(left, CHUNK_BYTES))):
+            left -= len(chunk)
+            yield chunk
+        if left or file.read(1):
             raise BundleError(f"{member.name} changed while it was packed; try again, or list it in .ringraftignore")
-        archive.addfile(member, file)
+    yield bytes(-member.size % tarfile.BLOCKSIZE)
 
 
 @dataclass(frozen=True, slots=True)

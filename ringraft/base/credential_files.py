@@ -29,16 +29,17 @@ _NAMES: Final = (
 _NAME: Final = re.compile("|".join(_NAMES), re.IGNORECASE)
 _CERTIFICATE: Final = re.compile(r"(.*/)?tls\d*/[^/]*\.pem")
 """The rest of what ``ringraft tls`` writes beside the keys."""
-_CONTENTS: Final = (
-    rb'(^|"private_key": *")-----BEGIN [A-Z ]*PRIVATE KEY',
-    rb"^(rrt_|whsec_)[\w+/=-]{24,}\s*(#|$)",
-    rb"\b(rrt_[0-9a-f]{10}|rrj\d+)_[\w-]{24}",
-    rb"""^(export )?(?i:aws_secret_access_key) *= *["']?[\w+/]{30}""",
-)
-_CONTENT: Final = re.compile(b"|".join(_CONTENTS), re.MULTILINE)
-"""A private key, also in a service account's file, one of ringraft's tokens, as in a join script, or a bucket's key."""
-_CONTENT_WORDS: Final = (b"private key", b"rrt_", b"whsec_", b"rrj", b"aws_secret_access_key")
-"""Each match has one of them, in some case. They are found twenty times as fast."""
+_CONTENTS: Final = {
+    b"private key": rb'(^|"private_key": *")-----BEGIN [A-Z ]*PRIVATE KEY',
+    b"rrt_": rb"^rrt_[\w+/=-]{24,}\s*(#|$)|\brrt_[0-9a-f]{10}_[\w-]{24}",
+    b"whsec_": rb"^whsec_[\w+/=-]{24,}\s*(#|$)",
+    b"rrj": rb"\brrj\d+_[\w-]{24}",
+    b"aws_secret_access_key": rb"""^(export )?(?i:aws_secret_access_key) *= *["']?[\w+/]{30}""",
+}
+"""A private key, also in a service account's file, one of ringraft's tokens, as in a join script, or a bucket's key.
+
+Each pattern follows a word that its matches have in some case, and that is much faster to search for.
+"""
 
 
 def is_credential(root: Path, name: str) -> bool:
@@ -46,9 +47,9 @@ def is_credential(root: Path, name: str) -> bool:
 
     A directory is none: ask for each of its files. A symbolic link is judged by its name. Blocks on the disk.
     """
-    path = root / name
+    path = f"{root}/{name}"
     try:
-        found = path.lstat()
+        found = os.lstat(path)
     except OSError:
         return False
     if stat.S_ISDIR(found.st_mode) or found.st_size > BYTES_MAX:
@@ -58,7 +59,7 @@ def is_credential(root: Path, name: str) -> bool:
         return True
     content = _content(path) if stat.S_ISREG(found.st_mode) else b""
     lower_case = content.lower()
-    return any(word in lower_case for word in _CONTENT_WORDS) and _CONTENT.search(content) is not None
+    return any(word in lower_case and re.search(pattern, content, re.MULTILINE) for word, pattern in _CONTENTS.items())
 
 
 def left_out(names: Sequence[str], otherwise: str = "rename a file that is no credential") -> list[str]:
@@ -72,7 +73,7 @@ def left_out(names: Sequence[str], otherwise: str = "rename a file that is no cr
     ]
 
 
-def _content(path: Path) -> bytes:
+def _content(path: str) -> bytes:
     """The file's bytes, or none if it cannot be read. The flags matter if a program has just replaced the file."""
     try:
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", buffering=0) as file:

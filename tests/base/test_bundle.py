@@ -1,5 +1,6 @@
 """Packing and unpacking a user's directory."""
 
+import hashlib
 import io
 import os
 import random
@@ -36,6 +37,29 @@ def test_the_hash_depends_only_on_content_and_execute_bits(tmp_path):
     assert pack(one, tmp_path / "1.tar").sha256 != first.sha256
     round_trip(one, tmp_path)
     assert (tmp_path / "out/a.py").stat().st_mode & 0o777 == 0o755
+
+
+@pytest.mark.parametrize("size", [0, 512, 4096, 4097, bundle.CHUNK_BYTES + 1])
+def test_a_bundle_has_the_bytes_that_tarfile_writes(tmp_path, size):
+    source = write(tmp_path / "game", {"a": random.Random(size).randbytes(size), "sub/" + "é" * 100: "3"})
+    (source / "link").symlink_to("sub/" + "é" * 100)
+    packed, expected = pack(source, tmp_path / "b.tar"), io.BytesIO()
+    with (
+        tarfile.open(tmp_path / "b.tar", encoding="utf-8") as tar,
+        tarfile.open(fileobj=expected, mode="w", format=tarfile.GNU_FORMAT, encoding="utf-8") as again,
+    ):
+        for member in tar:
+            again.addfile(member, io.BytesIO((source / member.name).read_bytes()) if member.isreg() else None)
+    assert (tmp_path / "b.tar").read_bytes() == expected.getvalue()
+    assert packed.sha256 == hashlib.sha256(expected.getvalue()).hexdigest()
+
+
+@pytest.mark.parametrize("text", ["1", "123"])
+def test_a_file_that_changes_its_size_while_it_is_packed_is_refused(tmp_path, monkeypatch, text):
+    source = write(tmp_path / "game", {"a.py": "12"})
+    monkeypatch.setattr("ringraft.base.git_lfs.refuse_pointer", lambda path: path.write_text(text))
+    with pytest.raises(BundleError, match=r"a\.py changed"):
+        pack(source, tmp_path / "b.tar")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
