@@ -190,19 +190,19 @@ class Packer:
     def _separate(self, name: str, entry: Entry, known: list[SeparateFile]) -> SeparateFile:
         candidates = [one for one in known if one.entry.size == entry.size and self.store.has(one.stored)]
         same = next((one for one in candidates if one.entry == entry), None)
+        content = hashlib.sha256()
         if same is None and candidates:
-            digest = hashlib.sha256()
             for chunk in self._chunks(name, entry):
-                digest.update(chunk)
-            same = next((one for one in candidates if one.content == digest.hexdigest()), None)
+                content.update(chunk)
+            same = next((one for one in candidates if one.content == content.hexdigest()), None)
         if same is not None:
             return replace(same, entry=entry)
-        content = hashlib.sha256()
 
         def with_header() -> Iterator[bytes]:
             yield self.origin.header()
             for chunk in self._chunks(name, entry):
-                content.update(chunk)
+                if not candidates:  # Otherwise the comparison has hashed it.
+                    content.update(chunk)
                 yield chunk
 
         stored = self.store.put(with_header(), entry.size, name, may_use_reserve=True)
