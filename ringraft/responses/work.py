@@ -42,6 +42,8 @@ class AttemptRow(TypedDict):
 class GangMember(TypedDict):
     rank: int
     node_id: str
+    has_exited: bool
+    is_done: bool
 
 
 class ItemGang(TypedDict):

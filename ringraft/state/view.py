@@ -284,7 +284,8 @@ def _gang(one: Item, lease: Lease | None, token: int | None) -> ItemGang:
                 if one.shared_gpus:
                     lease["shared_gpu"] = one.shared_gpus[number]
     members: list[GangMember] = [
-        {"rank": number, "node_id": member.node_id} for number, member in enumerate(one.members)
+        {"rank": number, "node_id": member.node_id, "has_exited": member.has_exited, "is_done": member.is_done}
+        for number, member in enumerate(one.members)
     ]
     timeout_s = seconds(new.gang_timeout_ms)
     return {"size": new.gang_size, "timeout_s": timeout_s, "rank": rank, "members": members if lease else []}

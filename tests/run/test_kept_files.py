@@ -77,6 +77,38 @@ def test_an_unchanged_script_gets_its_model_back_and_hears_what_is_left_out(clus
     assert done.stderr == left_out and cluster.cli("work", "show", "script").stdout == left_out
 
 
+def test_a_gang_keeps_the_shards_of_all_ranks(cluster, start_worker, tmp_path):
+    other, _ = start_worker(), start_worker()
+    script = 'printf s$RANK >"$0/shard-$RANK"; printf c >"$0/config"; printf l$RANK >log; printf k >"$1/state-$RANK"'
+    cluster.cli("run", "--nodes", 2, "--download", tmp_path, "--", "sh", "-c", script, "{out}", "{checkpoint}")
+    other.terminate()
+    assert files_in(tmp_path) == {
+        **{"shard-0": "s0", "shard-1": "s1", "config": "c", "log": "l0", "rank-1/log": "l1"},
+        **{"checkpoint/state-0": "k", "checkpoint/state-1": "k"},
+    }
+
+
+@pytest.mark.long
+def test_a_resumed_gang_keeps_the_newest_shards_and_names_a_rank_that_runs_on(cluster, start_worker, tmp_path):
+    others = [start_worker(), start_worker()]
+    start_worker()
+    script = (
+        'if [ ! -e "$0/s$RANK" ]; then printf old >"$0/s$RANK"' + WAIT + "; fi; "
+        '[ $RANK != 2 ] || sleep 600; printf newest >"$0/s$RANK"'
+    )
+    cluster.cli("run", "--nodes", 3, "--id", "shards", "--", "sh", "-c", script, "{checkpoint}")
+    for rank in range(3):
+        eventually(lambda rank=rank: "ready" in cluster.get("n1", f"/work/item/shards/output?rank={rank}").ok()["text"])
+    cluster.cli("work", "cancel", "shards")
+    eventually(lambda: len({one["rank"] for one in cluster.item("shards").get("checkpoint", {}).get("saves", ())}) == 3)
+    cluster.cli("work", "retry", "shards")
+    cluster.cli("work", "wait", "shards")
+    for worker in others:
+        worker.terminate()
+    assert download(cluster, "shards", tmp_path) == {"checkpoint/s0": "newest", "checkpoint/s1": "newest"}
+    assert cluster.cli("work", "logs", "shards").stdout == Naming("not kept", "rank 2")
+
+
 def test_the_final_content_of_the_checkpoint_directory_is_in_the_result(cluster, start_worker, tmp_path):
     start_worker()
     cluster.cli("run", "--download", tmp_path, "--", "sh", "-c", 'printf m >"$0/model.safetensors"', "{checkpoint}")

@@ -321,6 +321,9 @@ class Member(NamedTuple):
     """Whether its program has failed or was stopped, and the worker has stored all that it had."""
     gpu_name: Annotated[str, Since(13)] = ""
     """The model of its GPUs, if its worker had several to choose from."""
+    has_exited: Annotated[bool, Since(14)] = False
+    artifacts: Annotated[bytes | None, Since(14)] = None
+    """What it has completed with, until rank 0 completes."""
 
 
 class End(Compact, frozen=True):

@@ -28,7 +28,7 @@ from ringraft.data.transfer import TransferFailed
 from ringraft.games.builds import sources_of
 from ringraft.state.training.results import DIVERGED, SUSPECT
 from ringraft.telemetry import trace
-from ringraft.worker.attempt.gang import gang_variables
+from ringraft.worker.attempt.gang import gang_variables, wait_for_members
 from ringraft.worker.attempt.given import AttemptInputs
 from ringraft.worker.attempt.input_checks import InputChecks
 from ringraft.worker.attempt.progress import Progress
@@ -563,9 +563,9 @@ class Attempt:
         # The worker must not prepare a directory that another user can already write to.
         directories = Directories(services.spares if self._is_short and self._context.user is None else None)
         directory = await services.item_directories.take(self.work_id, self.token, directories)
-        keeps_files = executor.collect and is_job(item) and not (item.get("gang") or {}).get("rank")
+        keeps_files = executor.collect and is_job(item)
         self._context = replace(self._context, checkpoint=directory, directories=directories, keeps_workdir=keeps_files)
-        if keeps_files:
+        if keeps_files and not self._rank:
             self._output = JobOutput(services.staging, self._context.sources, note)
         user, flush_metrics = self._context.user, self._capture.flush_metrics
         self._checkpoints = Checkpoints(
@@ -742,7 +742,7 @@ class Attempt:
         if not has_artifacts and context.collects and ending.artifacts is None:
             ending = replace(ending, artifacts=[])
         has_artifacts = has_artifacts or self._trainer_state is not None or self._has_earlier_files
-        has_artifacts = has_artifacts or bool(self._repeated_files)
+        has_artifacts = has_artifacts or bool(self._repeated_files) or self._awaits_members
         has_artifacts = has_artifacts or (self._left is not None and await self._left.exist())
         has_checkpoint = was_signalled and checkpoints.has_files()
         # The next program could overwrite listed artifacts, in a warm working directory or a shared output directory.
@@ -756,9 +756,18 @@ class Attempt:
         context = process.context
         before = process.workdir_before if context.workdir is None else None
         secrets = credential_values(self._secrets)
+        file_bytes_max = self._services.staging.files.store.file_bytes_max
         return LeftFiles(
-            context.sources, context.user, before, secrets, self._services.staging.files.store.file_bytes_max
+            context.sources, context.user, before, secrets, file_bytes_max, self._checkpoints.list_borrowed
         )
+
+    @property
+    def _rank(self) -> int:
+        return (self._item.get("gang") or {}).get("rank") or 0
+
+    @property
+    def _awaits_members(self) -> bool:
+        return bool(self._item.get("gang")) and not self._rank and self._context.keeps_workdir
 
     async def _failure_with_cause(self, ending: AttemptFailure, *, was_signalled: bool) -> Outcome:
         """A training's report says that it has diverged, or which file of its window it may have failed on."""
@@ -793,9 +802,9 @@ class Attempt:
 
     @property
     def _is_counted(self) -> bool:
-        """Whether the leader must hear of the program's exit. It counts resources, and the slots of engines."""
+        """Whether the leader must hear of the program's exit. It counts resources and engines, and rank 0 waits."""
         has_resources = not RESOURCES.isdisjoint(self._item.get("requirements") or ())
-        return (has_resources or self.is_continuous) and not self.has_successor
+        return (has_resources or self.is_continuous or self._rank > 0) and not self.has_successor
 
     def _free_slot(self) -> None:
         assert self._process is not None
@@ -860,6 +869,8 @@ class Attempt:
         while True:
             try:
                 await self._services.staging.send(self._files)
+                if self._awaits_members:
+                    await wait_for_members(self._services.cluster, self._item, self._log.note)
                 return Outcome("complete", self._completion)
             except StoreError as error:
                 return await self._fail_to_store(error)
@@ -885,11 +896,11 @@ class Attempt:
             await self._checkpoints.save_last_output()
             for row in summarize(self._left.not_kept, ROWS_SHOWN):
                 self._log.note(f"ringraft: not kept: {row.text}")
-        stop, is_first = self.state.stop, not (self._item.get("gang") or {}).get("rank")
+        stop = self.state.stop
         is_moving = self.state.is_draining or (stop is not None and (stop.release or "preempted" in stop.reason))
         # A job that only moves may have saved its output with its checkpoint. Games are simply played again.
         needs_files = not is_moving or self._checkpoints.lacks_output
-        if is_first and needs_files and not (self.is_selfplay and stop is not None):
+        if not self._rank and needs_files and not (self.is_selfplay and stop is not None):
             await self._keep_partial()
         await self._checkpoints.finish(progress)
 

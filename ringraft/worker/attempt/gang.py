@@ -1,8 +1,9 @@
-"""The environment variables with which the members of a gang find each other, as ``torch.distributed`` reads them."""
+"""How the members of a gang find each other, by the variables of ``torch.distributed``, and end together."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ipaddress
 import socket
 from collections.abc import Callable, Mapping
@@ -12,7 +13,7 @@ from urllib.parse import urlsplit
 import psutil
 
 from ringraft.base.address import source_host
-from ringraft.client import ApiError
+from ringraft.client import ApiError, ClientError
 from ringraft.worker.inherited import inherited
 from ringraft.worker.reporting.reports import Cluster
 
@@ -26,6 +27,9 @@ LOOKUP_PAUSE_S: Final = 0.5
 TORCHRUN: Final = ("MASTER_ADDR", "MASTER_PORT", "NNODES", "NODE_RANK")
 """``torchrun`` takes the defaults of these options from ``PET_<NAME>``."""
 GLOO_INTERFACE: Final = "GLOO_SOCKET_IFNAME"
+EXIT_WAIT_S: Final = 5.0
+"""Ranks that leave a barrier together exit within this time. One that runs on may be waiting to be stopped."""
+MEMBERS_POLL_S: Final = 0.25
 
 
 async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> dict[str, str]:
@@ -51,6 +55,26 @@ async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callab
             variables[GLOO_INTERFACE] = interface
     torchrun = {f"PET_{name}": variables[name] for name in TORCHRUN if name in variables}
     return variables | torchrun | {"LOCAL_RANK": "0"}
+
+
+async def wait_for_members(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> None:
+    """Hold rank 0's completion, which stops the other members, until those that have exited have stored their files."""
+    now_s = asyncio.get_running_loop().time
+    until_s = now_s() + EXIT_WAIT_S
+    while True:
+        with contextlib.suppress(ClientError):
+            found = await cluster.get(f"/work/item/{item['work_id']}", params={"consistency": "leader"})
+            if (found["lease"] or {}).get("token") != item["lease"]["token"]:
+                return
+            # A voter of release 0.9 does not tell, and keeps no member's files.
+            awaited = [member for member in found["gang"]["members"][1:] if not member.get("is_done", True)]
+            if not awaited:
+                return
+            if now_s() >= until_s and not any(member["has_exited"] for member in awaited):
+                ranks = ", ".join(str(member["rank"]) for member in awaited)
+                note(f"ringraft: not kept: the files of rank {ranks}, which ran on; let all ranks end with a barrier")
+                return
+        await asyncio.sleep(MEMBERS_POLL_S)
 
 
 def gloo_interface(master: str) -> str | None:

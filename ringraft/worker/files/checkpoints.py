@@ -275,6 +275,10 @@ class Checkpoints:
     def _open_in(self, directory: Path) -> list[str]:
         return [] if (pid := self._pid()) is None else open_for_writing(pid, directory)
 
+    def list_borrowed(self) -> set[str]:
+        """The other ranks' files that are as they were restored, and so may be out of date. Blocks on the disk."""
+        return self._borrowed.keys() - self._scan().keys() if self._borrowed else set()
+
     def has_files(self) -> bool:
         """Whether the checkpoint directory has any entry."""
         try:

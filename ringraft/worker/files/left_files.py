@@ -110,6 +110,8 @@ class LeftFiles:
     """The working directory as the program got it. None if it is a warm process's, which outlasts the item."""
     secrets: Collection[str]
     file_bytes_max: int
+    list_borrowed: Callable[[], Collection[str]] = tuple
+    """Returns the names in the checkpoint directory that another rank of the gang keeps."""
     not_kept: list[NotKept] = field(default_factory=list)
     _is_linked: bool = False
 
@@ -144,7 +146,8 @@ class LeftFiles:
         with acting_as(self.user):
             listed_paths = _listed_paths(listed, workdir)
             if with_checkpoint and checkpoint is not None:
-                files = dict(_walk(checkpoint, enters_all=True))
+                borrowed = self.list_borrowed()
+                files = {name: stamp for name, stamp in _walk(checkpoint, enters_all=True) if name not in borrowed}
                 for name in self._choose(checkpoint, files, listed_paths, is_workdir=False):
                     self._link(checkpoint / name, CHECKPOINT_PREFIX + name)
             files = dict(self._changes())

@@ -11,7 +11,7 @@ from ringraft.state.legacy import preemption as legacy_preemption
 from ringraft.state.matching import Load, capabilities_fault
 from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, WAITING_CHARS_MAX, Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide import copies, gang, reclaim
+from ringraft.state.queue.decide import copies, gang, gang_files, reclaim
 from ringraft.state.queue.decide.checkpoint import with_gang_delay
 from ringraft.state.queue.decide.claimant import capabilities_of, has_gang_to_collect, leased, spare_of, why_empty
 from ringraft.state.queue.decide.item import check_token, failed_event, item_event_data, lease_event_data, wrong_state
@@ -211,6 +211,8 @@ def renew(tables: QueueTables, op: ops.Renew, at: EntryContext) -> Decision | Re
             if not item.members and not item.has_exited:
                 items[item.spec.id] = item._replace(exited_token=ref.token)
                 exits.append(("WORK_EXITED", lease_event_data(item.spec, item.grant)))
+            elif item.members and tables.version >= gang_files.GANG_FILES_SINCE:
+                items[item.spec.id] = gang_files.with_exit(item, ref.token)
     renewed_copies = copies.renew(tables, op, answers, at) if tables.copies else NOTHING
     decision = Decision(Done({"leases": answers}), items)
     if tables.version < SCHEDULER_SINCE:

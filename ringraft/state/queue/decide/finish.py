@@ -9,7 +9,7 @@ from msgspec import structs
 
 from ringraft.state.model import COMPLETED, PENDING, Done, Limits, Rejected, WorkState
 from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide import copies
+from ringraft.state.queue.decide import copies, gang_files
 from ringraft.state.queue.decide.add import Fault, NewItems, refusal
 from ringraft.state.queue.decide.checkpoint import SAVED_MEMBERS_SINCE, with_gang_delay
 from ringraft.state.queue.decide.failing_workers import Effects
@@ -49,7 +49,7 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
     if tables.distrusts and grant.node_id.lower() in tables.distrusts:
         return wrong_state(item, f"{grant.node_id} is banned, so its late result is not wanted")
     if item.members and op.token != grant.token:
-        return _complete_member(item, op, at)
+        return _complete_member(tables, item, op, at)
     faults = payload_faults(op, tables.limits)
     hook = tables.completion_hook(item, op)
     if hook is not None and hook.then is not None:
@@ -67,12 +67,16 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
     names = [answer["work_id"] for answer in planned.answers] if planned else []
     then = names.pop() if op.then is not None else None
     retire_log_ms = at.log_ms + tables.limits.retention_ms
-    end = End(at.wall_ms, retire_log_ms, "complete", op.token, op.result, op.artifacts, tuple(names), then)
+    artifacts, members = op.artifacts, item.members
+    if members:
+        artifacts = gang_files.merged(artifacts, members)
+        members = tuple(member._replace(artifacts=None) for member in members)
+    end = End(at.wall_ms, retire_log_ms, "complete", op.token, op.result, artifacts, tuple(names), then)
     grant = structs.replace(grant, verdict="completed", verdict_wall_ms=None)
     history = history_with(item, at, tables.limits, "completed")
     done = Item(
         item.spec, COMPLETED, item.attempt, None, None, grant, item.progress, None, history, end, item.set_priority,
-        item.members,
+        members,
     )  # fmt: skip
     events: list[PendingEvent] = [("WORK_COMPLETED", lease_event_data(item.spec, grant))]
     items: dict[str, Item | None] = {item.spec.id: done}
@@ -102,7 +106,7 @@ def _authors(tables: QueueTables, grant: Grant, hook: CompletionHook | None) -> 
     return name, name if hook is None or hook.then is None else ""
 
 
-def _complete_member(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
+def _complete_member(tables: QueueTables, item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
     """Handle the completion of a gang member other than rank 0. The member's lease ends and the item continues."""
     if op.spawn or op.then is not None:
         message = f"only rank 0 of the gang of {op.work_id} can add items when it completes"
@@ -111,6 +115,10 @@ def _complete_member(item: Item, op: ops.Complete, at: EntryContext) -> Decision
     if not item.is_leased:
         return Decision(answer)
     done, _ = renewed(item, op.token, at, is_done=True)
+    if tables.version >= gang_files.GANG_FILES_SINCE:
+        if faults := payload_faults(op, tables.limits):
+            return refusal(faults)
+        done = gang_files.with_exit(done, op.token, op.artifacts)
     return Decision(answer, {item.spec.id: done})
 
 

@@ -4,7 +4,7 @@ The claim of the last free member names the others, and one entry grants the ite
 others receive their grants in their next claims, and their long polls are woken for that.
 
 The members share one attempt: any member's failure, release or expiry ends it for all. Rank 0 supplies the item's
-progress, result and follow-up items. Another member's completion ends only its own lease.
+progress, result and follow-up items. Another member's completion ends only its own lease, and adds its files.
 """
 
 from __future__ import annotations
