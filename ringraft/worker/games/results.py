@@ -57,7 +57,7 @@ class Run:
 
     def optional(self) -> dict[str, Any]:
         """Return the result of a command whose result is optional, or an empty dict."""
-        from_file = self._from_file() if self.result_file.is_file() else None
+        from_file = self._from_file() if os.path.lexists(self.result_file) else None
         return (self.output.json_object if from_file is None else from_file) or {}
 
     def selfplay(self, num_games: int, data: Sequence[str] = (), *, needs_rows: bool = False) -> dict[str, Any]:
@@ -265,7 +265,7 @@ class Run:
 
     def _result(self, expected: str) -> dict[str, Any] | None:
         """Return the result from the result file, or else the last JSON object on standard output."""
-        if self.result_file.is_file() and (result := self._from_file()) is not None:
+        if os.path.lexists(self.result_file) and (result := self._from_file()) is not None:
             return result
         if self.output.is_too_long:
             raise self._wrong(f"printed a JSON line of more than {ANSWER_BYTES_MAX} bytes", expected)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -31,26 +31,31 @@ def held_bytes(processes: Sequence[psutil.Process]) -> int:
 
 def shared_file_bytes(processes: Sequence[psutil.Process]) -> int:
     """The size of the files in memory that the processes have open or mapped. Blocks."""
-    mounts = (f"{mount.mountpoint}/" for mount in psutil.disk_partitions(all=True) if mount.fstype == "tmpfs")
-    prefixes = ("/memfd:", *mounts)
+    mounts = {f"{mount.mountpoint}/": mount.fstype for mount in psutil.disk_partitions(all=True)} | {"/memfd:": "tmpfs"}
+    prefixes = tuple(prefix for prefix, kind in mounts.items() if kind == "tmpfs")
+
+    def is_in_memory(path: str) -> bool:
+        """A disk may be mounted below a tmpfs."""
+        return path.startswith(prefixes) and mounts[max(filter(path.startswith, mounts), key=len)] == "tmpfs"
+
     blocks = {}
     for process in processes:
         with contextlib.suppress(OSError):
-            for path in _files(process.pid, prefixes):
+            for path in _files(process.pid, is_in_memory):
                 with contextlib.suppress(OSError):
                     status = os.stat(path)
                     blocks[status.st_dev, status.st_ino] = status.st_blocks
     return BLOCK_BYTES * sum(blocks.values())
 
 
-def _files(pid: int, prefixes: tuple[str, ...]) -> Iterator[str]:
+def _files(pid: int, is_wanted: Callable[[str], bool]) -> Iterator[str]:
     for descriptor in os.listdir(f"/proc/{pid}/fd"):
         link = f"/proc/{pid}/fd/{descriptor}"
         with contextlib.suppress(OSError):
-            if os.readlink(link).startswith(prefixes):
+            if is_wanted(os.readlink(link)):
                 yield link
     mappings = os.fsdecode(Path(f"/proc/{pid}/maps").read_bytes()).splitlines()
-    yield from (path for path in {line.split(maxsplit=5)[-1] for line in mappings} if path.startswith(prefixes))
+    yield from filter(is_wanted, {line.split(maxsplit=5)[-1] for line in mappings})
 
 
 def _resident_bytes(process: psutil.Process, *, may_share: bool) -> tuple[int, int]:

@@ -39,8 +39,9 @@ def result_named(work_id):
     return GameResult(f"{work_id}@1", "hex5_2p", work_id, "evaluation", 1, (work_id, "b"), (1, 0, 1))
 
 
-def test_the_milestones_that_release_7_has_stored_count_also_after_a_voter_went_back_to_it():
+def test_the_milestones_that_release_7_has_stored_count_also_after_a_voter_went_back_to_it(request):
     connection = sqlite3.connect(":memory:", isolation_level=None)
+    request.addfinalizer(connection.close)
     connection.executescript("CREATE TABLE meta (name, value); INSERT INTO meta VALUES ('game_results_filled', 1)")
     table = result_table.ResultTable(dict)
     table.opened(connection)

@@ -3,6 +3,7 @@
 import math
 import random
 import sqlite3
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -24,11 +25,16 @@ def played(candidate, opponent, places, players=2, at=1, node="w1"):
     return result_of(item, at, node)
 
 
-def table_of(results):
-    connection = sqlite3.connect(":memory:")
-    result_table.create(connection)
-    result_table.add(connection, results)
-    return connection
+@pytest.fixture
+def table_of():
+    def create(results):
+        connection = connections.enter_context(closing(sqlite3.connect(":memory:")))
+        result_table.create(connection)
+        result_table.add(connection, results)
+        return connection
+
+    with ExitStack() as connections:
+        yield create
 
 
 def test_a_copy_of_the_anchor_that_often_shares_the_first_place_has_its_rating():
@@ -37,7 +43,7 @@ def test_a_copy_of_the_anchor_that_often_shares_the_first_place_has_its_rating()
     assert rate([played("copy", "random", places, players=4)]).elo_of("copy") == pytest.approx(400, abs=1)
 
 
-def test_the_archive_and_other_voters_get_the_shares_and_the_void_games():
+def test_the_archive_and_other_voters_get_the_shares_and_the_void_games(table_of):
     results = [
         played("a", "random", [1, 1 / 2, 1 / 3, 1 / 4, 0, None], 4, at=1),
         played("a", "random", [1, 1 / 2, 1 / 3, 1 / 4, 0, 0], 4, at=2),
@@ -56,7 +62,7 @@ def test_the_archive_and_other_voters_get_the_shares_and_the_void_games():
     assert result_table.void_by_worker(connection, "toy_4p") == [("w2", 8, 8), ("w1", 2, 16)]
 
 
-def test_the_copy_of_a_result_that_an_older_voter_has_shortened_gives_way():
+def test_the_copy_of_a_result_that_an_older_voter_has_shortened_gives_way(table_of):
     whole = played("a", "random", [1, 1 / 2, 0, None], 4)
     shortened = GameResult.of_body(whole.body().replace(b'"shared"', b'"x"').replace(b'"void"', b'"y"'))
     for order in ([whole, shortened], [shortened, whole]):
