@@ -241,6 +241,7 @@ async def test_a_slow_caller_delays_only_its_own_response() -> None:
     async def floods(stream: Stream) -> None:
         nonlocal written
         head = await stream.head(within_s=5)
+        await stream.whole(0, within_s=HANG_S)
         stream.answer({"status": 200, "headers": {"Content-Type": "text/plain"}})
         if head["target"] == "/status":
             stream.end()
