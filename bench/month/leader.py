@@ -86,7 +86,8 @@ class Leader:
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
         other = copy.copy(self)
         other.machine = StateMachine.restore(list(self.machine.snapshot()), strict=True)
-        other._sums, other._watch, other._scheduler = copy.deepcopy((self._sums, self._watch, self._scheduler))
+        other._sums, other._watch = copy.deepcopy((self._sums, self._watch))
+        other._scheduler = Scheduler()  # As for a new leader, which reads the debts from the state.
         other._fits = dict(self._fits)
         return other
 
