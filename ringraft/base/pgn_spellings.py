@@ -6,7 +6,7 @@ Only the text is read, and no game's rules. So ``Ng1f3`` and ``Nf3`` stay differ
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 UNKNOWN_TAGS: Final = {"Event": "?", "Site": "?", "Date": "????.??.??", "Round": "?"}
@@ -25,11 +25,11 @@ class Spelling(NamedTuple):
     moves: str
 
 
-def spellings_of(tags: Mapping[str, str], words: Sequence[str]) -> list[Spelling]:
-    """Return the standard spelling of a game, then the given one, and then others that its first file may have had.
+def spellings_of(tags: Mapping[str, str], words: Sequence[str]) -> Iterator[Spelling]:
+    """Yield the standard spelling of a game, then the given one, and then others that its first file may have had.
 
     The standard spelling is that of match runners: all required tags, and ``1. e4 e5 2. Nf3`` with no annotations.
-    Each place in the list means the same spelling for every game.
+    Each place in the order means the same spelling for every game.
     """
     given_tags = {name: value for name, value in tags.items() if name not in UNKNOWN_TAGS or value.strip("?.")}
     all_tags = UNKNOWN_TAGS | given_tags
@@ -38,10 +38,10 @@ def spellings_of(tags: Mapping[str, str], words: Sequence[str]) -> list[Spelling
     if turn := _FEN_TURN.match(tags.get("FEN", "")):
         is_black_first, first_number = turn[1] == "b", max(1, int(turn[2] or 1))
     standard = _numbered(moves, first_number, is_black_first=is_black_first)
+    yield Spelling(all_tags, standard)
     from_one = standard if first_number == 1 else _numbered(moves, 1, is_black_first=is_black_first)
     without_spaces = standard.replace(". ", ".")
-    return [
-        Spelling(all_tags, standard),
+    yield from [
         Spelling(tags, " ".join(words)),
         Spelling(given_tags, standard),
         Spelling(all_tags, from_one),  # As cutechess numbers the moves after a FEN.

@@ -1,6 +1,6 @@
 """Responses about the names of models, and about results that are imported."""
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 
 class ResultsImported(TypedDict):
@@ -11,6 +11,8 @@ class ResultsImported(TypedDict):
     excluded: list[str]
     """The imports among those that are excluded from the ratings."""
     warnings: list[str]
+    has_imports: NotRequired[bool]
+    """Only for a request without results: whether the variant has any from elsewhere, also excluded ones."""
 
 
 class AgentNamed(TypedDict):

@@ -95,11 +95,11 @@ def test_a_game_that_was_stopped_is_unfinished(ending):
 def test_the_standard_spelling_has_no_annotations_and_one_way_of_numbering(moves):
     [game] = pgn.read([f'[White "a"]\n[Site ""]\n{moves} *'])
     tags = {"Event": "?", "Site": "?", "Date": "????.??.??", "Round": "?", "White": "a"}
-    assert spellings_of(game.tags, game.moves)[0] == (tags, "1. f3 e5 2. O-O e1=Q+")
+    assert next(spellings_of(game.tags, game.moves)) == (tags, "1. f3 e5 2. O-O e1=Q+")
 
 
 def test_moves_that_are_numbers_are_kept():
-    assert spellings_of({}, "1. 4 3.4 2. 10-0 --".split())[0].moves == "1. 4 3.4 2. 10-0 --"
+    assert next(spellings_of({}, "1. 4 3.4 2. 10-0 --".split())).moves == "1. 4 3.4 2. 10-0 --"
 
 
 def test_a_file_that_is_cut_anywhere_has_only_its_whole_games():

@@ -53,7 +53,7 @@ BODY: Final = Object(
             "The `work_id` of the new results, by which `/elo/exclude` selects them.",
             required=True,
         ),
-        "results": Field(Array(RESULT, imports.BATCH_MAX, 1), "As for `/elo/result`.", required=True),
+        "results": Field(Array(RESULT, imports.BATCH_MAX), "As for `/elo/result`.", required=True),
         "names": Field(Map(elo.PLAYER, PLAYERS_MAX * imports.BATCH_MAX), "Names for those models that have none."),
         "again": Field(
             String(16, 1, "^[0-9a-z]+$", "lower-case letters or digits"),
@@ -163,13 +163,16 @@ async def import_results(call: Call) -> ResultsImported:
         }
         warnings = await propose(call, variant, wishes)
     known = [place.known_as for place in places]
-    return {
+    answer: ResultsImported = {
         "config": variant,
         "import_id": import_id,
         "known": known,
         "excluded": sorted(excluded.intersection(known)),
         "warnings": warnings,
     }
+    if not rows:
+        answer["has_imports"] = bool(await elo.results_of(call).recorded_agents(variant))
+    return answer
 
 
 async def _record(call: Call, import_id: str, config: Json) -> None:

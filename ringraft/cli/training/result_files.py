@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from datetime import date, timedelta
 from enum import Enum, auto
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -99,6 +99,8 @@ class Entry:
 @dataclass(slots=True)
 class ResultFile:
     name: str
+    spellings_max: int | None = None
+    """How many spellings of a game in PGN get a fingerprint. Default: all."""
     entries: list[Entry] = field(default_factory=list)
     names: dict[str, str] = field(default_factory=dict)
     """The names that an export has for its models, by hash."""
@@ -146,9 +148,9 @@ class ResultFile:
         return agent
 
 
-def read(path: str) -> ResultFile:
+def read(path: str, spellings_max: int | None = None) -> ResultFile:
     """Read a file, or standard input for ``-``. Raises RowsError, with the file's name and the line."""
-    file = ResultFile("standard input" if path == "-" else path)
+    file = ResultFile("standard input" if path == "-" else path, spellings_max)
     try:
         with nullcontext(sys.stdin.buffer) if path == "-" else Path(path).open("rb") as stream:
             start = stream.read(CHUNK_BYTES)
@@ -209,10 +211,9 @@ def _add_game(file: ResultFile, game: pgn.Game, result: str) -> None:
         evidence = Evidence.ID
     elif game.moves or any(name in tags for name in TIME_TAGS):
         evidence = Evidence.DETAILS
-    spellings = [
-        [list(map(spelling.tags.get, IDENTIFYING_TAGS)), spelling.moves] for spelling in spellings_of(tags, game.moves)
-    ]
-    file.add(game.line, fields, spellings, evidence)
+    spellings = islice(spellings_of(tags, game.moves), file.spellings_max)
+    details = [[list(map(spelling.tags.get, IDENTIFYING_TAGS)), spelling.moves] for spelling in spellings]
+    file.add(game.line, fields, details, evidence)
 
 
 def _iso_dates(file: ResultFile, rows: Iterable[Mapping[str, Any]]) -> dict[str, str]:

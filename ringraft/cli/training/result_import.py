@@ -6,18 +6,21 @@ that of its last one. A file then shares results only with the imports that it r
 that were joined are imported one by one, as their repeated headers divide them.
 
 A new game gets the key of its standard spelling (``base.pgn_spellings``). Release 0.6 derived keys from a file's own
-spelling, so the cluster is also asked for the keys of the other spellings.
+spelling, so the cluster is also asked for the keys of the other spellings. A variant without imports
+has none of these keys, so its first import needs neither the other spellings nor the question.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 import re
 import unicodedata
 from bisect import bisect
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import Any, Final, NamedTuple
@@ -116,6 +119,21 @@ def find_parting(keyed: dict[str, Entry], known: dict[str, str]) -> FirstDiffere
     return FirstDifference(bare[shared], keyed[bare[shared]].line, earlier_id)
 
 
+def _distinct(entries: dict[str, Entry]) -> dict[str, Entry]:
+    """Leave out those that would only get the answer of an earlier one, in a variant without imports."""
+    first_keys: dict[str, str] = {}
+    for key, entry in entries.items():
+        first_keys.setdefault(key if "exported_key" in entry.fields else repr(entry.fields), key)
+    return {key: entries[key] for key in first_keys.values()}
+
+
+async def _has_imports(ratings: Ratings, game: str) -> bool:
+    """A leader of release 0.9 refuses the question. Any other refusal comes again with the results."""
+    with suppress(ApiError):
+        return (await ratings.import_results(game, _id_of(_hashed()), [], dry_run=True))["has_imports"]
+    return True
+
+
 @dataclass(frozen=True, slots=True)
 class Sender:
     ratings: Ratings
@@ -125,12 +143,15 @@ class Sender:
     progress: Callable[[int, int], None]
     keeps_keys: bool = False
     """Whether the file is one cluster's export, so that its keys can stand for its results in every cluster."""
+    has_imports: bool = True
+    """False if the variant had none before this file."""
     sent: dict[str, str] = field(default_factory=dict)
     """By key, the import of each result that earlier parts of the file have added, or would add in a dry run."""
 
     async def look_up(self, entries: dict[str, Entry]) -> Answers:
         """Check results, and return which of them the cluster has."""
-        answers = await self.send(_id_of(_hashed()), entries, dry_run=True)
+        asked = entries if self.has_imports else _distinct(entries)
+        answers = await self.send(_id_of(_hashed()), asked, dry_run=True)
         answers.known |= {key: self.sent[key] for key in entries if key in self.sent}
         return answers
 
@@ -400,15 +421,17 @@ async def import_exported(ratings: Ratings, game: str, file: ResultFile) -> dict
 
 async def import_file(ratings: Ratings, game: str, file: str, scope: str, *, is_again: bool, is_dry: bool) -> None:
     """Import a file, and print what came of it. Raises CommandFailed, ClientError."""
+    # Another import may come while a pipe is read, which can take hours.
+    is_first = await asyncio.to_thread(os.path.isfile, file) and not await _has_imports(ratings, game)
     try:
-        results = await asyncio.to_thread(result_files.read, file)
+        results = await asyncio.to_thread(result_files.read, file, 1 if is_first else None)
     except RowsError as error:
         raise CommandFailed(ExitCode.ERROR, str(error)) from None
     if not results.entries:
         warn(_skipped_texts(results))
         raise CommandFailed(ExitCode.ERROR, f"{results.name} has no finished games between two players")
     with count_bar(results.name) as progress:
-        sender = Sender(ratings, game, results, scope, progress)
+        sender = Sender(ratings, game, results, scope, progress, has_imports=await _has_imports(ratings, game))
         done = await _import(sender, is_again=is_again, is_dry=is_dry)
     warn(done["warnings"])
     render(done, lambda _: print_ids(done["ids"]), _summary(done))

@@ -106,6 +106,19 @@ def test_a_game_is_known_in_a_file_that_was_saved_again(variant, monkeypatch, re
     assert variant.board()["Stockfish 9"] == (2, 0, 0)
 
 
+def test_only_a_first_import_leaves_out_the_lookup_of_its_games(variant, monkeypatch):
+    send, looked_up = Ratings.import_results, []
+
+    async def counting(ratings, config, import_id, results, **fields):
+        looked_up.extend(results if fields.get("dry_run") else ())
+        return await send(ratings, config, import_id, results, **fields)
+
+    monkeypatch.setattr(Ratings, "import_results", counting)
+    text = "".join(game(moves=f"1. {file}4") for file in "abcd")
+    assert (variant.load(text)["games"], len(looked_up)) == (4, 1)
+    assert (variant.load(text)["games"], len(looked_up)) == (0, 1 + 4)
+
+
 def test_an_excluded_game_of_release_6_comes_back_once(variant, monkeypatch):
     variant.elo("exclude", "--item", import_as_release_6(variant, monkeypatch, "", "1.e4 e5")["id"])
     assert [variant.load(game(), *flags)["games"] for flags in ([], ["--again"], ["--again"], [])] == [0, 1, 0, 0]
