@@ -163,13 +163,13 @@ class Store:
 
     def files(self, after: str = "") -> Iterator[Stored]:
         """The complete files whose hashes sort after ``after``, in order."""
-        for folder in sorted(self.root.iterdir()):
-            if len(folder.name) != 2 or folder.name < after[:2]:
+        for folder in sorted(os.listdir(self.root)):
+            if len(folder) != 2 or folder < after[:2]:
                 continue
-            for path in sorted(folder.iterdir()):
-                if SHA256.match(path.name) and path.name > after:
+            for name in sorted(os.listdir(f"{self.root}/{folder}")):
+                if SHA256.match(name) and name > after:
                     with contextlib.suppress(FileNotFoundError):  # deleted meanwhile
-                        yield Stored(path.name, path.stat().st_size)
+                        yield Stored(name, os.stat(f"{self.root}/{folder}/{name}").st_size)
 
     def folders(self) -> dict[str, float]:
         """The modification time of each hash-prefix directory."""
