@@ -354,7 +354,8 @@ class _ArtifactDownload:
         """Return the paths that have their artifacts now, and for each whether it had other content."""
         small = await asyncio.to_thread(self._find_small)
         async for files in read_batches(self._client, {sha256: same[0].size_bytes for sha256, same in small.items()}):
-            await asyncio.to_thread(self._write, [(one, data) for name, data in files.items() for one in small[name]])
+            contents = [(one, file.data) for sha256, file in files.items() for one in small[sha256]]
+            await asyncio.to_thread(self._write, contents)
             self._report(0)
         if others := _by_hash(artifact for artifact in self._wanted if artifact.path not in self._arrived):
             has_store = await presigned.has_store(self._client)

@@ -11,10 +11,11 @@ import hashlib
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import msgpack
 
+from ringraft.base.filenames import FileName
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ClientError
 from ringraft.client.slow_links import PIECE_S, PIECES_AT_ONCE, Pace
@@ -27,16 +28,24 @@ REQUESTS_MAX: Final = 128
 QUICK_S: Final = PIECE_S / 2
 STALL_S: Final = 12.0
 """A batch fails after this time without progress."""
+REPLICATE_HEADER: Final = "X-Ringraft-Replicate"
+"""Asks the voter that gets a small file to copy it to the others before it answers."""
 
 
-async def read_batches(client: Client, sizes: Mapping[str, int]) -> AsyncIterator[dict[str, bytes]]:
+class NamedFile(NamedTuple):
+    name: FileName | None
+    data: bytes
+
+
+async def read_batches(client: Client, sizes: Mapping[str, int]) -> AsyncIterator[dict[str, NamedFile]]:
     """Yield intact files by their hashes, until a batch fails or is empty, as in a cluster with an object store."""
     left, pace = deque(sizes), Pace()
     while names := take_batch(left, sizes, pace.piece_bytes):
         begun_s = time.monotonic()
         try:
             packed = (await client.request("POST", "/data/batch", json={"files": names}, deadline_s=STALL_S)).content
-            files = {hashlib.sha256(data).hexdigest(): data for _, _, data in msgpack.unpackb(packed)}
+            sent = [NamedFile(FileName.of(str(name)), data) for _, name, data in msgpack.unpackb(packed)]
+            files = {hashlib.sha256(file.data).hexdigest(): file for file in sent}
         except (ClientError, ValueError, TypeError):
             return
         if not files:

@@ -179,7 +179,7 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None,
     """
     with await asyncio.to_thread(_open_regular, path) as file:
         if not label:
-            await asyncio.to_thread(_check_users_file, path)
+            await asyncio.to_thread(check_users_file, path)
         label = label or str(path)
         status = await presigned.store_status(client)
         await check_size(client, status, label, os.fstat(file.fileno()).st_size, "make it smaller")
@@ -189,7 +189,7 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None,
         return await _put_on_node(client, path, file, label, progress)
 
 
-def _check_users_file(path: Path) -> None:
+def check_users_file(path: Path) -> None:
     """Raise OSError for a file that must not be uploaded."""
     git_lfs.refuse_pointer(path)
     real = path.resolve()

@@ -13,6 +13,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from ringraft.base.filenames import FileName
 from ringraft.client.slow_links import PIECE_BYTES_MAX
 from ringraft.client.small_files import BATCH_FILES_MAX, SMALL_FILE_BYTES_MAX
 from ringraft.data.store import NoSuchFile, SmallFile, Store
@@ -30,6 +31,11 @@ decode_batch: Final = msgspec.msgpack.Decoder(Batch).decode
 def small_sizes(store: Store, names: Iterable[str]) -> dict[str, int]:
     """Return the sizes of those of the files that are small. Blocks on the disk. Raises NoSuchFile."""
     return {sha256: size for sha256 in names if (size := store.size(sha256)) <= SMALL_FILE_BYTES_MAX}
+
+
+def with_their_names(store: Store, files: Iterable[SmallFile]) -> list[str]:
+    """Return the hashes of those that the store does not know under an earlier name. Blocks on the disk."""
+    return [file.sha256 for file in files if store.name(file.sha256) == FileName.of(file.name)]
 
 
 def encode_batch(store: Store, names: Iterable[str]) -> bytes:

@@ -25,7 +25,7 @@ import msgspec
 from ringraft.base.clock import Clock, SystemClock
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client.slow_links import PIECE_BYTES_MIN, PIECES_AT_ONCE, Investment, Pace, StallTimeout
-from ringraft.client.small_files import take_batch
+from ringraft.client.small_files import REPLICATE_HEADER, take_batch
 from ringraft.data import download, small_files
 from ringraft.data.download import FAULTS, RETRY_S, Download, Peer, Refused
 from ringraft.data.files import Files, Gap
@@ -59,8 +59,6 @@ SMALL_BYTES_MAX: Final = 64 << 10
 
 Any other upload begins with one byte, so that a peer that refuses the file or has it costs no bandwidth.
 """
-REPLICATE_HEADER: Final = "X-Ringraft-Replicate"
-"""Asks the voter that gets a small file to copy it to the others before it answers."""
 REPLICATE_TIMEOUT_S: Final = 60.0
 """The timeout of one request that asks a voter to copy a file to the others. The voter answers sooner."""
 REPLICATED_BYTES_PER_REQUEST: Final = 16 << 20
@@ -437,10 +435,14 @@ class Transfers:
     async def deliver_small(self, names: Collection[str]) -> list[str]:
         """Upload the small files in batches, and return all that are left to ``deliver``. Raises StoreError."""
         copies = await self.upload_batches(await self.files.on_disk(small_files.small_sizes, self.files.store, names))
-        done = {name for name, count in copies.items() if count >= min(self._copies, len(_unique(self._targets(name))))}
+        done = {name for name, count in copies.items() if count >= self.copies_wanted(name)}
         for sha256 in () if self.is_durable else done:
             self.files.note_elsewhere(sha256)
         return [sha256 for sha256 in names if sha256 not in done]
+
+    def copies_wanted(self, sha256: str) -> int:
+        """Return how many other nodes should hold a file, of those that are up."""
+        return min(self._copies, len(_unique(self._targets(sha256))))
 
     async def upload_batches(self, sizes: Mapping[str, int]) -> Counter[str]:
         """Send small files to the voters that ``deliver`` tries first. Returns the copies on other nodes, if any."""

@@ -20,6 +20,8 @@ class Uploaded(File):
 
 class BatchUploaded(TypedDict):
     copies: dict[str, int]
+    replicated: list[str]
+    """The files that have enough copies and the given name, so that they need no `/data/replicate`."""
 
 
 class Replicated(TypedDict):

@@ -27,15 +27,15 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_header
 from ringraft.base.schema import Array, Boolean, Checker, Field, Integer, Object, String
-from ringraft.client.small_files import BATCH_FILES_MAX, SMALL_FILE_BYTES_MAX
+from ringraft.client.small_files import BATCH_FILES_MAX, REPLICATE_HEADER, SMALL_FILE_BYTES_MAX
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import DiskFault, Gap
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.data.objects.service import ObjectStore
-from ringraft.data.small_files import decode_batch, encode_batch
+from ringraft.data.small_files import decode_batch, encode_batch, with_their_names
 from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
 from ringraft.data.traffic import Traffic
-from ringraft.data.transfer import PIECE_TIMEOUT_S, REPLICATE_HEADER, STORE_LABEL, Piece, TransferFailed
+from ringraft.data.transfer import PIECE_TIMEOUT_S, STORE_LABEL, Piece, TransferFailed
 from ringraft.responses.files import BatchUploaded, File, Pin, PinChanged, Replicated, Uploaded, UploadNoted
 from ringraft.responses.parts import Page
 from ringraft.state.commands import NoteUpload, Op, PinFile, UnpinFile
@@ -130,11 +130,20 @@ async def write_batch(call: Call) -> BatchUploaded:
     except StoreError as fault:
         raise Problem("disk_full", str(fault)) from None
     copies = Counter(sizes.keys())
-    if REPLICATE_HEADER in call.request.headers and transfers.is_durable:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(REPLICATE_BATCH_S):
-                copies += await transfers.upload_batches(sizes)
-    return {"copies": dict(copies)}
+    if REPLICATE_HEADER not in call.request.headers or not transfers.is_durable:
+        return {"copies": dict(copies), "replicated": []}
+    with suppress(TimeoutError):
+        async with asyncio.timeout(REPLICATE_BATCH_S):
+            copies += await transfers.upload_batches(sizes)
+    named = await call.node.files.on_disk(with_their_names, call.node.files.store, files)
+    others_min = int(_needs_other(call) and call.node.settings.data.copies > 1)
+    enough = [sha256 for sha256 in named if copies[sha256] > max(others_min, transfers.copies_wanted(sha256))]
+    return {"copies": dict(copies), "replicated": enough}
+
+
+def _needs_other(call: Call) -> bool:
+    """Whether an upload must not rest on this node alone."""
+    return not call.service.has_log or len(voter_ids(call.service.status())) > 1
 
 
 def _from_store(store: ObjectStore, sha256: str) -> Read:
@@ -195,11 +204,10 @@ async def replicate(call: Call) -> Replicated:
     sha256, node = call.body["sha256"], call.node
     if not await node.files.use(sha256):
         raise Problem("not_found", f"file {sha256} is not on this node; PUT it here first")
-    needs_other = not call.service.has_log or len(voter_ids(call.service.status())) > 1
     name = _allowed(call, FileName.of(call.body.get("name") or "", renames=True))
     try:
         async with asyncio.timeout(REPLICATE_S):
-            others = await node.transfers.replicate(sha256, name, needs_other=needs_other)
+            others = await node.transfers.replicate(sha256, name, needs_other=_needs_other(call))
     except TimeoutError:
         return {"sha256": sha256, "is_replicated": False, "copies": 1}
     except TransferFailed as fault:
@@ -273,7 +281,8 @@ def _file_routes() -> list[Route]:
               body=Object({"files": Field(Array(SHA256.type, BATCH_FILES_MAX, 1), "Their hashes.", required=True)}),
               body_example={"files": [EXAMPLE]},
               answers=[Answer(200, "A MessagePack list of `[sha256, name, bytes]`.", str, CONTENT_TYPE)]),
-        Route("PUT", "/data/batch", write_batch, (Role.WORKER, Role.PEER), "Upload many small files", "data",
+        Route("PUT", "/data/batch", write_batch, (Role.SUBMITTER, Role.WORKER, Role.PEER),
+              "Upload many small files", "data",
               doc=f"The body is what `POST /data/batch` answers. With the header `{REPLICATE_HEADER}`, the files are "
                   "also copied to other nodes.",
               answers=[Answer(200, "The number of copies of each file that was stored.", BatchUploaded)],

@@ -8,7 +8,7 @@ import os
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ringraft.base import bundle
 from ringraft.base.atomic_file import write_durably
@@ -25,6 +25,7 @@ from ringraft.client import ApiError, Client, artifacts
 from ringraft.client.errors import TransferError
 from ringraft.client.plans import Loops
 from ringraft.client.ratings import Ratings
+from ringraft.client.small_files import SMALL_FILE_BYTES_MAX, NamedFile, read_batches
 from ringraft.client.subject import if_found
 from ringraft.client.training import Datasets, Games, Models
 from ringraft.client.transfer import get_file, hash_file
@@ -123,6 +124,24 @@ def _begin(to: Path, manifest: Mapping[str, Any]) -> None:
     write_durably(to / MANIFEST, json.dumps(manifest).encode())
     if not os.path.lexists(to / game_readme.README):  # People add to it before they publish a run.
         (to / game_readme.README).write_text(README.format(run=manifest["dataset"]), encoding="utf-8")
+
+
+class _GameFile(NamedTuple):
+    sha256: str
+    size_bytes: int
+    folder: str
+    time_ms: int
+    is_excluded: bool
+    if_gone: str
+    """How it is counted if no node has it."""
+
+
+def _game_files(item: Mapping[str, Any], first_number: int, if_gone: str) -> list[_GameFile]:
+    files, is_excluded = [], bool(item.get("excluded"))
+    for number, file in enumerate(item["files"]):
+        folder, time_ms = f"games/{first_number + number:09d}", item["time_ms"] + number
+        files.append(_GameFile(file["sha256"], file["bytes"], folder, time_ms, is_excluded, if_gone))
+    return files
 
 
 class _Export:
@@ -290,31 +309,58 @@ class _Export:
             while first is not None:
                 bounds = {"first": first, "end": window["end"], "born": window["born"]}
                 page = await Datasets(self._client).items(dataset["dataset"], **bounds, excluded=True)
-                saving = []
+                listed = []
                 for position, item in enumerate(page["items"], first):
                     if_gone = "missing" if position >= window["first"] else "expired"
-                    saving.append(self._item(item, number, if_gone, advance))
+                    listed.append(_game_files(item, number, if_gone))
                     self._played_versions.add(item.get("version"))
                     number += len(item["files"])
-                lines.writelines(json.dumps(item) + "\n" for item in await asyncio.gather(*saving))
+                paths = await self._save_games([file for files in listed for file in files], advance)
+                for item, files in zip(page["items"], listed, strict=True):
+                    line = {name: value for name, value in item.items() if name != "position"}
+                    print(json.dumps(line | {"files": [paths[file] for file in files if file in paths]}), file=lines)
                 first = page["next"]
 
-    async def _item(
-        self, item: Mapping[str, Any], first_number: int, if_gone: str, advance: Callable[[], None]
-    ) -> dict[str, Any]:
-        paths = []
-        for number, file in enumerate(item["files"]):
-            if item.get("excluded"):  # An earlier export may have it.
-                await asyncio.to_thread(remove_tree, self._to / f"games/{first_number + number:09d}")
+    async def _save_games(self, files: Sequence[_GameFile], advance: Callable[[], None]) -> dict[_GameFile, str]:
+        """Return the relative path of each file that is saved. New small ones come in batches."""
+        paths: dict[_GameFile, str] = {}
+
+        def note_saved(file: _GameFile, path: str, size_bytes: int) -> None:
+            paths[file] = path
+            self.counts.update(files=1, bytes=size_bytes)
+
+        async def save_alone(file: _GameFile) -> None:
+            if file.is_excluded:  # An earlier export may have it.
+                await asyncio.to_thread(remove_tree, self._to / file.folder)
                 self.counts["excluded"] += 1
-                continue
-            path = await self.file(file["sha256"], f"games/{first_number + number:09d}")
-            if path is not None:
-                paths.append(path)
-                self.counts["bytes"] += await asyncio.to_thread(_dated, self._to / path, item["time_ms"] + number)
-            self.counts[if_gone if path is None else "files"] += 1
+            elif (path := await self.file(file.sha256, file.folder)) is not None:
+                note_saved(file, path, await asyncio.to_thread(_dated, self._to / path, file.time_ms))
+            else:
+                self.counts[file.if_gone] += 1
             advance()
-        return {**{name: item[name] for name in item if name != "position"}, "files": paths}
+
+        small = await asyncio.to_thread(self._find_new_and_small, files)
+        async for batch in read_batches(self._client, {sha256: file.size_bytes for sha256, file in small.items()}):
+            contents = {small[sha256]: content for sha256, content in batch.items()}
+            for saved in await asyncio.to_thread(self._write_games, contents):
+                note_saved(*saved)
+            advance()
+        await asyncio.gather(*(save_alone(file) for file in files if file not in paths))
+        return paths
+
+    def _find_new_and_small(self, files: Sequence[_GameFile]) -> dict[str, _GameFile]:
+        small = (file for file in files if file.size_bytes <= SMALL_FILE_BYTES_MAX and not file.is_excluded)
+        return {file.sha256: file for file in small if not os.path.lexists(f"{self._to}/{file.folder}")}
+
+    def _write_games(self, contents: Mapping[_GameFile, NamedFile]) -> list[tuple[_GameFile, str, int]]:
+        """Return each file with its relative path and its size."""
+        saved = []
+        for file, (name, data) in contents.items():
+            path = f"{file.folder}/{file.sha256 if name is None else name.text}"
+            (self._to / file.folder).mkdir(parents=True)
+            (self._to / path).write_bytes(data)
+            saved.append((file, path, _dated(self._to / path, file.time_ms)))
+        return saved
 
 
 def _downloaded(directory: Path, sha256: str) -> Path | None:

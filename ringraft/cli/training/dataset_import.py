@@ -25,12 +25,13 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, plural
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.training import result_files
-from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, TRANSFERS_MAX, manifest_in
+from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, manifest_in
 from ringraft.cli.training.model_files import measure_model, put_model
 from ringraft.cli.training.result_export import is_generation_label
 from ringraft.cli.training.result_import import import_exported
 from ringraft.client import Client
 from ringraft.client.file_limit import check_sizes
+from ringraft.client.many_uploads import put_files
 from ringraft.client.ratings import Ratings
 from ringraft.client.subject import if_found
 from ringraft.client.training import Datasets, Games, Models
@@ -268,17 +269,7 @@ def _with_history(source: Source, manifest: dict[str, Any], inside: Callable[[st
 
 async def upload(client: Client, name: str, source: Source, *, may_replace: bool, any_game: bool) -> dict[str, Any]:
     """Upload what the dataset lacks, and return what was added. Raises CommandFailed, ClientError, OSError."""
-    turn = asyncio.Semaphore(TRANSFERS_MAX)
     send = partial(Datasets(client).add, name, source.digest)
-
-    async def put(path: Path) -> dict[str, Any]:
-        async with turn:
-            return {"sha256": await put_file(client, path), "bytes": (await asyncio.to_thread(path.stat)).st_size}
-
-    async def sent(one: Played) -> dict[str, Any]:
-        counts = {"games": one.games, "rows": one.rows, "time_ms": one.time_ms}
-        return {**counts, **dict(one.origin), "files": await asyncio.gather(*map(put, one.files))}
-
     warnings = [] if any_game else await _check_code(client, source)
     begun = await send()
     offset, new = begun["offset"], source.items[begun["offset"] :]
@@ -309,7 +300,7 @@ async def upload(client: Client, name: str, source: Source, *, may_replace: bool
     with count_bar("items") as progress:
         for some in _requests(new):
             progress(offset, len(source.items))
-            await send(offset=offset, items=await asyncio.gather(*map(sent, some)))
+            await send(offset=offset, items=await _put_games(client, some))
             offset += len(some)
     return {
         "dataset": begun["dataset"],
@@ -324,6 +315,17 @@ async def upload(client: Client, name: str, source: Source, *, may_replace: bool
         "next": None if source.loop is None else _start_line(begun["dataset"], source.loop),
         "warnings": warnings,
     }
+
+
+async def _put_games(client: Client, items: Sequence[Played]) -> list[dict[str, Any]]:
+    """Upload the items' files, and return the items as a request lists them."""
+    hashes = await put_files(client, [path for one in items for path in one.files])
+    sizes = await asyncio.to_thread(lambda: {path: path.stat().st_size for path in hashes})
+    rows = []
+    for one in items:
+        files = [{"sha256": hashes[path], "bytes": sizes[path]} for path in one.files]
+        rows.append({"games": one.games, "rows": one.rows, "time_ms": one.time_ms, **dict(one.origin), "files": files})
+    return rows
 
 
 async def _check_code(client: Client, source: Source) -> list[str]:

@@ -3,12 +3,13 @@
 import errno
 import hashlib
 import os
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import msgpack
 import pytest
 
 from ringraft.base.filenames import FileName
+from ringraft.client import Client, many_uploads
 from ringraft.client.small_files import REQUESTS_MAX, SMALL_FILE_BYTES_MAX, fetch_many
 from ringraft.data.download import Peer
 from ringraft.data.files import Files
@@ -86,6 +87,48 @@ async def test_a_voter_that_refuses_a_batch_gets_single_files(cluster, games, no
     monkeypatch.setattr(cluster.nodes[node_id].files.store, "put_batch", Mock(side_effect=OSError("no batches")))
     await staging.send(names)
     assert is_everywhere(cluster, names)
+
+
+@pytest.fixture
+def put_files(cluster, monkeypatch):
+    """Uploads a user's files through the first voter. Returns their hashes, and the paths that went alone."""
+
+    async def put(paths):
+        monkeypatch.setattr(many_uploads, "put_file", alone := AsyncMock(side_effect=put_file))
+        async with Client([cluster.nodes["n1"].url], token=SECRET) as client:
+            hashes = await many_uploads.put_files(client, paths)
+        return [hashes[path] for path in paths], [call.args[1] for call in alone.call_args_list]
+
+    put_file = many_uploads.put_file
+    return put
+
+
+def users_files(directory):
+    paths = [directory / f"{number:03}.npz" for number in range(MANY_FILES + 1)]
+    for path, size in zip(paths, [100] * MANY_FILES + [SMALL_FILE_BYTES_MAX + 1], strict=True):
+        path.write_bytes(os.urandom(size))
+    return paths
+
+
+@pytest.mark.parametrize("refusing", [None, "n1", "n2"])
+async def test_a_users_files_go_alone_unless_a_batch_reached_every_voter(
+    cluster, put_files, tmp_path, monkeypatch, refusing
+):
+    if refusing:
+        monkeypatch.setattr(cluster.nodes[refusing].files.store, "put_batch", Mock(side_effect=OSError("no batches")))
+    names, alone = await put_files(paths := users_files(tmp_path))
+    assert is_everywhere(cluster, names) and alone == (paths if refusing else paths[-1:])
+
+
+async def test_a_users_file_gets_its_new_name_and_a_credential_stays_out_of_a_batch(cluster, put_files, tmp_path):
+    paths = users_files(tmp_path)
+    await put_files([old := paths[0].rename(tmp_path / "old.bin")])
+    names, alone = await put_files([old.rename(paths[0]), *paths[1:]])
+    assert is_everywhere(cluster, names) and alone == [paths[0], paths[-1]]
+    (key := tmp_path / "id_rsa").write_bytes(b"key")
+    with pytest.raises(OSError, match="credential"):
+        await put_files([key])
+    assert not cluster.nodes["n1"].files.store.has(hashlib.sha256(b"key").hexdigest())
 
 
 @pytest.mark.parametrize("body", [b"", b"\x91\x93\xa1\xff\xa0\xc4\x00", msgpack.packb([["", "", b""]] * 257)], ids=len)

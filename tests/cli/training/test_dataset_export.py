@@ -3,6 +3,7 @@
 import csv
 import json
 import tarfile
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -105,6 +106,22 @@ def test_an_interrupted_export_goes_on_and_a_long_run_is_imported_in_parts(answe
     assert len(list(csv.DictReader((export / "results-3.csv").read_text().splitlines()))) == 3
     assert answer("dataset", "import", "hex8:copy", export)["rating_games"] == 0
     assert generations(answer, "hex8:copy") == [(n, model, n == 13) for n, model in enumerate(models, 1)]
+
+
+def test_small_games_come_in_batches_with_their_names_and_a_damaged_one_comes_again(answer, tmp_path, monkeypatch):
+    def exported():
+        answer("dataset", "export", "hex5:small", "--to", export)
+        return {path.name: path.read_text() for path in export.glob("games/*/*")}
+
+    (games := tmp_path / "games").mkdir()
+    contents, export = {f"{number}.npz": f"game {number}" for number in range(5)}, tmp_path / "export"
+    for name, text in contents.items():
+        (games / name).write_text(text)
+    answer("dataset", "import", "hex5:small", games, "--games", 5)
+    monkeypatch.setattr(dataset_export, "get_file", alone := AsyncMock(side_effect=dataset_export.get_file))
+    assert (exported(), alone.call_count) == (contents, 0)
+    next(export.glob("games/*/*")).write_text("cut")
+    assert (exported(), alone.call_count) == (contents, 1)
 
 
 def test_an_export_of_release_0_9_is_imported_and_a_damaged_one_changes_nothing(answer, live, tmp_path):
