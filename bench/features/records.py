@@ -1,7 +1,8 @@
-"""The command's start, imports, and lists that must stay quick in a large cluster."""
+"""The command's start, imports and exports, and answers that must stay quick in a large cluster."""
 
 from __future__ import annotations
 
+import json
 import os
 import secrets
 import sys
@@ -12,8 +13,10 @@ from typing import Final
 from bench.features.case import Ways, case
 from bench.features.rig import Rig
 from bench.imports import make_games
+from bench.tasks import GAME
 from ringraft.base import pgn
 from ringraft.client.items import Items
+from ringraft.client.plans import Gauntlets
 
 ROOT: Final = Path(__file__).parents[2]
 PLIES: Final = 100
@@ -28,6 +31,10 @@ OVERVIEW: Final = (
     "/problems",
 )
 WORK_PAGE: Final = ("/health", "/work/search?fold=true&limit=50", "/work/status")
+READING: Final = "reading their tags and moves"
+TAR: Final = "tar, to pack and unpack them"
+GENERATIONS: Final = 3
+EVEN_MATCH: Final = 'n=$0; echo "{{\\"wins\\": $((n / 2)), \\"draws\\": $((n % 2)), \\"losses\\": $((n / 2))}}"'
 HEALTH: Final = "as many requests for /health"
 
 
@@ -41,14 +48,35 @@ def script(rig: Rig, size: int) -> Ways:
     return Ways(repeated(sys.executable, "-m", "ringraft"), command=repeated("env", venv, ROOT / "bin/ringraft"))
 
 
-@case((1000, 20_000), "games", "reading their tags and moves")
+def _import_results(rig: Rig, count: int, *, is_first: bool) -> Ways:
+    file, variant = rig.inputs / "games.pgn", ""
+    file.write_text("".join(make_games(count, PLIES)))
+
+    def choose_variant() -> None:
+        nonlocal variant
+        variant = f"chess{secrets.token_hex(4)}_2p"
+        if not is_first:
+            rig.ringraft("elo", "result", variant, "Engine 1", "random", "--wins", 1)
+
+    def import_and_rate() -> None:
+        rig.ringraft("elo", "import", variant, file)
+        rig.curl(f"{rig.url}/elo/leaderboard?config={variant}")
+
+    def read() -> int:
+        return sum(1 for _ in pgn.read(pgn.decode([file.read_bytes()])))
+
+    return Ways(read, command=import_and_rate, before=choose_variant)
+
+
+@case((1000, 100_000), "games", READING)
 def elo_import(rig: Rig, size: int) -> Ways:
-    file = rig.inputs / "games.pgn"
-    file.write_text("".join(make_games(size, PLIES)))
-    return Ways(
-        lambda: sum(1 for _ in pgn.read(pgn.decode([file.read_bytes()]))),
-        command=lambda: rig.ringraft("elo", "import", f"chess{secrets.token_hex(4)}_2p", file),
-    )
+    return _import_results(rig, size, is_first=True)
+
+
+@case((1000, 100_000), "games", READING)
+def elo_import_more(rig: Rig, size: int) -> Ways:
+    """The variant has games from elsewhere, so each new one is looked up in all its spellings."""
+    return _import_results(rig, size, is_first=False)
 
 
 def _write_games(rig: Rig, count: int) -> None:
@@ -56,16 +84,57 @@ def _write_games(rig: Rig, count: int) -> None:
         (rig.inputs / f"{number}.games").write_bytes(os.urandom(GAME_FILE_BYTES))
 
 
-def _import_games(rig: Rig, count: int) -> None:
-    rig.ringraft("dataset", "import", f"hex8:{rig.new_name()}", rig.inputs, "--games", count)
+def _import_games(rig: Rig, count: int, run: str = "") -> None:
+    rig.ringraft("dataset", "import", run or f"hex8:{rig.new_name()}", rig.inputs, "--games", count)
 
 
-@case((20, 1000), "files", "tar, to pack and unpack them")
+def _copy_with_tar(rig: Rig, directory: Path) -> Callable[[], object]:
+    return lambda: rig.run("sh", "-c", 'tar -cf - -C "$0" . | tar -xf -', directory)
+
+
+@case((20, 2000), "files", TAR)
 def dataset_import(rig: Rig, size: int) -> Ways:
     return Ways(
-        lambda: rig.run("sh", "-c", 'tar -cf - -C "$0" . | tar -xf -', rig.inputs),
+        _copy_with_tar(rig, rig.inputs),
         command=lambda: _import_games(rig, size),
         before=lambda: _write_games(rig, size),
+    )
+
+
+def _add_game(rig: Rig) -> None:
+    """Add the game ``empty``, whose stages do nothing, and whose matches end even."""
+    game = GAME | {"match": {"command": ["sh", "-c", EVEN_MATCH, "{num_games}"]}}
+    (rig.outputs / "game.yaml").write_text(json.dumps(game))
+    rig.ringraft("game", "add", rig.outputs)
+
+
+@case((20, 2000), "files", TAR)
+def run_export(rig: Rig, size: int) -> Ways:
+    """A run with its generations, ratings and code, and so many further files of games."""
+    _add_game(rig)
+    run, copy = f"empty:{rig.new_name()}", rig.inputs / "export"
+    rig.ringraft("loop", "start", run, f"generations={GENERATIONS}", "final_games=40", "--wait")
+    _write_games(rig, size)
+    _import_games(rig, size, run)
+    rig.ringraft("dataset", "export", run, "--to", copy)
+    return Ways(_copy_with_tar(rig, copy), command=lambda: rig.ringraft("dataset", "export", run, "--to", "export"))
+
+
+@case((10, 500), "items", "work show")
+def gauntlet_status(rig: Rig, size: int) -> Ways:
+    """A gauntlet that has played so many items."""
+    _add_game(rig)
+    gauntlets = Gauntlets(rig.queue.client)
+    (rig.outputs / "model").write_text(rig.new_name())
+    settings = {"candidate": rig.queue.put_file(rig.outputs / "model"), "opponents": ["random"], "elo0": -1, "elo1": 1}
+    started = gauntlets.start(settings, board_type="empty", num_games=2 * size, games_per_item=2)
+    plan_id = rig.queue.wait_for(started)["id"]
+    rig.queue.wait_for(gauntlets.wait(plan_id))
+    return Ways(
+        lambda: rig.ringraft("work", "show", plan_id),
+        command=lambda: rig.ringraft("gauntlet", "status", plan_id),
+        python=lambda: rig.queue.wait_for(gauntlets.status(plan_id)),
+        http=lambda: rig.curl(f"{rig.url}/gauntlet/status?id={plan_id}"),
     )
 
 
@@ -116,6 +185,21 @@ def list_running(rig: Rig, size: int) -> Ways:
         lambda: rig.ringraft("work", "show", work_id),
         command=lambda: rig.ringraft("work", "list", "--state", "running"),
         python=lambda: rig.queue.wait_for(Items(rig.queue.client).all(state="RUNNING")),
+    )
+
+
+@case((10_000, 100_000), "items", "work show")
+def work_why(rig: Rig, size: int) -> Ways:
+    """The item waits for a slot, behind jobs that take them all."""
+    _fill_queue(rig, size)
+    jobs = rig.queue.run(["sleep", "3600"], array=f"1-{2 * (os.cpu_count() or 1) + 1}").work_ids
+    for work_id in reversed(jobs):
+        rig.cleanup.callback(rig.queue.cancel, work_id)
+    return Ways(
+        lambda: rig.ringraft("work", "show", jobs[-1]),
+        command=lambda: rig.ringraft("work", "why", jobs[-1]),
+        python=lambda: rig.queue.wait_for(Items(rig.queue.client).why(jobs[-1])),
+        http=lambda: rig.curl(f"{rig.url}/work/why/{jobs[-1]}"),
     )
 
 
