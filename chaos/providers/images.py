@@ -71,7 +71,7 @@ def build(directory: Path) -> Path:
 def _base_files(python: Path) -> dict[str, Path]:
     files = {f"/bin/{name}": Path(str(shutil.which(name))) for name in PROGRAMS}
     files[str(python.with_name("python3"))] = python
-    library = list(_files_below(Path(sysconfig.get_path("stdlib"))))
+    library = list(_files_below(Path(sysconfig.get_path("stdlib")).resolve()))
     libraries = _libraries_of([*files.values(), *(path for path in library if path.suffix == ".so")])
     # Wheels may count on these.
     system = next(path.parent for path in libraries if path.name == "libc.so.6")

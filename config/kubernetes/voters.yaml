@@ -16,8 +16,8 @@ rules:
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   # This object's id tells the namespace from any other.
   - {apiGroups: [""], resources: [serviceaccounts], resourceNames: [default], verbs: [get]}
-  # With Kueue, only a Pod's Workload says why the Pod waits.
-  - {apiGroups: [kueue.x-k8s.io], resources: [workloads], verbs: [list]}
+  # With Kueue, only a Pod's Workload says why the Pod waits. Without Kueue, you cannot grant this.
+  # - {apiGroups: [kueue.x-k8s.io], resources: [workloads], verbs: [list]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
