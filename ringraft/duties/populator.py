@@ -16,6 +16,7 @@ from ringraft.archive.store import ArchiveBusy
 from ringraft.duties import weights as factors
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.gpu_throughput import vram_gb
+from ringraft.games import repeats
 from ringraft.run_key import RunKey
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state.commands import EndCampaign, HoldCampaigns, SetFactors
@@ -161,6 +162,8 @@ class Populator(Duty):
             if decision is not Decision.UNDECIDED and not (found.is_disputed and games.games < DISPUTED_GAMES_MAX):
                 why = f"its test is decided: {decision.value}, +{games.wins} ={games.draws} -{games.losses}"
                 return why if (doubt := warning([found])) is None else f"{why}; {doubt}"
+            if games.is_exhausted:
+                return f"its test is undecided; {repeats.warning(games.games, games.distinct)}"
         if order.target_elo is not None and rated is not None:
             best = max((one.elo for one in only_models(rated[0]) if one.is_confirmed), default=None)
             if best is not None and best >= order.target_elo:

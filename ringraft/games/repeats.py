@@ -1,19 +1,11 @@
-"""The ``distinct`` field of a match's result, and the warning about a match that repeats its games."""
+"""The warning about a match that repeats its games."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 FEW_DISTINCT: Final = 0.75
 """A match in which a smaller share of the games is distinct gets a warning."""
-
-
-def distinct_of(result: Mapping[str, Any], games: int) -> int | None:
-    """Return how many of a result's ``games`` differ in their moves or seats, or None if it has no valid count."""
-    distinct: Any = result.get("distinct")
-    is_valid = type(distinct) in (int, float) and 1 <= distinct <= games and distinct == int(distinct)
-    return int(distinct) if is_valid else None
 
 
 def warning(games: int, distinct: float | None) -> str | None:

@@ -95,7 +95,9 @@ def counted_games(tables: Tables, tally: TallyRecord) -> Checked:
         for name, last_ms, wins, draws, losses in tally.by_worker
     }
     aside = set_aside(tables) if shares else {}
-    return checked(Tally(tally.wins, tally.draws, tally.losses) + details.get("", Tally()), shares, aside, compare=True)
+    total = Tally(tally.wins, tally.draws, tally.losses) + details.get("", Tally())
+    found = checked(total, shares, aside, compare=True)
+    return found._replace(tally=found.tally.with_repeats(*tally.repeats))
 
 
 def sprt_of(order: CampaignOrder) -> Sprt | None:

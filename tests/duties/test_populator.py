@@ -22,9 +22,10 @@ from ringraft.settings.tree import CampaignSettings
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from ringraft.state.records import ScheduleOrder
+from ringraft.training import campaign_view
 from ringraft.training.ratings.elo import Rating
 from tests.duties.kit import LONG, WALL_MS, Log, campaign
-from tests.state.support import Queue, new_item
+from tests.state.support import Queue, new_item, restored
 from tests.wording import Naming
 
 OLD, NEW, PROVISIONAL, UNANCHORED = "a" * 64, "b" * 64 + "@32", "c" * 64, "d" * 64
@@ -232,6 +233,50 @@ async def test_the_sprt_accounts_for_the_number_of_players(config: str, decision
     queue.done(ops.Complete(work_id, queue.item(work_id)["lease"]["token"], result))
     await populator(Log(queue)).run()
     assert queue.machine.tables.campaigns["test"].why.startswith(f"its test is decided: {decision}, +240")
+
+
+def report(queue: Queue, item: dict, **result: int) -> None:
+    queue.done(ops.Complete(item["work_id"], item["lease"]["token"], msgpack.packb({"draws": 0, **result})))
+
+
+async def test_losses_that_arrive_first_do_not_decide_a_campaigns_test() -> None:
+    queue = Queue(limits=LONG)
+    campaign(queue, "test", work_type="evaluation", sprt=(0, 50, 50_000, 50_000), item_units=100)
+    slow, short, late, cancelled, last = queue.claim(max_items=5)
+    log, tables = Log(queue), queue.machine.tables
+    report(queue, short, wins=20, losses=80)
+    report(queue, last, wins=0, losses=100)
+    await populator(log).run()
+    assert (tables.campaigns["test"].state, tables.tallies["test"].losses) == ("ACTIVE", 0)
+    report(queue, late, wins=80, losses=20)
+    report(queue, slow, wins=90, losses=10)
+    await populator(log).run()
+    assert tables.campaigns["test"].why == "its test is decided: better, +190 =0 -110"
+    assert queue.item(cancelled["work_id"])["state"] == "CANCELLED" and not tables.tallies["test"].waiting
+    shown = campaign_view.view(tables, tables.campaigns["test"])
+    assert (shown["games"]["losses"], shown["stop"]["sprt"]["decision"]) == (110, "better")
+
+
+async def test_an_item_that_never_ends_holds_back_only_so_many_results(monkeypatch) -> None:
+    monkeypatch.setattr("ringraft.state.training.decide.campaign.WAITING_MAX", 2)
+    queue = Queue(limits=LONG)
+    campaign(queue, "test", work_type="evaluation", sprt=(0, 50, 50_000, 50_000))
+    _, *others = queue.claim(max_items=4)
+    for wins, item in enumerate(reversed(others)):
+        report(queue, item, wins=wins, losses=10 - wins)
+    restored(queue)
+    tally = queue.machine.tables.tallies["test"]
+    assert (tally.wins, len(tally.waiting)) == (2, 2)
+
+
+@pytest.mark.parametrize(("distinct", "why"), [(20, "decided: better"), (2, "undecided; distinct games: only about 2")])
+async def test_repeated_games_are_no_evidence_in_a_campaigns_test(distinct: int, why: str) -> None:
+    queue = Queue(limits=LONG)
+    campaign(queue, "test", work_type="evaluation", sprt=(0, 50, 50_000, 50_000), item_units=20)
+    for item in queue.claim(max_items=5):
+        report(queue, item, wins=10, draws=10, losses=0, distinct=distinct)
+    await populator(Log(queue)).run()
+    assert queue.machine.tables.campaigns["test"].why.startswith(f"its test is {why}")
 
 
 def test_no_factor_outweighs_all_others() -> None:

@@ -1,4 +1,4 @@
-"""The ``shared``, ``void`` and ``pairs`` fields of a match's result, which say more than its wins, draws and losses.
+"""The fields of a match's result beyond its wins, draws and losses: ``shared``, ``void``, ``pairs`` and ``distinct``.
 
 A campaign's tally is counted by these rules, so a change to them needs a command version.
 """
@@ -96,6 +96,13 @@ def pairs_field(places: Sequence[float | None], first_game: int, players: int) -
     finished = ([share for share in places[start : start + players] if share is not None] for start in starts)
     pairs = [round(sum(shares), 4) for shares in finished if len(shares) == players]
     return {"pairs": pairs} if pairs else {}
+
+
+def distinct_of(result: Mapping[str, Any], games: int) -> int | None:
+    """Return how many of a result's ``games`` differ in their moves or seats, or None if it has no valid count."""
+    distinct: Any = result.get("distinct")
+    is_valid = type(distinct) in (int, float) and 1 <= distinct <= games and distinct == int(distinct)
+    return int(distinct) if is_valid else None
 
 
 def void_games(result: Mapping[str, Any], finished: int, asked: object) -> int:

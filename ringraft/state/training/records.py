@@ -139,6 +139,24 @@ class MatchDetails:
     rotations: Annotated[tuple[tuple[int, int], ...], Since(14)] = ()
 
 
+@record
+class MatchOutcome:
+    """What an ended item adds to its campaign's sequential test."""
+
+    seq: int
+    """That of the item."""
+    node_id: str = ""
+    """In lower case. Empty unless the item has completed."""
+    wall_ms: int = 0
+    counts: tuple[int, int, int] = (0, 0, 0)
+    """Wins, draws and losses."""
+    shared: tuple[int, ...] = ()
+    void: int = 0
+    rotations: tuple[tuple[int, int], ...] = ()
+    distinct: int = 0
+    """0 if it is not known."""
+
+
 @stored("tally", key=lambda one: one.campaign_id.lower(), part_of=PartOf.CAMPAIGN)
 class TallyRecord(Stored):
     """A campaign's progress counters. Each state change of an item is counted once."""
@@ -178,6 +196,10 @@ class TallyRecord(Stored):
     """With a sequential test: (lower-case node id, time of its last item, wins, draws, losses), the newest last."""
     details: Annotated[tuple[MatchDetails, ...], Since(10)] = ()
     """With a sequential test: those of all games, and of the workers in ``by_worker`` that have any."""
+    waiting: Annotated[tuple[MatchOutcome, ...], Since(14)] = ()
+    """With a sequential test: the outcomes that count once all earlier items have ended, oldest first."""
+    repeats: Annotated[tuple[int, int, int], Since(14)] = (0, 0, 0)
+    """With a sequential test: the items that have reported their distinct games, their games, and the distinct ones."""
 
 
 @record

@@ -14,8 +14,6 @@ from ringraft.training.ratings.agreement import Checked
 from ringraft.training.ratings.score import Score
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally
 
-EXHAUSTED_WEIGHT: Final = 0.2
-"""When a smaller share of a match's games is distinct, it has played 99 % of the games that it can."""
 VOID_GAMES_MAX: Final = 64
 """A model cannot play if so many games gave no result. Where 9 of 10 games are void, that wrongs 1 of 850 models."""
 CHECK_ROTATIONS: Final = 8
@@ -50,7 +48,7 @@ def take_next_games(
 
 def _is_futile(gate: Gate, tally: Tally) -> bool:
     """Return whether further games would only be repeats, or leave a test without a limit undecided for ever."""
-    return tally.weight < EXHAUSTED_WEIGHT or (isinstance(gate.test, Sprt) and gate.test.is_hopeless(tally.by_points))
+    return tally.is_exhausted or (isinstance(gate.test, Sprt) and gate.test.is_hopeless(tally.by_points))
 
 
 def take_games_after_void(

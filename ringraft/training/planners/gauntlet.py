@@ -447,8 +447,8 @@ def _record_round(gauntlet: Gauntlet, done: Finished) -> checking.Ledger:
         played = [match for match in played if match.config["opponent"] in undecided]
     for match in played:
         ledger.add(match.config["opponent"], match)
-        if match.tally is not None:
-            errors = match.tally.void
+        if (tally := match.tally) is not None:
+            errors = tally.void
             error = str(match.reported.get("first_error") or "the match left a game without a result")
         else:
             errors = match.config["num_games"]

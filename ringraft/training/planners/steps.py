@@ -21,10 +21,9 @@ import msgspec
 from ringraft.base.endings import ArgumentError
 from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.games import points
-from ringraft.games.repeats import distinct_of
 from ringraft.state.model import Purpose
 from ringraft.state.times import wall_ms_of
-from ringraft.state.training.match_counts import COUNTS, read_rotations, read_shared, void_games
+from ringraft.state.training.match_counts import COUNTS, distinct_of, read_rotations, read_shared, void_games
 from ringraft.training.planners.standing import Standing
 from ringraft.training.ratings.statistics import Tally
 

@@ -18,9 +18,8 @@ import msgspec
 from ringraft.base import player_name
 from ringraft.games.points import FIELD as POINT_SUMS
 from ringraft.games.points import NO_POINTS, PointSums
-from ringraft.games.repeats import distinct_of
 from ringraft.state.legacy import ids
-from ringraft.state.training.match_counts import Shared, read_shared, shared_field
+from ringraft.state.training.match_counts import Shared, distinct_of, read_shared, shared_field
 
 RECORDED: Final = "elo_result"
 """The work type that records games played elsewhere. The result is in the item's config."""

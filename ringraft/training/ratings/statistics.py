@@ -39,6 +39,8 @@ BISECTIONS: Final = 48
 """Enough for 14 digits."""
 LENGTH_FACTOR: Final = 4.2
 """About 99 % of sequential tests end within this multiple of the games in which the mean ratio reaches a bound."""
+EXHAUSTED_WEIGHT: Final = 0.2
+"""When a smaller share of a match's games is distinct, it has played 99 % of the games that it can."""
 UNEVEN_Z, UNEVEN_ELO = 3.0, 10.0
 """A score against oneself is uneven if it is this many standard errors beyond this Elo. Many looks are allowed for."""
 
@@ -153,6 +155,13 @@ class Tally:
         square = (weight * sum(count * points**2 for points, count in self.outcomes(players)) + 1) / (games + 2)
         return (square - mean**2) / (mean * (1 - mean))
 
+    def with_repeats(self, items: int, games: int, distinct: int) -> Tally:
+        """Return the tally with as many repeats as an item of the mean size has. The arguments are sums over items."""
+        if distinct >= games:
+            return self
+        pairs = math.comb(self.games, 2)
+        return replace(self, pairs=pairs, equal_pairs=pairs * _repeat_chance(games / items, distinct / items))
+
     @property
     def turned(self) -> Tally:
         """The tally from the other side, in a game of two players."""
@@ -206,6 +215,11 @@ class Tally:
         """The evidence of one game: 1 if no game is a repeat."""
         return self.distinct / self.games if self.games else 1.0
 
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether further games would only be repeats."""
+        return self.weight < EXHAUSTED_WEIGHT
+
 
 def _moments(outcomes: Sequence[tuple[float, float]]) -> tuple[float, float]:
     """Return the mean and the variance of (score, count) ``outcomes``."""
@@ -219,13 +233,13 @@ def _with_extremes(outcomes: Sequence[tuple[float, float]], weight: float = 1.0)
     return [*((score, weight * count) for score, count in outcomes), (0.0, 1.0), (1.0, 1.0)]
 
 
-def _expected_distinct(games: int, chance: float) -> float:
+def _expected_distinct(games: float, chance: float) -> float:
     """Return the expected number of distinct games among ``games`` drawn from ``1 / chance`` equally likely ones."""
     return 1.0 if chance >= 1 else -math.expm1(games * math.log1p(-chance)) / chance
 
 
 @functools.lru_cache(maxsize=1024)
-def _repeat_chance(games: int, distinct: int) -> float:
+def _repeat_chance(games: float, distinct: float) -> float:
     """Return the probability of two games being equal at which ``distinct`` of ``games`` are expected to differ."""
     if distinct >= games:
         return 0.0
@@ -388,14 +402,10 @@ class Sprt:
         if self.is_normalized:
             gap = (self.elo1 - self.elo0) / NORMALIZED_SCALE
         else:
-            score0, score1 = self._scores
+            score0, score1 = expected_score(self.elo0, self.players), expected_score(self.elo1, self.players)
             middle = (score0 + score1) / 2
             gap = (score1 - score0) / math.sqrt(middle * (1 - middle) * tally.dispersion(self.players))
         return max(gap**2, FIT_TOLERANCE)
-
-    @property
-    def _scores(self) -> tuple[float, float]:
-        return expected_score(self.elo0, self.players), expected_score(self.elo1, self.players)
 
     def ratio(self, tally: Tally, void_score: float | None = None) -> float:
         """Return the generalized log-likelihood ratio, as Fishtest defines it. ``void_score`` is as in ``Tally``.
@@ -405,14 +415,7 @@ class Sprt:
         samples, games = tally.samples(self.players, void_score)
         if not any(count for _, count in samples):
             return 0.0
-        outcomes = [(score, count or UNSEEN_COUNT) for score, count in samples]
-        if self.is_normalized:
-            leads = (bound / NORMALIZED_SCALE * math.sqrt(games) for bound in (self.elo0, self.elo1))
-            null, alternative = (_fit_normalized(outcomes, 1 / self.players, lead) for lead in leads)
-        else:
-            null, alternative = (_fit([(score - mean, count) for score, count in outcomes]) for mean in self._scores)
-        terms = zip(outcomes, null, alternative, strict=True)
-        return tally.weight * sum(count * math.log(second / first) for (_, count), first, second in terms)
+        return tally.weight * _ratio(self, tuple((score, count or UNSEEN_COUNT) for score, count in samples), games)
 
     def decide(self, tally: Tally) -> Decision:
         """Return the decision for the games so far."""
@@ -430,6 +433,20 @@ class Sprt:
             return False
         low, high = self.bounds
         return self.ratio(tally, 0.0) <= low and self.ratio(tally, 1.0) >= high
+
+
+@functools.lru_cache(maxsize=1024)
+def _ratio(test: Sprt, outcomes: tuple[tuple[float, float], ...], games: int) -> float:
+    """Return the ratio for (score, count) outcomes of samples of so many games. One step asks for it many times."""
+    bounds = test.elo0, test.elo1
+    if test.is_normalized:
+        leads = (bound / NORMALIZED_SCALE * math.sqrt(games) for bound in bounds)
+        null, alternative = (_fit_normalized(outcomes, 1 / test.players, lead) for lead in leads)
+    else:
+        means = (expected_score(bound, test.players) for bound in bounds)
+        null, alternative = (_fit([(score - mean, count) for score, count in outcomes]) for mean in means)
+    terms = zip(outcomes, null, alternative, strict=True)
+    return sum(count * math.log(second / first) for (_, count), first, second in terms)
 
 
 def _fit(offsets: Sequence[tuple[float, float]]) -> list[float]:

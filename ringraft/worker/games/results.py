@@ -25,7 +25,7 @@ from ringraft.data.store import StoreError
 from ringraft.games import points, repeats
 from ringraft.games.builds import SIGNATURES
 from ringraft.games.manifest import data_matcher
-from ringraft.state.training.match_counts import COUNTS, read_rotations, read_shared
+from ringraft.state.training.match_counts import COUNTS, distinct_of, read_rotations, read_shared
 from ringraft.state.training.results import PLAYED_BY, UNPLAYED_GAMES, VIEWER_FILE
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.machine.user import open_own
@@ -186,7 +186,7 @@ class Run:
                 f'them to add up to {wanted}; count games without a result as "void"',
             )
         warning = None
-        if (distinct := repeats.distinct_of(result, games + void)) is not None:
+        if (distinct := distinct_of(result, games + void)) is not None:
             # A program may count its void games too.
             result = result | {"distinct": min(distinct, games)}
             warning = repeats.warning(games, distinct)

@@ -31,8 +31,7 @@ from ringraft.state.training.loops import LOOPS_SINCE, TRAINER_PLAYS_SINCE
 from ringraft.state.training.match_counts import (
     COUNTS,
     MATCH_DETAILS_SINCE,
-    Rotations,
-    Shared,
+    distinct_of,
     players_in,
     read_rotations,
     read_shared,
@@ -48,6 +47,7 @@ from ringraft.state.training.records import (
     CampaignOrder,
     CampaignRecord,
     MatchDetails,
+    MatchOutcome,
     TallyRecord,
     TrainingTables,
 )
@@ -65,6 +65,9 @@ WINDOW_MAX = 256
 
 WORKERS_MAX = 128
 """The most workers whose games a sequential test keeps apart. Those of the one that played longest ago then stay in."""
+
+WAITING_MAX = 1000
+"""The most outcomes that wait for an earlier item. Further ones push the oldest of them into the count."""
 
 ERROR_CHARS_MAX = 200
 """Length of the error excerpt stored with a campaign. The item has the full text."""
@@ -332,15 +335,13 @@ class _Counts:
             tally = replace(tally, fresh=max(0, tally.fresh - tally.taken), taken=0)
             if campaign.order.is_training and self._tables.version >= GAMES_SINCE:
                 tally = replace(tally, error=_missing_model_warning(self._tables, item))
-            if campaign.order.sprt is not None:
-                tally = _with_games(self._tables, tally, item)
         elif item.state is WorkState.FAILED:
             error = (item.error or "")[:ERROR_CHARS_MAX] if self._tables.version >= CAMPAIGN_FIXES_SINCE else ""
             nodes = {node_id for node_id, _, _ in item.spec.retries.failures} if item.spec.retries else set()
             is_its_own = len(nodes) != 1 or not fails_alone(self._tables, campaign, min(nodes))
             tally = replace(tally, failed=tally.failed + 1, failures=tally.failures + is_its_own, error=error)
-        if campaign.order.sprt is not None and self._tables.version >= MATCH_DETAILS_SINCE:
-            tally = _with_details(self._tables, tally, item, units)
+        if campaign.order.sprt is not None:
+            tally = _with_ended_match(self._tables, campaign, tally, item, units)
         self._tallies[name] = tally
 
     def feed(self, item: Item) -> None:
@@ -369,7 +370,9 @@ class _Counts:
         """The accumulated changes, including the campaigns that end or pause as a result."""
         tables = self._tables
         events: list[PendingEvent] = []
-        records: dict[RecordId, Any] = {("tally", name): tally for name, tally in self._tallies.items()}
+        records: dict[RecordId, Any] = {
+            ("tally", name): _with_due_outcomes(tables, tally) for name, tally in self._tallies.items()
+        }
         for name, tally in self._tallies.items():
             campaign = tables.campaigns[name]
             changed, emitted = _settled(campaign, tally, self._at)
@@ -421,36 +424,72 @@ def _games_of(tables: TrainingTables, item: Item) -> tuple[int, list[bytes]]:
     return _count_in(result, "games"), [] if file is None else [file]
 
 
-def _with_details(tables: TrainingTables, tally: TallyRecord, item: Item, units: int) -> TallyRecord:
-    """Add an ended item's shared draws, void games and pairs. All games of an item that did not complete are void."""
-    asked, owners = unpacked_map(item.spec.new.config).get("num_games"), [""]
-    shared: Shared = ()
-    rotations: Rotations = ()
-    if item.state is WorkState.COMPLETED:
-        result = _result_of(item)
-        shared = read_shared(result.get("shared"), _count_in(result, "draws")) or ()
-        void = void_games(result, sum(_count_in(result, name) for name in COUNTS), asked)
-        if tables.version >= TESTS_SINCE:
-            rotations = read_rotations(result, players_in(item.spec.new.class_key)) or ()
-        if item.grant is not None:
-            owners.append(item.grant.node_id.lower())
-    else:
-        void = void_games({}, 0, asked) or units
+def _with_ended_match(
+    tables: TrainingTables, campaign: CampaignRecord, tally: TallyRecord, item: Item, units: int
+) -> TallyRecord:
+    """Add an item's outcome to those that wait to be counted."""
+    if tables.version < TESTS_SINCE:
+        return _with_outcome(tables, tally, _outcome_of(tables, item, units))
+    if campaign.has_ended and item.state is WorkState.CANCELLED:
+        return replace(tally, waiting=())  # The test ends with the games that have decided it.
+    waiting = sorted((*tally.waiting, _outcome_of(tables, item, units)), key=lambda outcome: outcome.seq)
+    return replace(tally, waiting=tuple(waiting))
+
+
+def _with_due_outcomes(tables: TrainingTables, tally: TallyRecord) -> TallyRecord:
+    """Count outcomes in the order of their items. Short games end first, so the arrivals are no fair sample."""
+    waiting = tally.waiting
+    if not waiting:
+        return tally
+    live = tables.indexes.campaign_items.get(tally.campaign_id.lower(), ())
+    oldest = min((tables.items[work_id].spec.seq for work_id in live), default=None)
+    due = max(sum(oldest is None or outcome.seq < oldest for outcome in waiting), len(waiting) - WAITING_MAX)
+    for outcome in waiting[:due]:
+        tally = _with_outcome(tables, tally, outcome)
+    return replace(tally, waiting=waiting[due:])
+
+
+def _outcome_of(tables: TrainingTables, item: Item, units: int) -> MatchOutcome:
+    """All games of an item that did not complete are void."""
+    asked = unpacked_map(item.spec.new.config).get("num_games")
+    if item.state is not WorkState.COMPLETED or item.end is None:
+        return MatchOutcome(item.spec.seq, void=void_games({}, 0, asked) or units)
+    result = _result_of(item)
+    wins, draws, losses = (_count_in(result, name) for name in COUNTS)
+    outcome = MatchOutcome(
+        item.spec.seq,
+        node_id="" if item.grant is None else item.grant.node_id.lower(),
+        wall_ms=item.end.wall_ms,
+        counts=(wins, draws, losses),
+        shared=read_shared(result.get("shared"), draws) or (),
+        void=void_games(result, wins + draws + losses, asked),
+    )
+    if tables.version < TESTS_SINCE:
+        return outcome
+    rotations = read_rotations(result, players_in(item.spec.new.class_key)) or ()
+    return replace(outcome, rotations=rotations, distinct=distinct_of(result, wins + draws + losses) or 0)
+
+
+def _with_outcome(tables: TrainingTables, tally: TallyRecord, outcome: MatchOutcome) -> TallyRecord:
+    name, (wins, draws, losses) = outcome.node_id, outcome.counts
+    tally = replace(tally, wins=tally.wins + wins, draws=tally.draws + draws, losses=tally.losses + losses)
+    if name and tables.version >= OUTLIERS_SINCE:
+        before = next((one[2:] for one in tally.by_worker if one[0] == name), (0, 0, 0))
+        own = name, outcome.wall_ms, before[0] + wins, before[1] + draws, before[2] + losses
+        tally = replace(tally, by_worker=(*(one for one in tally.by_worker if one[0] != name), own)[-WORKERS_MAX:])
+    if outcome.distinct:
+        items, games, distinct = tally.repeats
+        tally = replace(tally, repeats=(items + 1, games + sum(outcome.counts), distinct + outcome.distinct))
+    return _with_details(tally, outcome) if tables.version >= MATCH_DETAILS_SINCE else tally
+
+
+def _with_details(tally: TallyRecord, outcome: MatchOutcome) -> TallyRecord:
+    """Add an outcome's shared draws, void games and pairs."""
     listed = {"", *(node_id for node_id, *_ in tally.by_worker)}
     details = {one.node_id: one for one in tally.details if one.node_id in listed}
-    for owner in owners if shared or void or rotations else ():
+    for owner in sorted({"", outcome.node_id}) if outcome.shared or outcome.void or outcome.rotations else ():
         before = details.get(owner, MatchDetails(owner))
-        sums = sum_shared((before.shared, shared)), before.void + void, sum_rotations((before.rotations, rotations))
-        details[owner] = MatchDetails(owner, *sums)
+        shared = sum_shared((before.shared, outcome.shared))
+        rotations = sum_rotations((before.rotations, outcome.rotations))
+        details[owner] = MatchDetails(owner, shared, before.void + outcome.void, rotations)
     return replace(tally, details=tuple(details.values()))
-
-
-def _with_games(tables: TrainingTables, tally: TallyRecord, item: Item) -> TallyRecord:
-    result = _result_of(item)
-    wins, draws, losses = (_count_in(result, name) for name in ("wins", "draws", "losses"))
-    if tables.version >= OUTLIERS_SINCE and item.grant is not None and item.end is not None:
-        name = item.grant.node_id.lower()
-        before = next((one[2:] for one in tally.by_worker if one[0] == name), (0, 0, 0))
-        own = name, item.end.wall_ms, before[0] + wins, before[1] + draws, before[2] + losses
-        tally = replace(tally, by_worker=(*(one for one in tally.by_worker if one[0] != name), own)[-WORKERS_MAX:])
-    return replace(tally, wins=tally.wins + wins, draws=tally.draws + draws, losses=tally.losses + losses)
