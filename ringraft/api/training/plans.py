@@ -77,6 +77,7 @@ STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.", required=True)
 NEWER_FIELDS = frozenset({builds.FIELD, "elo_model", "parameters", "priority"})
 """A leader of release 0.9 would ignore them."""
+NOUNS = {"cmaes": "CMA-ES search", "spsa": "tuning"}
 _NAMED = {"id": PLAN_ID}
 STEERING = {
     "pause": ("paused", Object(_NAMED), "Start no more games of this {}"),
@@ -100,6 +101,12 @@ class Kind:
     default_game: str | None = None
     warn: Callable[[Tables, Mapping[str, Any]], list[str]] = lambda tables, config: []
     """Returns what to tell at the start of a plan with this config."""
+    amend: Callable[[Json], Json] = lambda report: report
+    """Corrects a report that an earlier release has written."""
+
+    @property
+    def noun(self) -> str:
+        return NOUNS.get(self.name, self.name)
 
 
 class Plans:
@@ -246,7 +253,7 @@ class Plans:
         if item is None or not self._is_own(item):
             item = await self._by_start_of_id(call, given)
         if self._is_deleted(call, item):
-            raise Problem("not_found", f"the {self._kind.name} {item['work_id']} was deleted with its run")
+            raise Problem("not_found", f"the {self._kind.noun} {item['work_id']} was deleted with its run")
         return item
 
     async def _recent_step(self, call: Call, name: str) -> Step | None:
@@ -278,7 +285,8 @@ class Plans:
             ids = ", ".join(sorted(found)[:IDS_SHOWN])
             raise Problem("not_found", f"{given} stands for {len(found)} ids; give a whole id: {ids}")
         if not found:
-            raise Problem("not_found", f"there is no {self._kind.name} {given}")
+            fix = f"see `ringraft {self._kind.name} list`"
+            raise Problem("not_found", f"there is no {self._kind.noun} {given}; {fix}")
         return found.popitem()[1]
 
     async def list_plans(self, call: Call) -> Page[PlanRow]:
@@ -342,7 +350,8 @@ class Plans:
     async def _report(self, call: Call, name: str, item: Step) -> Json:
         machine = call.node.replica.machine
         standing = Standing(set_aside=set_aside(machine.tables))
-        return await report_of(name, item, self._kind.report, standing, machine.item, partial(find_item, call))
+        report = await report_of(name, item, self._kind.report, standing, machine.item, partial(find_item, call))
+        return self._kind.amend(report)
 
 
 def _with_builds(tables: Tables, body: Mapping[str, Any], key: str, faults: list[Fault]) -> Body:
@@ -406,7 +415,7 @@ KINDS = (
     GAUNTLET,
     Kind(
         "cmaes", with_needs(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), catalog.TUNED_GAME,
-        _search_warnings,
+        _search_warnings, cmaes.with_mean_as_best,
     ),
     Kind("spsa", _match_body(spsa.BODY), spsa.Tuning.of, spsa.report, ("evaluation",)),
     Kind(
@@ -444,7 +453,7 @@ def routes() -> list[Route]:
 
 def _steering_routes(plans: Plans, kind: Kind) -> list[Route]:
     return [
-        Route("POST", f"/{kind.name}/{action}", plans.steer, (Role.SUBMITTER,), summary.format(kind.name), "training",
+        Route("POST", f"/{kind.name}/{action}", plans.steer, (Role.SUBMITTER,), summary.format(kind.noun), "training",
               answers=[Answer(200, "The change was committed.", PlanChanged)], body=body, writes=True,
               problems=("not_found", "conflict", "idempotency_mismatch", "rate_limited"),
               body_example={"id": f"{kind.name}-3f9c2a71b0d4", **({"priority": 70} if action == "set" else {})})

@@ -202,18 +202,27 @@ def _report(
     place = place or {"mean_weights": list(search.settings.mean), "sigma": None}
     weights, features = place["mean_weights"], [one.name for one in search.parameters] or search.tuning.features
     named = estimate(search.parameters, weights) if search.parameters else dict(zip(features, weights, strict=False))
-    return {
+    found = {
         "board_type": search.game.board_type,
         "features": list(features),
         "generation": generation,
         "generations": search.settings.generations,
         "population": search.settings.population,
-        "best": {"score": history[-1][1], "weights": weights} if history else None,
+        "best": None,
         **({"estimate": named} if named else {}),
         **place,
         "history": [{"best": each[0], "mean": each[1], "sigma": each[2]} for each in history],
         "failed": failed,
     }
+    return with_mean_as_best(found)
+
+
+def with_mean_as_best(report: dict[str, Any]) -> dict[str, Any]:
+    """Return a report whose ``best`` is the estimate. A worker of release 0.9 writes a lucky try, or no weights."""
+    match report:
+        case {"history": [*_, {"mean": score}], "mean_weights": weights}:
+            return {**report, "best": {"score": score, "weights": weights}}
+    return report
 
 
 def _position(state: Mapping[str, Any] | None) -> dict[str, Any] | None:

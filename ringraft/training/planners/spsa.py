@@ -34,7 +34,8 @@ from ringraft.training.planners.standing import NO_STANDING, Standing, Stream
 from ringraft.training.planners.steps import TALLY, ConfigPart, Finished, Step
 from ringraft.training.seeds import derived_seed
 
-GAMES: Final = 10_000
+GAMES: Final = 60_000
+"""Fishtest's default, which goes with its gains. With 10,000, a fifth of a spoilt parameter's error can remain."""
 ROTATIONS_PER_ITEM: Final = 4
 RATE: Final = 0.002
 GAIN_DECAY, STEP_DECAY = 0.602, 0.101

@@ -274,6 +274,20 @@ async def test_a_search_says_at_once_that_no_worker_has_the_package(fleet):
     assert (await fleet.post("/cmaes/start", **DUEL, **MARGIN))["warnings"] == [Naming("pip install cmaes")]
 
 
+async def test_a_search_that_a_worker_of_the_last_release_ends_has_its_mean_as_best(fleet):
+    started = await fleet.post("/cmaes/start", **DUEL, mean=[0])
+    (step,) = await fleet.claim(types=["plan"])
+    history = [{"best": 0.9, "mean": 0.4, "sigma": 1}, {"best": 0.8, "mean": 0.6, "sigma": 1}]
+    result = {"state": "done", "best": {"score": 0.9, "weights": None}, "mean_weights": [2.5], "history": history}
+    await fleet.post("/work/complete", work_id=step["work_id"], token=step["lease"]["token"], result=result)
+    assert (await fleet.status(started, "cmaes"))["best"] == {"score": 0.6, "weights": [2.5]}
+
+
+async def test_an_unknown_tuning_is_called_a_tuning(fleet):
+    _, problem, _ = await fleet.api.get("/spsa/status?id=spsa-3f9c2a71b0d4")
+    assert problem["detail"] == Naming("no tuning spsa-3f9c2a71b0d4", "spsa list")
+
+
 async def test_only_a_developer_has_a_source_compiled(tmp_path):
     tokens = {role.value: Principal(role.value, role) for role in (Role.DEVELOPER, Role.SUBMITTER)}
     async with one_node(credentials=Credentials(SECRET, tokens)) as node:

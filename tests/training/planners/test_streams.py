@@ -1,5 +1,6 @@
 """Gauntlets and SPSA tunings whose games stream, on a simulated fleet."""
 
+import math
 import random
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from bench.gauntlet import CASES, lopsided_pairs, result_of, run_plan, simulate
 from ringraft.base.endings import ArgumentError
 from ringraft.training.planners import gauntlet, spsa, streams
+from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.statistics import expected_score
 from tests.breadth import by_tier
 from tests.wording import Naming
@@ -103,15 +105,27 @@ def test_spsa_brings_spoilt_parameters_back_to_their_optimum(slots):
 
     parameters = {"Margin": {"start": 200, "min": 0, "max": 400}, "Scale": {"start": 1.1, "min": 0.5, "max": 2.5}}
     config = TUNING | {
-        "num_games": 30_000,
         "games_per_item": 20,
         "parameters": parameters,
         "builds": {"engine": {"agent": "old", "options": {"Hash": 8}}},
     }
     result = run_plan(config, play, [1] * slots).result
-    assert (result["state"], result["games"]) == ("done", 30_000)
+    assert (result["state"], result["games"]) == ("done", 60_000)
     assert result["estimate"] == {"Margin": pytest.approx(100, abs=12), "Scale": pytest.approx(1.5, abs=0.06)}
     assert result["trace"][0] == [0, 200, 1.1] and len(result["trace"]) <= spsa.TRACE_POINTS_MAX
+
+
+def test_spsa_has_the_steps_and_gains_of_fishtest():
+    """There, pair k of n has c = c_end (n / k)^0.101 and a = r_end c_end² (1.1 n / (0.1 n + k))^0.602."""
+    parameters = {"Margin": {"start": 200, "min": 0, "max": 400}}
+    config = TUNING | {"num_games": 10_000, "games_per_item": 2, "parameters": parameters}
+    first = spsa.plan("t", config, {})
+    (item,) = first.spawn
+    plus, minus = (build["options"]["Margin"] for build in item["config"]["builds"].values())
+    won = FinishedItem("COMPLETED", {"wins": 2, "draws": 0, "losses": 0}, config=item["config"])
+    (moved,) = spsa.plan("t.1", first.then["config"], {item["work_id"]: won}).then["config"]["values"]
+    c, a = math.copysign(20 * 5000**0.101, plus - minus), 0.8 * (5500 / 501) ** 0.602
+    assert (plus - minus, moved) == (pytest.approx(2 * c, abs=1), pytest.approx(200 + 2 * a / c))
 
 
 @pytest.mark.parametrize("bounds", [{"start": 5, "min": 6, "max": 9}, {"start": 5, "min": 5, "max": 5}])
