@@ -213,3 +213,76 @@ def test_a_rolling_upgrade_under_load_loses_nothing_and_counts_nothing_twice(clu
     refusal = errors.splitlines()[-1]
     assert f"version {COMMAND_VERSION}" in refusal, errors
     assert "start a release" in refusal or "upgrade this node" in refusal, errors
+
+
+DUEL = {
+    "name": "duel",
+    "agents": ["a", "b", "c", "d"],
+    "match": {"command": ["sh", "match.sh", "{num_games}", "{first_game}", "{candidate}", "{opponent}"]},
+    "tune": {"command": ["sh", "tune.sh", "{weights}"], "weights": [1, 2]},
+}
+DUEL_FILES = {
+    "game.yaml": json.dumps(DUEL),
+    "match.sh": 'won=$((($1 + $2 % 2) / 2)); echo "{\\"wins\\": $won, \\"draws\\": 0, \\"losses\\": $(($1 - won))}"',
+    "tune.sh": 'echo "{\\"fitness\\": $(($$ % 100))}"',
+}
+PLANS = {
+    "gauntlet": ("evaluation", "games", {"candidate": "a", "opponents": ["b"], "elo1": 1, "num_games": 1200}),
+    "tournament": ("tournament", "played", {"agents": DUEL["agents"], "format": "swiss", "rounds": 24}),
+    "cmaes": ("cmaes", "generation", {"population": 4, "generations": 16}),
+}
+"""By kind: the work type of its games, the field of its progress, and its request."""
+
+
+def test_gauntlets_tournaments_and_searches_finish_through_a_rolling_upgrade(cluster):
+    def post(path, **body):
+        return cluster.post(cluster.leading(), path, body).ok()
+
+    def status(kind):
+        return cluster.get(cluster.leading(), f"/{kind}/status?id={names[kind]}&consistency=linearizable").ok()
+
+    def take_steps():
+        """Let each plan go on until it has taken a step. Between two calls its games are paused."""
+        for kind, (work_type, _, _) in PLANS.items():
+            before = status(kind).get("next")
+            post(f"/work/types/{work_type}/resume")
+            eventually(lambda kind=kind, before=before: status(kind).get("next") != before)
+            post(f"/work/types/{work_type}/pause")
+            assert status(kind)["state"] == "running", status(kind)
+
+    (game := cluster.directory / "duel").mkdir()
+    for name, text in DUEL_FILES.items():
+        (game / name).write_text(text)
+    cluster.add_worker("w1", cluster.old)
+    cluster.cli("game", "add", str(game))
+    names = {}
+    for kind, (work_type, _, body) in PLANS.items():
+        post(f"/work/types/{work_type}/pause")
+        names[kind] = post(f"/{kind}/start", board_type="duel", **body)["id"]
+        eventually(lambda kind=kind: "next" in status(kind))
+    take_steps()
+
+    # The steps pass from the old release to the new one and back, on the leader and on the worker.
+    *upgraded, last = VOTERS
+    for name in upgraded:
+        cluster.restart(name, ROOT)
+    cluster.restart("w1", ROOT)
+    for leader in (upgraded[0], last):
+        while (leading := cluster.leading()) != leader:
+            cluster.post(leading, "/election/transfer", {"to": leader})
+        take_steps()
+        if leader != last:
+            cluster.restart("w1", cluster.old)
+    cluster.restart(last, ROOT)
+    eventually(lambda: cluster.agreed_version() == COMMAND_VERSION)
+
+    for work_type, _, _ in PLANS.values():
+        post(f"/work/types/{work_type}/resume")
+    eventually(lambda: all(status(kind)["state"] != "running" for kind in PLANS))
+    ends = {kind: (status(kind)["state"], status(kind)[field]) for kind, (_, field, _) in PLANS.items()}
+    assert ends == {"gauntlet": ("done", 1200), "tournament": ("done", 48), "cmaes": ("done", 16)}
+    assert status("cmaes")["best"]["weights"] == status("cmaes")["mean_weights"]
+    with cluster.queue() as queue:
+        played = [item.config for item in queue.items(work_type="evaluation", group=names["gauntlet"])]
+    games = [config["first_game"] + game for config in played for game in range(config["num_games"])]
+    assert len(games) == len(set(games)) == 1200, "an opening was repeated"

@@ -69,7 +69,9 @@ class Books:
         if new.work_type != TOURNAMENT:
             players = players_in(new.class_key)
             is_whole = tables.version >= TESTS_SINCE and not games % players
-            numbers = {"first_game": self._take(keys, pair, games, multiple=players if is_whole else 1)}
+            own = config.get("first_game") if tables.version >= TESTS_SINCE else 0
+            start = own if type(own) is int and 0 <= own <= TOTAL_MAX else 0
+            numbers = {"first_game": self._take(keys, pair, games, multiple=players if is_whole else 1, start=start)}
         else:
             line, seatings = self._lines.get((new.class_key, pair), (0, []))
             if not 0 < len(seatings) < games or config["seats"] in seatings or tables.version < TESTS_SINCE:
@@ -78,13 +80,16 @@ class Books:
             numbers = {"match": line}
         return replace(new, config=msgpack.packb(config | numbers))
 
-    def _take(self, keys: Sequence[tuple[str, str]], pair: bytes, games: int, *, multiple: int) -> int:
-        """Count these games for a pair, and return the number of the first, which is a ``multiple`` of that."""
+    def _take(self, keys: Sequence[tuple[str, str]], pair: bytes, games: int, *, multiple: int, start: int = 0) -> int:
+        """Count these games for a pair, and return the number of the first, which is a ``multiple`` of that.
+
+        It is at least ``start``, the item's place in its own test, which may be older than the pair's count.
+        """
         for kind, key in keys:
             if (kind, key) not in self._counts:
                 record = self._tables.ancestries[key] if kind == "ancestry" else self._tables.books.get(key)
                 self._counts[kind, key] = {} if record is None else dict(record.pair_games)
-        first_game = -(-max([self._counts[key].pop(pair, 0) for key in keys]) // multiple) * multiple
+        first_game = -(-max(start, *(self._counts[key].pop(pair, 0) for key in keys)) // multiple) * multiple
         for own in keys:
             self._counts[own][pair] = min(TOTAL_MAX, first_game + games)
         return first_game

@@ -146,6 +146,14 @@ async def test_tests_of_a_game_without_a_run_go_on_through_its_book(fleet):
     assert len(numbers) == len(set(numbers))
 
 
+async def test_a_test_that_is_older_than_its_pairs_count_repeats_no_opening(fleet):
+    started = await fleet.post("/gauntlet/start", **TEST, games_per_round=4, num_games=12)
+    (first,) = await fleet.claim()
+    fleet.tables.books.clear()  # Release 0.9 has counted no games outside runs.
+    await fleet.finish(first)
+    assert [item["config"]["first_game"] for item in (first, *await fleet.play_out(started, 1))] == [0, 4, 8]
+
+
 async def test_games_stream_count_in_order_and_the_rest_is_cancelled_at_the_decision(fleet):
     started = await fleet.post("/gauntlet/start", **TEST)
     slow, *others = await fleet.claim(12)
