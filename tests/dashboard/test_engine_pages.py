@@ -11,6 +11,7 @@ pytestmark = needs_chromium
 
 cluster, fleet = conftest.cluster, test_engine_tests.fleet
 PLOTTED = "document.querySelector('data-chart canvas') !== null"
+FITS = "[...document.querySelectorAll('.scroll')].every((one) => one.scrollWidth <= one.clientWidth)"
 
 
 async def test_a_test_shows_its_figures_and_a_tuning_its_parameters(fleet, tmp_path):
@@ -27,7 +28,11 @@ async def test_a_test_shows_its_figures_and_a_tuning_its_parameters(fleet, tmp_p
             words in shown for words in ("80 / 0 / 80 / 0 / 80", "still expected", "normalized", "Hash=8", "Pause")
         )
         await page.until(PLOTTED)
+        await page.width(768)
+        # The counts of a long test are wider.
+        await page.evaluate("document.querySelectorAll('td.counts').forEach((one) => one.prepend('31,451 / 2,412 / '))")
         await page.screenshot(tmp_path / "test.png")
+        assert await page.evaluate(FITS)
         await page.evaluate(f"location.hash = '#/plan/spsa/{tuning['id']}'")
         await page.until("document.body.textContent.includes('Margin=')")
         await page.until(PLOTTED)

@@ -80,7 +80,7 @@ async function withVerdict(report) {
 export function view(report, { path: [, kind, id] }) {
   const training = h("a", { href: href("training") }, "Training");
   if (report === null)
-    return card(null, {}, empty(`There is no ${kind} ${id}`, "Those of each game are listed under ", training, "."));
+    return card(null, {}, empty(`There is no plan ${id}`, "Those of each game are listed under ", training, "."));
   const cancel = actionButton({
     role: "submitter",
     verb: "Cancel",
