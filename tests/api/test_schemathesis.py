@@ -28,6 +28,11 @@ checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
 include-name = ["POST /elo/result", "POST /elo/import", "POST /elo/name"]
 checks.positive_data_acceptance.expected-statuses = ["2xx", "404", "409", "422"]
 
+# A tuning needs a registered game, because no built-in one takes options. This node has none.
+[[operations]]
+include-name = "POST /spsa/start"
+checks.positive_data_acceptance.expected-statuses = ["2xx", "409", "422"]
+
 # A secret must be text and not blank. A pattern for that would repeat the value in its error.
 [[operations]]
 include-name = "POST /secrets/set"

@@ -440,7 +440,11 @@ ANSWERS: Mapping[str, tuple[Any, Any]] = {
 EXAMPLES: Mapping[str, Any] = {
     "gauntlet": {"board_type": "hex5", "candidate": "mcts-64"},
     "cmaes": {"population": 8, "generations": 5},
-    "spsa": {"board_type": "chess", "candidate": "old", "parameters": {"Margin": {"start": 90, "min": 0, "max": 300}}},
+    "spsa": {
+        "board_type": "uci_chess",
+        "candidate": "stockfish-skill20",
+        "parameters": {"Move Overhead": {"start": 90, "min": 0, "max": 300}},
+    },
     "loop": {"board_type": "hex5", "generations": 3},
     "tournament": {"agents": ["random", "mcts-16", "mcts-64"]},
 }

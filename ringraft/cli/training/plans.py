@@ -549,7 +549,7 @@ cmaes = group_of(Kind(
 spsa = group_of(Kind(
     Tunings, "tuning", "Tune an agent's options by games, with SPSA.",
     f"The main keys are candidate, parameters and num_games. {AGENTS} {builds.HELP}",
-    'chess candidate=git:main \'parameters={"Margin": {"start": 90, "min": 0, "max": 300}}\'',
+    'uci_chess candidate=git:main \'parameters={"Margin": {"start": 90, "min": 0, "max": 300}}\'',
     lambda report: (report.get("games", 0), report.get("num_games"), "playing"),
     {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "GAMES#": _fraction("games", "num_games")},
     (Rows("parameters", {"PARAMETER": "name", "VALUE#": "value", "START#": "start", "MIN#": "min", "MAX#": "max"}),),
