@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import logging
 import sys
+from typing import Final
 
 import uvloop
 
 from ringraft.archive.store import ArchiveUnavailable, sqlite_fault
 from ringraft.base.datadir import StartRefused
 from ringraft.base.extras import install_hint
+from ringraft.client.slow_links import PIECE_BYTES_MAX
 from ringraft.data.store import DISK_FULL
 from ringraft.node.app import Node
 from ringraft.node.enrolment.keeper import Enrolment, StartAgain
@@ -20,6 +23,12 @@ from ringraft.telemetry import trace
 from ringraft.telemetry.process_log import start_logging
 
 log = logging.getLogger(__name__)
+
+M_TRIM_THRESHOLD: Final = -1
+M_MMAP_THRESHOLD: Final = -3
+"""Options of ``mallopt``, from glibc's ``malloc.h``."""
+SPARE_HEAP_BYTES: Final = 8 * PIECE_BYTES_MAX
+"""The free memory that a heap may keep. Each of the pieces in flight needs twice its size."""
 
 
 def run(settings: Settings) -> int:
@@ -34,6 +43,7 @@ def run(settings: Settings) -> int:
     if settings.node.is_voter and (too_old := sqlite_fault()) is not None:
         print(f"ringraft: {too_old}", file=sys.stderr)
         return EXIT_REFUSED
+    _reuse_memory_of_pieces()
     process = _Process(settings)
     try:
         # uvloop saves a voter about a tenth of its CPU time. A worker's time goes to its items.
@@ -52,6 +62,13 @@ def run(settings: Settings) -> int:
     if process.has_run_swim:
         exit_immediately(code)
     return code
+
+
+def _reuse_memory_of_pieces() -> None:
+    """glibc would return the memory of each piece of a file to the kernel. That took a third of a voter's time."""
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+        mallopt(M_MMAP_THRESHOLD, 2 * PIECE_BYTES_MAX)
+        mallopt(M_TRIM_THRESHOLD, SPARE_HEAP_BYTES)
 
 
 def may_pass(fault: BaseException | None) -> bool:
