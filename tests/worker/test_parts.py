@@ -25,6 +25,7 @@ def test_the_last_line_of_a_log_has_no_colour_codes(tmp_path: Path) -> None:
 
 def test_full_log_keeps_its_tail(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logs, "LOG_BYTES_MAX", 1000)
+    monkeypatch.setattr(logs, "KEPT_BYTES", 250)
     with logs.Logs(tmp_path).open("w", 1) as log:
         for i in range(500):
             log.write(f"line {i}\n".encode())

@@ -15,10 +15,7 @@ from ringraft.api.server.route import Call, Reply
 from ringraft.api.server.stream_proxy import StreamProxy, ask_node
 from ringraft.auth.problems import Problem
 from ringraft.relay.wire import Head
-from ringraft.worker.reporting.logs import HALF_BYTES
-
-TAIL_BYTES_MAX = 256 * 1024
-"""The number of bytes that are sent from the end of a log file."""
+from ringraft.worker.reporting.logs import CONTINUES_AT, KEPT_BYTES
 
 CHUNK_BYTES = 64 * 1024
 FOLLOW_POLL_S = 0.5
@@ -49,7 +46,7 @@ async def _local(call: Call, work_id: str, path: Path) -> Reply | web.StreamResp
         raise Problem("not_found", f"the output of {work_id} was deleted on this node") from None
     with closing(GrowingFile(path, file)) as growing:
         if not call.query.get("follow"):
-            return Reply(await asyncio.to_thread(file.read, TAIL_BYTES_MAX), content_type=TEXT_TYPE)
+            return Reply(await asyncio.to_thread(file.read, KEPT_BYTES), content_type=TEXT_TYPE)
         return await _follow(call, work_id, growing)
 
 
@@ -73,7 +70,7 @@ class GrowingFile:
             return b""
         self._file.close()
         self._file = present
-        present.seek(HALF_BYTES)
+        present.seek(CONTINUES_AT)
         return present.read(CHUNK_BYTES)
 
     def close(self) -> None:
@@ -82,7 +79,7 @@ class GrowingFile:
 
 def _open_tail(path: Path) -> BinaryIO:
     file = path.open("rb")
-    file.seek(max(0, os.fstat(file.fileno()).st_size - TAIL_BYTES_MAX))
+    file.seek(max(0, os.fstat(file.fileno()).st_size - KEPT_BYTES))
     return file
 
 
@@ -109,7 +106,7 @@ async def _fetched(call: Call, work_id: str, node_id: str) -> web.StreamResponse
     """Proxy an item's output from a worker, whose address and response are not trusted."""
     follows = bool(call.query.get("follow"))
     within_s = FOLLOW_S_MAX if follows else max(call.left_s(), 0.05)
-    output = _Output(call, node_id, work_id, None if follows else TAIL_BYTES_MAX)
+    output = _Output(call, node_id, work_id, None if follows else KEPT_BYTES)
     target = Forwarded("GET", f"/work/item/{work_id}/log", {"follow": True} if follows else {}, None).target
     try:
         async with asyncio.timeout(within_s):

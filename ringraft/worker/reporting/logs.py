@@ -15,11 +15,13 @@ from ringraft.base.invocation import as_text
 from ringraft.worker.reporting.redaction import Redactor
 
 LOG_BYTES_MAX: Final = 1 << 20
-"""The size limit of one file. When it is reached the older half is dropped, because errors come last."""
+"""The size limit of one file. When it is reached only the end is kept, because errors come last."""
+KEPT_BYTES: Final = 256 << 10
+"""The size of that end, which is also what a node serves of a log."""
 TAIL_BYTES: Final = 4096
 LOGS_MAX: Final = 1000
 CUT: Final = b"[... earlier output was dropped ...]\n"
-HALF_BYTES: Final = len(CUT) + LOG_BYTES_MAX // 2
+CONTINUES_AT: Final = len(CUT) + KEPT_BYTES
 """The offset at which new output continues in the file that replaces a full one."""
 LOG_NAME: Final = re.compile(r"(?P<work_id>.+)\.(?P<token>\d+)\.log\Z")
 TERMINAL_CODE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
@@ -94,7 +96,7 @@ class ItemLog:
             if self._file is None:
                 self._file = self.path.open("w+b", buffering=0)
             if self._size + len(data) > LOG_BYTES_MAX:
-                self._file = self._drop_older_half(self._file)
+                self._file = self._keep_end(self._file)
             self._size += self._file.write(data)
 
     def note(self, text: str) -> None:
@@ -128,12 +130,12 @@ class ItemLog:
         if self._file is not None:
             self._file.close()
 
-    def _drop_older_half(self, file: BinaryIO) -> BinaryIO:
-        """Copy the newer half of a full log to a new file and continue there.
+    def _keep_end(self, file: BinaryIO) -> BinaryIO:
+        """Copy the end of a full log to a new file and continue there.
 
         A reader of the old file can still finish it.
         """
-        file.seek(max(0, self._size - LOG_BYTES_MAX // 2))
+        file.seek(max(0, self._size - KEPT_BYTES))
         tail = file.read()
         place = self.path.with_suffix(".next")
         place.write_bytes(CUT + tail)
