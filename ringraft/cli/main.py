@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import io
 import json
 import sys
@@ -144,6 +146,7 @@ def main() -> None:
 
 def run_command(command: click.Command, name: str) -> None:
     """Run a command and exit with its code. An expected failure is reported on stderr, without a traceback."""
+    atexit.register(gc.freeze)  # Otherwise Python frees every module's objects, a seventh of a short command's time.
     sys.exit(_run(command, name))
 
 
