@@ -397,7 +397,9 @@ async def upload(client: Client, submission: Submission, report: StepProgress) -
             except BundleError as error:
                 raise ValueError(str(error)) from None
             submission.warnings += bundle.warnings
-            files["bundle"] = await put_file(client, archive, partial(report, "bundle"), label="the bundle")
+            files["bundle"] = await put_file(
+                client, archive, partial(report, "bundle"), label="the bundle", sha256=bundle.sha256
+            )
     for name, measured in uploads.items():
         with _input_errors(measured.path):
             files.setdefault("inputs", {})[name] = await measured.put(client, partial(report, f"input {name}"))

@@ -171,11 +171,13 @@ class _CountedFile(io.BufferedReader):
         return chunk
 
 
-async def put_file(client: Client, path: Path, progress: Progress | None = None, *, label: str = "") -> str:
+async def put_file(
+    client: Client, path: Path, progress: Progress | None = None, *, label: str = "", sha256: str | None = None
+) -> str:
     """Upload a file to the object store, or else to one node that replicates it. Returns its SHA-256.
 
     ``label`` stands for a temporary file's path in what the user reads. Any other file is the user's own, and is
-    refused with OSError if it is a credential or a Git LFS pointer.
+    refused with OSError if it is a credential or a Git LFS pointer. A known ``sha256`` saves reading the file.
     """
     with await asyncio.to_thread(_open_regular, path) as file:
         if not label:
@@ -186,7 +188,7 @@ async def put_file(client: Client, path: Path, progress: Progress | None = None,
         if status.get("store") is not None:
             with contextlib.suppress(presigned.NoStore, presigned.Interrupted):
                 return await _put_in_store(client, path, file, label, progress)
-        return await _put_on_node(client, path, file, label, progress)
+        return await _put_on_node(client, path, file, label, progress, sha256)
 
 
 def check_users_file(path: Path) -> None:
@@ -214,10 +216,13 @@ def _uploading(client: Client, label: str, progress: Progress | None) -> Iterato
         yield report
 
 
-async def _put_on_node(client: Client, path: Path, file: BinaryIO, label: str, progress: Progress | None) -> str:
+async def _put_on_node(
+    client: Client, path: Path, file: BinaryIO, label: str, progress: Progress | None, sha256: str | None
+) -> str:
     before = os.fstat(file.fileno())
-    with client.waits.reading(f"hashing {label}", before.st_size) as on_read:
-        sha256 = await asyncio.to_thread(hash_file, file, on_read)
+    if sha256 is None:
+        with client.waits.reading(f"hashing {label}", before.st_size) as on_read:
+            sha256 = await asyncio.to_thread(hash_file, file, on_read)
     with _uploading(client, label, progress) as report:
         transfer, name = _Transfer(client), FileName.of(path.name)
         furthest = -1
