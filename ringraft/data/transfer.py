@@ -244,14 +244,15 @@ class Transfers:
         return [file.sha256 for file in stored]
 
     async def _read_body(self, answer: aiohttp.ClientResponse, stall: StallTimeout, bytes_max: int) -> bytes:
-        body = bytearray()
+        parts, size_bytes = [], 0
         async for part in answer.content.iter_any():
-            body += part
+            parts.append(part)
+            size_bytes += len(part)
             stall.moved(len(part))
             self.traffic.count(in_bytes=len(part))
-            if len(body) > bytes_max:
+            if size_bytes > bytes_max:
                 raise Refused("the peer sent more bytes than were requested")
-        return bytes(body)
+        return b"".join(parts)
 
     async def _fetch(self, sha256: str, first: Sequence[Peer]) -> int:
         """Download from several peers in parallel and return the size. After a hash mismatch, try each peer alone."""
