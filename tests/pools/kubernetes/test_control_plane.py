@@ -280,12 +280,12 @@ def wait_for_generation(voters, loop):
 
 
 def evict_the_pod(namespace, voters):
-    start_job(voters, "long", 1, "sh", "-c", f'echo "cache in $HF_HOME"\n{RESUMABLE}')
+    start_job(voters, "long", 2, "sh", "-c", f'echo "cache in $HF_HOME"\n{RESUMABLE}')
     wait_for(lambda: "cache in /home/ringraft/hf\nstarted" in voters.cli("work", "logs", "long").stdout)
     [pod] = namespace.names("pods")
     assert "package index" not in namespace.log(pod)
     namespace.evict(pod)
-    assert finished(voters, "long")["state"] == "COMPLETED"
+    assert [finished(voters, "long")[name] for name in ("state", "attempt")] == ["COMPLETED", 0]
     assert "resumed with the state at the warning\n" in voters.cli("work", "logs", "long").stdout
     [ended] = wait_for(lambda: voters.pool()["ended"])
     assert ended["detail"] == Naming("EvictionByEvictionAPI")
