@@ -127,7 +127,7 @@ def _run_programs(channel: socket.socket, launcher_pid: int) -> None:
     while True:
         request, descriptors = _next_request(channel)
         try:
-            if not (pid := os.fork()):
+            if not (pid := _fork_to_execute()):
                 _become_program(channel, request, descriptors, own_pid, launcher_pid)
         except OSError as error:
             return _refuse(channel, request, descriptors, error)
@@ -140,6 +140,17 @@ def _run_programs(channel: socket.socket, launcher_pid: int) -> None:
         channel.sendall(EVENT.pack(EXITED if is_clean else EXITED_WITH_ORPHANS, os.waitstatus_to_exitcode(ended[1]), 0))
         if not is_clean:
             return None
+
+
+def _fork_to_execute() -> int:
+    """Like ``os.fork``, in a process with one thread. Raises OSError.
+
+    ``os.fork`` would also reset the interpreter's locks and threads, which copies some eighty pages.
+    """
+    pid: int = _libc.fork()
+    if pid < 0:
+        raise OSError(number := ctypes.get_errno(), os.strerror(number))
+    return pid
 
 
 def _next_request(channel: socket.socket) -> tuple[dict[str, Any], list[int]]:

@@ -1,6 +1,8 @@
 """The forks of the launcher that start programs: one serves program after program, unless one leaves a trace."""
 
 import asyncio
+import ctypes
+import errno
 import os
 import signal
 import sys
@@ -8,6 +10,7 @@ import sys
 import psutil
 import pytest
 
+from ringraft.worker.process import fork_server
 from ringraft.worker.process.launcher import Launcher
 from tests.waiting import until
 from tests.worker.kit import alive
@@ -107,3 +110,13 @@ async def test_a_kill_takes_no_daemon_of_the_parent(start, is_of_plan):
     child.kill()
     assert alive(daemon)
     os.kill(daemon, signal.SIGKILL)
+
+
+def test_a_fork_that_fails_raises_its_error(monkeypatch):
+    def fork():
+        ctypes.set_errno(errno.EAGAIN)
+        return -1
+
+    monkeypatch.setattr(fork_server._libc, "fork", fork)
+    with pytest.raises(BlockingIOError):
+        fork_server._fork_to_execute()
