@@ -26,21 +26,22 @@ HEADERS: Final = {"Content-Type": "application/octet-stream", REPLICATE_HEADER: 
 
 async def put_files(client: Client, paths: Sequence[Path]) -> dict[Path, str]:
     """Like ``put_file`` for each path. Returns their hashes."""
-    hashes: dict[Path, str] = {}
-    if not await presigned.has_store(client):
-        sizes = await asyncio.to_thread(_small_sizes, paths)
-        left = deque(sizes)
+    sizes = {} if await presigned.has_store(client) else await asyncio.to_thread(_small_sizes, paths)
+    small, hashes = deque(sizes), dict[Path, str]()
+
+    async def put_small() -> None:
         for address in client.addresses:
             with suppress(ClientError):
-                await _put_batches(client, address, left, sizes, hashes)
-                break
-    turn = asyncio.Semaphore(PIECES_AT_ONCE)
+                return await _put_batches(client, address, small, sizes, hashes)
 
-    async def put_alone(path: Path) -> None:
-        async with turn:
+    await asyncio.gather(*(put_small() for _ in range(PIECES_AT_ONCE)))
+    others = (path for path in dict.fromkeys(paths) if path not in hashes)
+
+    async def put_others() -> None:
+        for path in others:
             hashes[path] = await put_file(client, path)
 
-    await asyncio.gather(*(put_alone(path) for path in dict.fromkeys(paths) if path not in hashes))
+    await asyncio.gather(*(put_others() for _ in range(PIECES_AT_ONCE)))
     return hashes
 
 
