@@ -6,6 +6,7 @@ import json
 import os
 import secrets
 import sys
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
@@ -34,6 +35,9 @@ WORK_PAGE: Final = ("/health", "/work/search?fold=true&limit=50", "/work/status"
 READING: Final = "reading their tags and moves"
 TAR: Final = "tar, to pack and unpack them"
 GENERATIONS: Final = 3
+IDLE_CPU_S: Final = 0.1
+"""Idle nodes use less in a second."""
+IDLE_WAIT_S_MAX: Final = 60
 EVEN_MATCH: Final = 'n=$0; echo "{{\\"wins\\": $((n / 2)), \\"draws\\": $((n % 2)), \\"losses\\": $((n / 2))}}"'
 HEALTH: Final = "as many requests for /health"
 
@@ -82,10 +86,18 @@ def elo_import_more(rig: Rig, size: int) -> Ways:
 def _write_games(rig: Rig, count: int) -> None:
     for number in range(count):
         (rig.inputs / f"{number}.games").write_bytes(os.urandom(GAME_FILE_BYTES))
+    _wait_until_idle(rig)
 
 
 def _import_games(rig: Rig, count: int, run: str = "") -> None:
     rig.ringraft("dataset", "import", run or f"hex8:{rig.new_name()}", rig.inputs, "--games", count)
+
+
+def _wait_until_idle(rig: Rig) -> None:
+    """The worker copies imported files in the background, which would count for the next step."""
+    for _ in range(IDLE_WAIT_S_MAX):
+        if rig.timed(lambda: time.sleep(1)).cpu_s < IDLE_CPU_S:
+            return
 
 
 def _copy_with_tar(rig: Rig, directory: Path) -> Callable[[], object]:
@@ -117,7 +129,11 @@ def run_export(rig: Rig, size: int) -> Ways:
     _write_games(rig, size)
     _import_games(rig, size, run)
     rig.ringraft("dataset", "export", run, "--to", copy)
-    return Ways(_copy_with_tar(rig, copy), command=lambda: rig.ringraft("dataset", "export", run, "--to", "export"))
+    return Ways(
+        _copy_with_tar(rig, copy),
+        command=lambda: rig.ringraft("dataset", "export", run, "--to", "export"),
+        before=lambda: _wait_until_idle(rig),
+    )
 
 
 @case((10, 500), "items", "work show")
@@ -153,7 +169,9 @@ def _stat_all(rig: Rig, count: int) -> Callable[[], object]:
 
 @case((200, 2000), "files", "find, with their sizes")
 def data_list(rig: Rig, size: int) -> Ways:
-    return Ways(_stat_all(rig, size), command=lambda: rig.ringraft("data", "list"))
+    return Ways(
+        _stat_all(rig, size), command=lambda: rig.ringraft("data", "list"), before=lambda: _wait_until_idle(rig)
+    )
 
 
 @case((200, 2000), "files", "find, with their sizes")
@@ -162,6 +180,7 @@ def data_usage(rig: Rig, size: int) -> Ways:
         _stat_all(rig, size),
         command=lambda: rig.ringraft("data", "usage"),
         http=lambda: rig.curl(f"{rig.url}/data/usage?recount=true"),
+        before=lambda: _wait_until_idle(rig),
     )
 
 
