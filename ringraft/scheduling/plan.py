@@ -7,10 +7,10 @@
 3. Start. An item starts if it fits. A slot, a limit and a quota are part of that.
 4. Take. Otherwise it may take room from those who would afterwards still stand at least as high as it does, on the
    workers where least is in the way. If only engines are, they stop. It pays for their warm-ups, and goes first there.
-5. Reserve. If more is in the way, it waits for that. Only shorter work may use its room meanwhile: a loop's items
-   while it waits for a job, and engines always.
-6. Waiting counts. If nothing like a party's first item runs, the GPUs that no rival could use do not count against it.
-   Nor does its own size, after a turn without anything like it. Every four turns of waiting take that off once more.
+5. Reserve. If more is in the way, it waits for that. No job may use its room meanwhile. Engines may, and so may the
+   items of loops, campaigns and matches while it waits for a job (``Length``).
+6. Waiting counts. If nothing like a party's next item runs, a credit comes off what the party holds: the item's size
+   (less if one like it ran within a turn), a quarter of that for each turn of waiting, and what no rival could use.
 7. A loop's places. Between two stages, a loop keeps its last place for a minute. A training waits for the worker that
    has its files, unless a job is in its way there.
 8. CPUs. Work without GPUs is dealt last, by the same rules and in CPUs. After a turn with nothing like it running, it
@@ -24,7 +24,7 @@ from __future__ import annotations
 import math
 from bisect import insort
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum, auto
 from functools import partial
@@ -339,10 +339,9 @@ class _Pass:
         urgent = [other.queue for other in self._preemptors_of(item, waiting)]
         suitable = [worker for worker in workers if worker.suits(item.queue) and not any(map(worker.suits, urgent))]
         self._searches += len(suitable)
-        found = filter(None, (self._place_on(worker, item, [], is_begun) for worker in suitable))
         places: list[Place] = []
         taken: list[Work] = []
-        for cheapest in sorted(found, key=lambda place: self._cost_of(place, item)):
+        for cheapest in self._places_by_cost(item, suitable, is_begun):
             # What a gang takes for its other members counts too.
             place = self._place_on(cheapest.worker, item, taken, is_begun) if taken else cheapest
             if place is not None:
@@ -352,17 +351,33 @@ class _Pass:
                 break
         return places
 
+    def _places_by_cost(self, item: Candidate, workers: list[Worker], is_begun: bool) -> Iterator[Place]:
+        """Any stop is cheaper than a wait. So the other workers are searched only if stops yield too few places."""
+
+        def sorted_places(among: Iterable[Worker]) -> list[Place]:
+            places = filter(None, (self._place_on(worker, item, [], is_begun) for worker in among))
+            return sorted(places, key=lambda place: self._cost_of(place, item))
+
+        promising = sorted_places(worker for worker in workers if self._fits_after_stops(item, worker))
+        by_stops = {place.worker: place for place in promising if not place.awaits}
+        yield from by_stops.values()
+        yield from sorted_places(worker for worker in workers if worker not in by_stops)
+
+    def _fits_after_stops(self, item: Candidate, worker: Worker) -> bool:
+        stoppable = [work for work in worker.running if not self._wait_for(work, item)]
+        return worker.soon.fits_without(stoppable, item.queue.work)
+
     def _place_on(self, worker: Worker, item: Candidate, taken: list[Work], is_begun: bool) -> Place | None:
         """Return the cheapest work there whose room the item may take, and which would be enough."""
         work, rooms = item.queue.work, _rooms_for(worker, item.queue.work)
-        may_pass = item.priority > worker.reserved_priority and not worker.soon.fits(work)
-        if may_pass and any(self._preempts(item, other) for other in worker.running):
+        may_pass = item.priority > worker.reserved_priority
+        if may_pass and any(self._preempts(item, other) for other in worker.running) and not worker.soon.fits(work):
             rooms = (worker.soon,)
 
         def fits_without(leaving: list[Work]) -> bool:
-            return all(room.without(leaving).fits(work) for room in rooms)
+            return all(room.fits_without(leaving, work) for room in rooms)
 
-        if all(room.fits(work) for room in rooms):
+        if fits_without([]):
             return None if worker.now.fits(work) else Place(worker)
         in_way: list[Work] = []
         staying = (other for other in worker.running if other not in worker.soon.gone)
@@ -430,7 +445,7 @@ class _Pass:
         return self._standing_for(item, own, gained) <= self._snapshot.standing(other, -lost) + ROUNDING
 
     def _preempts(self, item: Candidate, victim: Work) -> bool:
-        job = victim.item
+        job = victim.item if self._tables.limits.preempt_margin else None
         if job is None or victim.length is Length.ENGINE or not self._outranks(item, job):
             return False
         return is_preemptible(job) and may_restart(job)

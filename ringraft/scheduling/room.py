@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 
 from ringraft.scheduling.work import Work
 from ringraft.state.matching import Load, need_of
@@ -20,11 +20,19 @@ class Room:
     """How many more items it may start of each work type that has a limit."""
     gone: frozenset[Work] = frozenset()
     """The work that was removed."""
+    _tried: dict[tuple[object, ...], bool] = field(default_factory=dict)
+    """The answers of ``fits_without``. A pass asks the same for each item of a queue."""
 
     def fits(self, work: Work) -> bool:
         if self.slots <= 0 or (self.limits and self.limits.get(work.key.shape.work_type, 1) <= 0):
             return False
         return self.has_resources(work)
+
+    def fits_without(self, leaving: Sequence[Work], work: Work) -> bool:
+        trial = work.key.shape.work_type, work.requirements, work.shared_gpu, *leaving
+        if (answer := self._tried.get(trial)) is None:
+            answer = self._tried[trial] = (self.without(leaving) if leaving else self).fits(work)
+        return answer
 
     def has_resources(self, work: Work) -> bool:
         if not work.requirements:
@@ -40,6 +48,7 @@ class Room:
     def add(self, work: Work) -> None:
         """A fraction must name its shared GPU."""
         self._count(work, 1)
+        self._tried.clear()
 
     def without(self, leaving: Iterable[Work] = ()) -> Room:
         """Return a copy in which this work has ended."""

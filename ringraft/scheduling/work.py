@@ -76,6 +76,7 @@ def levels_of(party: Party) -> tuple[Party, Party, Party]:
     return party[:SUBMITTER], party[:KIND], party
 
 
+@lru_cache(maxsize=8192)
 def rivals_of(own: Party, other: Party) -> tuple[Party, Party]:
     """Return the two siblings that two different parties of one resource belong to."""
     level = next(level for level in (SUBMITTER, KIND, SOURCE) if own[:level] != other[:level])

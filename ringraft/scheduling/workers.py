@@ -17,7 +17,7 @@ from ringraft.state.matching import Load, may_take_rarer_gpu, need_of, with_gpu_
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.queue.scheduling.policy import is_drained, limit_of, refused_because, room_for
 from ringraft.state.queue.storage.indexes import seq_at
-from ringraft.state.records import SEQS_PER_ENTRY, Item, ShapeKey, source_of
+from ringraft.state.records import SEQS_PER_ENTRY, Item, QueueKey, ShapeKey, source_of
 from ringraft.state.training.campaign_workers import shuns_worker
 from ringraft.state.training.continuous import SELFPLAY, is_continuous
 
@@ -44,6 +44,7 @@ class Worker:
         is_there = name in memory.unlisted or (node is not None and node.is_worker and node.is_up)
         is_claiming = name not in memory.absent and name not in memory.closed
         self._is_in_service = is_there and is_claiming and not is_drained(tables, name)
+        self._suited: dict[Queue, bool] = {}
 
         self.later: Room | None = None
         """What is left once the items that have reserved it have started; None without a reservation."""
@@ -59,7 +60,12 @@ class Worker:
 
     def suits(self, queue: Queue) -> bool:
         """Return whether it would take the queue's items if it were empty."""
-        tables, key = self._tables, queue.key
+        if queue not in self._suited:
+            self._suited[queue] = self._would_take(queue.key)
+        return self._suited[queue]
+
+    def _would_take(self, key: QueueKey) -> bool:
+        tables = self._tables
         if not self.accepts(key.shape):
             return False
         if key.campaign and shuns_worker(tables, tables.campaigns[key.campaign], self.name):
