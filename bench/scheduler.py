@@ -1,15 +1,18 @@
-"""What the scheduler gives two submitters of equal weight, and how long a pass takes. Both run on virtual time.
+"""What the scheduler gives two submitters of equal weight, and how much processor time it takes.
 
     python -m bench.scheduler shares    the first one's part of the GPU time in a day, the idle time, and restarts
     python -m bench.scheduler pass      the processor time of a pass, on a busy fleet with 100,000 waiting items
     python -m bench.scheduler sets      that of a start, while 50 workers wait and the jobs differ in their memory
+    python -m bench.scheduler leader    the same on three real voters, with all that their leader does meanwhile
 
-The second submitter always has jobs of 2 hours. An engine needs 10 minutes for its first games.
+Only the last runs on real time. The second submitter always has jobs of 2 hours.
+An engine needs 10 minutes for its first games.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import gc
 import json
 import time
@@ -18,13 +21,16 @@ from statistics import median
 from typing import Any, Final
 
 import msgpack
+import psutil
 from rich.console import Console
 from rich.progress import track
 
+from bench.cluster import Cluster
 from chaos.sim.scheduling.leader import Leader
 from chaos.sim.scheduling.run import Run
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
 from ringraft import __version__
+from ringraft.client import Client
 from ringraft.node.gc import NEVER, YOUNG, YOUNG_COLLECTIONS
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits, NewItem
@@ -38,7 +44,11 @@ ROWS: Final = [(first, gpus) for first, sizes in zip(FIRST, ((1,), (1, 4), (2, 4
 MACHINE_GPUS: Final = 4
 WAITING_ITEMS: Final = 100_000
 REPEATS: Final = 21
-SIZES: Final = {"shares": (1, 3, 4), "pass": (50, 5000), "sets": (40, 1000, 4096)}
+SIZES: Final = {"shares": (1, 3, 4), "pass": (50, 5000), "sets": (40, 1000, 4096), "leader": (40, 4096)}
+STARTS: Final = 100
+START_EVERY_S: Final = 0.2
+HEARTBEAT_S: Final = 2.5
+LONG_POLL_S: Final = 20.0
 
 
 def world_of(first: str, gpus: int, machines: int) -> World:
@@ -116,9 +126,58 @@ def measure_sets(sets: int, workers: int = 50) -> dict[str, Any]:
     return {"sets": sets, "start_ms": round(start_ms, 1), "whole_fleet_ms": round(whole_ms, 1)}
 
 
+async def measure_leader(sets: int, workers: int = 50) -> dict[str, Any]:
+    """Each worker has room for one job, and waits for a second. One job after the other ends, and the next starts."""
+    async with Cluster(voters=3) as cluster, asyncio.TaskGroup() as group:
+        name = await cluster.wait_leader()
+        async with Client([cluster.url(name)]) as client:
+            needs = ({"memory_gb": 40 + number % sets / 1000} for number in range(max(sets, workers + STARTS)))
+            jobs = [{"work_type": "job", "requirements": need} for need in needs]
+            for first in range(0, len(jobs), 500):
+                await client.post("/work/add_batch", {"items": jobs[first : first + 500]})
+            started = asyncio.Queue[dict[str, Any]]()
+            tasks = [group.create_task(_work(client, number, started)) for number in range(workers)]
+            running = [await started.get() for _ in range(workers)]
+            await asyncio.sleep(HEARTBEAT_S)
+            leader, term = psutil.Process(cluster.pid(name)), await cluster.term()
+            before_s = sum(leader.cpu_times()[:2])
+            for _ in range(STARTS):
+                job = running.pop(0)
+                await client.post("/work/complete", {"work_id": job["work_id"], "token": job["lease"]["token"]})
+                running.append(await started.get())
+                await asyncio.sleep(START_EVERY_S)
+            start_ms = 1000 * (sum(leader.cpu_times()[:2]) - before_s) / STARTS
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        return {"sets": sets, "leader_start_ms": round(start_ms, 1), "elections": await cluster.term() - term}
+
+
+async def _work(client: Client, number: int, started: asyncio.Queue[dict[str, Any]]) -> None:
+    """Send a worker's requests. No two workers have exactly the same memory."""
+    node = {"node_id": f"w{number}", "incarnation": 1, "roles": ["worker"], "version": __version__}
+    await client.post("/nodes/register", node | {"capabilities": {"memory_gb": 64 + number / 100}, "slots": 2})
+
+    async def send_heartbeats() -> None:
+        report = node | {"data_id": f"d-{number:08}", "addresses": [], "resources": {}, "gpus": [], "heard": []}
+        while True:
+            report["view"] = (await client.post("/nodes/heartbeat", report))["view"]
+            await asyncio.sleep(HEARTBEAT_S)
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(send_heartbeats())
+        claim = {"node_id": node["node_id"], "lease_s": 3600, "wait_s": LONG_POLL_S}
+        while True:
+            for job in (await client.post("/work/claim", claim, wait_s=LONG_POLL_S))["items"]:
+                await client.post("/work/start", {"work_id": job["work_id"], "token": job["lease"]["token"]})
+                started.put_nowait(job)
+
+
 def _rows(what: str, size: int, seed: int) -> Iterable[dict[str, Any]]:
     if what == "shares":
         return (measure_shares(first, gpus, size, seed) for first, gpus in ROWS)
+    if what == "leader":
+        return [asyncio.run(measure_leader(size))]
     return measure_passes(size) if what == "pass" else [measure_sets(size)]
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import islice
+from typing import Final
+
 from ringraft.state.model import WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.records import Grant, Item, ShapeKey
@@ -17,6 +20,9 @@ from ringraft.state.queue.scheduling.policy import (
 from ringraft.state.queue.scheduling.suspension import suspension_of
 from ringraft.state.queue.storage.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.queue.tables import QueueTables
+
+COUNTED_SHAPES_MAX: Final = 256
+"""An empty claim counts the ready items of this many sets of requirements. Every voter reads them in ``apply``."""
 
 
 def leased(item: Item, state: WorkState, grant: Grant, progress: bytes | None, shared_gpus: tuple[int, ...]) -> Item:
@@ -62,12 +68,14 @@ def why_empty(tables: QueueTables, op: ops.Claim, room: int, *, is_reserving: bo
     is_off = is_drained(tables, op.node_id)
     # A drained node always gets this reason, even if the queue is empty.
     reasons: dict[str, int] = {DRAINING: 0} if is_off else {}
+    shapes_left = COUNTED_SHAPES_MAX
     for class_key, of_class in offered_classes(tables, op.work_types):
         is_full = room < 1 or not has_room(tables, spare.node_id, class_key.work_type)
         fits = DRAINING if is_off else "QuotaExceeded" if is_full else "Ready"
         if fits == "QuotaExceeded" and suspension_of(tables, spare.node_id, class_key.work_type) is not None:
             fits = "WorkersUnhealthy"
-        for key, shape in of_class.shapes.items():
+        for key, shape in islice(of_class.shapes.items(), shapes_left):
+            shapes_left -= 1
             refused = spare.refuses(key)
             code = "NoMatchingWorker" if refused is not None else fits
             if code == "Ready" and (not spare.fits(key) or (is_reserving and not _is_leaders_gang(op, key))):

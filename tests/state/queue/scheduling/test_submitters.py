@@ -6,6 +6,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Any
 
+import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -15,6 +16,7 @@ from ringraft.state import invariants
 from ringraft.state.encoding.versions import SINCE
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Limits, Rejected
+from ringraft.state.queue.decide.claimant import COUNTED_SHAPES_MAX
 from ringraft.state.records import VoterRecord
 from tests.breadth import examples
 from tests.state.strategies import entries_of, steps, with_current_tokens
@@ -74,6 +76,14 @@ def test_the_wait_of_a_submitter_is_bounded_by_the_weights(
             left["b"] = 1
         if not left["a"] or not left["c"]:
             break
+
+
+def test_an_empty_claim_counts_the_items_of_a_bounded_number_of_shapes() -> None:
+    queue = Queue(LONG)
+    for submitter, reasons in (("a", 200), ("b", COUNTED_SHAPES_MAX)):
+        items = (new_item(requirements=msgpack.packb({"memory_gb": 1 + number})) for number in range(200))
+        queue.done(ops.AddBatch(tuple(items), by=submitter))
+        assert queue.done(ops.Claim("n1", None, 1, None, None))["reasons"] == {"NoMatchingWorker": reasons}
 
 
 def test_quotas_bound_live_items_and_leases() -> None:
