@@ -1,5 +1,8 @@
 """Gangs beside other submitters' jobs, on fleets that they do not fill."""
 
+import math
+from collections import Counter
+
 import pytest
 
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine
@@ -44,12 +47,19 @@ SHAPES = [(1, 1), (2, 1), (1, 2), (2, 2), (1, 3)]
 @pytest.mark.parametrize("short", SHAPES, ids=str)
 @pytest.mark.parametrize("long", SHAPES, ids=str)
 def test_short_work_of_any_shape_gets_its_time_beside_long_work(sizes, short, long):
-    """The one that gets less must have had at least what it would if both took the whole fleet in turns."""
+    """The one that gets less must have had at least what it would if both took the whole fleet in turns.
+
+    Or else both must have had about the same of the machines that both can use, because the others are no debt.
+    """
     fleet, jobs = [Machine(size) for size in sizes], [Jobs("a", SHORT_MS, *short), Jobs("b", LONG_MS, *long)]
     alone = [played(fleet, [one], hours=0.1).history.gpu_ms[one] / (0.1 * HOUR_MS) for one in jobs]
-    used_ms = played(fleet, jobs, hours=30, report_ms=HOUR_MS).history.gpu_ms
-    least, most = sorted(used_ms[one] / (30 * HOUR_MS) for one in jobs)
-    assert least > 0.75 * most or least > 0.85 / sum(1 / gpus for gpus in alone)
+    run, shared_ms = played(fleet, jobs, hours=30, report_ms=HOUR_MS), Counter()
+    for lease in run.history.starts:
+        if run.machines[lease.worker].gpus >= max(one.gpus for one in jobs):
+            shared_ms[lease.work] += lease.gpus * (min(lease.end_ms or math.inf, 30 * HOUR_MS) - lease.start_ms)
+    least_ms, most_ms = sorted(shared_ms[one] for one in jobs)
+    least = min(run.history.gpu_ms[one] for one in jobs) / (30 * HOUR_MS)
+    assert least_ms > 0.75 * most_ms or least > 0.85 / sum(1 / gpus for gpus in alone)
 
 
 def test_a_gang_that_waits_for_a_gang_is_not_told_of_the_jobs_that_fill_the_rest():
