@@ -19,6 +19,7 @@ from typing import Final
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.membership.base import Member, health_faults
 from ringraft.pools.demand import Peak, RunTimes, WorkerDemand, gpu_of, survey, wanted
+from ringraft.scheduling.headroom import Headroom
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state.commands import DrainNode, UndrainNode
 from ringraft.state.matching import unpack_map
@@ -116,7 +117,7 @@ class Autoscaler(Duty):
         if self._acted_s is None:
             self._acted_s = now_s
         found = survey(
-            self._tables,
+            Headroom(self._replica.scheduling_view()),
             self.runs,
             wait_s=settings.wait_s,
             rates=settings.target_rates,

@@ -9,6 +9,7 @@ from typing import Final, Protocol
 
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, ProposalError
+from ringraft.scheduling.plan import Plan
 from ringraft.state.commands import Op
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Outcome, Rejected
@@ -27,6 +28,8 @@ class StateHolder(Protocol):
     def machine(self) -> StateMachine: ...
 
     def log_now_ms(self) -> int: ...
+
+    def scheduling_view(self) -> Plan: ...
 
 
 @dataclass(frozen=True, slots=True)

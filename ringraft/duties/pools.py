@@ -37,6 +37,7 @@ from ringraft.pools.providers.spec import Spec
 from ringraft.pools.start import start_of, unreachable
 from ringraft.pools.status import PoolProblem
 from ringraft.pools.waiting import Activity, Waiting, campaign_shapes, could_form, survey
+from ringraft.scheduling.headroom import Headroom
 from ringraft.state.commands import MoveMachine, NoteHome, NoteMachine, Op, RentMachine
 from ringraft.state.model import Applied, Done, Rejected
 from ringraft.state.pools.machines import DELETING, MICROS, REFUSED, STARTING, label_prefix, machines_of
@@ -284,9 +285,10 @@ class Pools(Duty):
                 yield node.changed_wall_ms
 
     def _survey(self, term: _Term) -> list[Waiting]:
-        now_ms, counts = self._clock.wall_ms(), campaign_shapes(self._tables)
+        headroom = Headroom(self._replica.scheduling_view())
+        now_ms, counts = self._clock.wall_ms(), campaign_shapes(headroom)
         term.campaigns = {key: (count, term.campaigns.get(key, (0, now_ms))[1]) for key, count in counts.items()}
-        return survey(self._tables, self._runs, self._activity, term.campaigns, term.unwell, now_ms)
+        return survey(headroom, self._runs, self._activity, term.campaigns, term.unwell, now_ms)
 
     def _observed(self, term: _Term, record: PoolRecord, waiting: list[Waiting]) -> Observed:
         watch, now_ms, idle_s = term.pools[record.name], self._clock.wall_ms(), pool_of(record.order).idle_ms / 1000
@@ -377,7 +379,8 @@ class Pools(Duty):
     def _grow(self, term: _Term, waiting: list[Waiting]) -> None:
         tables, now_ms = self._tables, self._clock.wall_ms()
         markets = {name: self._market(term, record) for name, record in tables.pools.items()}
-        for name, decided in growth.decide(tables, waiting, markets, now_ms).items():
+        headroom = Headroom(self._replica.scheduling_view())
+        for name, decided in growth.decide(headroom, waiting, markets, now_ms).items():
             record, watch, site = tables.pools[name], term.pools[name], term.sites.get(tables.pools[name].order.site)
             watch.note(record, decided, now_ms)
             if site is None or watch.revision != record.revision or self._searches(term, record, decided):

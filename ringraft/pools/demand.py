@@ -20,22 +20,14 @@ from heapq import nlargest
 from itertools import islice
 from typing import Final
 
+from ringraft.scheduling.headroom import Headroom
 from ringraft.state.gpu_names import fold_gpu_name
-from ringraft.state.matching import WHOLE_GPU, Load, mismatch, need_of, unpack_map
+from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
 from ringraft.state.model import Applied
-from ringraft.state.queue.scheduling.policy import (
-    able_workers,
-    eligible_workers,
-    is_drained,
-    is_quarantined,
-    leases_left,
-    share_of,
-)
-from ringraft.state.records import Item, ShapeKey, source_of
+from ringraft.state.queue.scheduling.policy import is_drained, is_quarantined
+from ringraft.state.records import Item, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import productive_campaigns
-from ringraft.state.training.continuous import SELFPLAY
-from ringraft.state.training.games import TRAINING
 
 SHAPES_MAX: Final = 2048
 """Maximum number of shapes of pending items examined: about 20 ms of the event loop."""
@@ -205,7 +197,7 @@ class Survey:
 
 
 def survey(
-    tables: Tables,
+    headroom: Headroom,
     runs: RunTimes,
     *,
     wait_s: float,
@@ -218,7 +210,8 @@ def survey(
     ``wait_s`` is the longest time that an item should wait. ``rates`` has the campaigns' units per hour, by
     ``TYPE/CONFIG``. ``unwell`` has the lower-case ids of unhealthy workers, which claim nothing and do not count.
     """
-    needs = [*islice(_queued(tables, runs, wait_s, wall_ms), SHAPES_MAX), *_for_target_rates(tables, rates)]
+    tables = headroom.tables
+    needs = [*islice(_queued(headroom, runs, wait_s, wall_ms), SHAPES_MAX), *_for_target_rates(tables, rates)]
     return Survey(gpu_classes(tables, rates, unwell), nlargest(NEEDS_MAX, needs, key=lambda one: one.at_once))
 
 
@@ -294,50 +287,22 @@ def _is_rated(item: Item, rates: Mapping[str, float]) -> bool:
     return item.spec.minted is not None and "/".join(item.spec.shape.type_and_variant) in rates
 
 
-def _queued(tables: Tables, runs: RunTimes, wait_s: float, wall_ms: int) -> Iterator[Need]:
+def _queued(headroom: Headroom, runs: RunTimes, wait_s: float, wall_ms: int) -> Iterator[Need]:
     """Yield the concurrency needed to get through the pending items within ``wait_s``."""
-    for shape, count, since_ms in ready_shapes(tables):
-        at_once = within_quota(tables, shape, min(count, count * runs.expected_s(shape.type_and_variant) / wait_s))
+    for shape, count, since_ms in ready_shapes(headroom):
+        at_once = min(count, count * runs.expected_s(shape.type_and_variant) / wait_s, headroom.slots_for(shape))
         yield Need(shape.work_type, shape.requirements, at_once, wall_ms - since_ms > wait_s * 1000)
 
 
-def within_quota(tables: Tables, shape: ShapeKey, slots: float) -> float:
-    """Return how many of so many further slots the shape's submitter may fill. No worker would help with the rest."""
-    if share_of(tables, shape.submitter, "leases") is None:
-        return slots
-    left = leases_left(tables, shape.submitter, shape)
-    if left < (size := shape.gang_size or 1) and left + _count_playing(tables, shape.submitter) >= size:
-        # Self-play always fills a quota. It gives up leases to other work only once that has its workers.
-        if eligible_workers(tables, shape) < size or (shape.work_type == TRAINING and _is_behind_jobs(tables, shape)):
-            left = size
-    return min(slots, left) if left >= size else 0
-
-
-def _is_behind_jobs(tables: Tables, shape: ShapeKey) -> bool:
-    """Return whether no worker would have room for it, even without the work of loops and campaigns."""
-    for name in able_workers(tables, shape):
-        load = Load()
-        for item in map(tables.items.__getitem__, tables.indexes.leases.get(name, ())):
-            if not (item.has_exited or source_of(item.spec)):
-                load.add(item.held_on(name), 1, item.shared_gpu_on(name))
-        if load.leaves_room(tables.requirements_of(shape), tables.nodes[name].capabilities, tables.version):
-            return False
-    return True
-
-
-def _count_playing(tables: Tables, submitter: str) -> int:
-    running = tables.indexes.running.items()
-    return sum(count for (shape, _), count in running if (shape.submitter, shape.work_type) == (submitter, SELFPLAY))
-
-
-def ready_shapes(tables: Tables) -> Iterator[tuple[ShapeKey, float, int]]:
+def ready_shapes(headroom: Headroom) -> Iterator[tuple[ShapeKey, float, int]]:
     """Yield each shape that more workers could help with, the slots of its ready items, and since when they wait."""
+    tables = headroom.tables
     for key, of_class in tables.indexes.classes.items():
         if not of_class.ready or key.work_type in tables.paused or is_quarantined(tables, key):
             continue
         for shape in of_class.shapes.values():
             top = shape.ready.top()
-            if shape.key.target_node is None and top is not None and within_quota(tables, shape.key, 1):
+            if shape.key.target_node is None and top is not None and headroom.slots_for(shape.key):
                 yield shape.key, len(shape.ready) * max(1, shape.key.gang_size), _since_wall_ms(tables.items[top[-1]])
 
 

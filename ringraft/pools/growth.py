@@ -13,11 +13,11 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from ringraft.base.providers import QUEUE_TOGETHER
-from ringraft.pools.demand import within_quota
 from ringraft.pools.document import Pool, dollars, micros, pool_of
 from ringraft.pools.fit import FIXES, capabilities_of, hardware_refusal, shares_of, software_refusal
 from ringraft.pools.providers.base import MachineOffer
 from ringraft.pools.waiting import Waiting
+from ringraft.scheduling.headroom import Headroom
 from ringraft.state.pools.machines import (
     BOOTING,
     LEAVING,
@@ -138,9 +138,10 @@ class _Plan:
 
 
 def decide(
-    tables: Tables, waiting: Sequence[Waiting], markets: Mapping[str, Market], wall_ms: int
+    headroom: Headroom, waiting: Sequence[Waiting], markets: Mapping[str, Market], wall_ms: int
 ) -> dict[str, Growth]:
     """The decision for each pool, by name."""
+    tables = headroom.tables
     records = sorted(tables.pools.values(), key=lambda one: (one.order.price_max_micros or 0, one.name))
     plans = [_plan(tables, record, markets[record.name], wall_ms) for record in records]
     for plan in plans:
@@ -154,21 +155,22 @@ def decide(
             _pack(tables, plans, work)
         elif (left := work.slots_max - leases[work.shape.submitter]) >= work.gang_size:
             leases[work.shape.submitter] += _pack(tables, plans, replace(work, slots_max=left))
-    no_demand = _why_no_demand(tables, waiting)
+    no_demand = _why_no_demand(headroom, waiting)
     return {plan.record.name: _conclude(plan, no_demand, wall_ms) for plan in plans}
 
 
-def _why_no_demand(tables: Tables, waiting: Sequence[Waiting]) -> str:
+def _why_no_demand(headroom: Headroom, waiting: Sequence[Waiting]) -> str:
     if waiting:
         return "by the run times so far, the present and coming workers are enough for start_within_s"
+    tables = headroom.tables
     shapes = [key for key, shape in tables.indexes.shapes.items() if shape.ready]
     shapes += [shape_of(tables, campaign.order) for campaign in productive_campaigns(tables)]
     if paused := sorted({shape.work_type for shape in shapes}.intersection(tables.paused)):
         return f"the waiting work of the type {paused[0]} is paused; see ringraft work resume"
     if any(is_quarantined(tables, shape) for shape in shapes):
         return "the waiting work is in quarantine; see ringraft work unquarantine"
-    if tables.shares and not all(within_quota(tables, shape, 1) for shape in shapes):
-        return "the waiting work is beyond its submitter's quota; see ringraft work shares"
+    if refused := next((shape for shape in shapes if not headroom.slots_for(shape)), None):
+        return headroom.why_none(refused)
     return "a further machine would not help the waiting work" if shapes else "no work waits for a worker"
 
 

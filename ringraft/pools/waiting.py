@@ -10,7 +10,8 @@ from heapq import nsmallest
 from itertools import islice
 from typing import Final
 
-from ringraft.pools.demand import SHAPES_MAX, RunTimes, ready_shapes, within_quota
+from ringraft.pools.demand import SHAPES_MAX, RunTimes, ready_shapes
+from ringraft.scheduling.headroom import Headroom
 from ringraft.state.model import PENDING, Applied
 from ringraft.state.queue.scheduling.policy import (
     able_workers,
@@ -122,11 +123,12 @@ class Activity:
         self.gangs = {name for name in self.gangs if (item := tables.items.get(name)) and item.state is PENDING}
 
 
-def campaign_shapes(tables: Tables) -> dict[ShapeKey, float]:
+def campaign_shapes(headroom: Headroom) -> dict[ShapeKey, float]:
     """The number of items that campaigns would make now, by shape."""
+    tables = headroom.tables
     counts: dict[ShapeKey, float] = {}
     for campaign in productive_campaigns(tables):
-        if within_quota(tables, shape := shape_of(tables, campaign.order), 1):
+        if headroom.slots_for(shape := shape_of(tables, campaign.order)):
             counts[shape] = counts.get(shape, 0) + _items_left(tables, campaign)
     return counts
 
@@ -142,7 +144,7 @@ def _items_left(tables: Tables, campaign: CampaignRecord) -> float:
 
 
 def survey(
-    tables: Tables,
+    headroom: Headroom,
     runs: RunTimes,
     activity: Activity,
     campaigns: Mapping[ShapeKey, tuple[float, int]],
@@ -150,8 +152,8 @@ def survey(
     wall_ms: int,
 ) -> list[Waiting]:
     """``campaigns`` has the counts of ``campaign_shapes``, each with the time since which the leader has seen it."""
-    found = dict(campaigns)
-    for shape, count, since_ms in islice(ready_shapes(tables), SHAPES_MAX):
+    tables, found = headroom.tables, dict(campaigns)
+    for shape, count, since_ms in islice(ready_shapes(headroom), SHAPES_MAX):
         more, other_ms = found.get(shape, (0, since_ms))
         found[shape] = count + more, min(since_ms, other_ms)
     for spec in (tables.items[name].spec for name in sorted(activity.gangs) if name in tables.items):
@@ -169,12 +171,12 @@ def survey(
     waiting = []
     for shape in sorted(shapes, key=lambda one: found[one][1]):
         (count, since_ms), kind = found[shape], shape.type_and_variant
-        busy, free = _able(tables, shape, workers, activity, since_ms, wall_ms)
+        busy, free = _able(headroom, shape, workers, activity, since_ms, wall_ms)
         # An item that has run for some time is expected to run as long again.
         run_s = max(runs.measured_s(kind) or 0.0, 2 * longest_s.get(kind, 0.0))
         requirements = requirements_of(tables, shape)
         # Each shape may have all free leases, because an older one may be work that no pool can rent for.
-        if slots_max := within_quota(tables, shape, math.inf):
+        if slots_max := headroom.slots_for(shape):
             work = Waiting(shape, requirements, count, wall_ms - since_ms, run_s, running[kind], len(busy), free)
             soon_free = sum(_is_soon_free(tables, runs, name) for name in busy if shape.gang_size)
             waiting.append(replace(work, slots_max=slots_max, soon_free=soon_free))
@@ -201,9 +203,9 @@ def _in_slots(tables: Tables) -> tuple[Counter[ConfigKey], dict[ConfigKey, float
 
 
 def _able(
-    tables: Tables, shape: ShapeKey, workers: list[NodeRecord], activity: Activity, since_ms: int, wall_ms: int
+    headroom: Headroom, shape: ShapeKey, workers: list[NodeRecord], activity: Activity, since_ms: int, wall_ms: int
 ) -> tuple[list[str], int]:
-    size, busy, free = max(1, shape.gang_size), list[str](), 0
+    tables, size, busy, free = headroom.tables, max(1, shape.gang_size), list[str](), 0
     if size == 1 and unsatisfiable_because(tables, shape) is not None:
         return [], 0
     reserved = {name for one in tables.logged_reservations if one.queue.shape != shape for name in one.workers}
@@ -212,7 +214,7 @@ def _able(
     for node in workers:
         name = node.node_id.lower()
         is_busy = name in reserved or (
-            tables.is_busy(name) and not (waits_beside_room and _has_room(tables, shape, node))
+            tables.is_busy(name) and not (waits_beside_room and headroom.has_room(name, shape))
         )
         if (len(busy) if is_busy else free) >= size or limit_of(tables, name, shape.work_type) == 0:
             continue
@@ -234,14 +236,3 @@ def _is_soon_free(tables: Tables, runs: RunTimes, name: str) -> bool:
             if max(ran_ms, 1000 * (runs.measured_s(item.spec.shape.type_and_variant) or 0)) >= GANG_MS:
                 return False
     return True
-
-
-def _has_room(tables: Tables, shape: ShapeKey, node: NodeRecord) -> bool:
-    """Whether an item, or a gang's member, fits beside the worker's items."""
-    name, indexes = node.node_id.lower(), tables.indexes
-    limit, load = limit_of(tables, name, shape.work_type), indexes.loads.get(name)
-    if len(indexes.leases.get(name, ())) + len(indexes.copies.get(name, ())) >= (node.slots or 0):
-        return False
-    if limit is not None and indexes.held_types.get((name, shape.work_type), 0) >= limit:
-        return False
-    return load is None or load.leaves_room(requirements_of(tables, shape), node.capabilities, tables.version)

@@ -8,8 +8,8 @@ Start at ``plan.py``, whose one pass decides all starts, stops and reservations.
 - ``memory.py``: what the leader keeps between passes. ``revoked.py`` follows the programs that outlive their leases.
 
 ``scheduler.py`` makes a pass for each claim, for each report of an engine, and once a second. ``reasons.py`` puts a
-pass's decisions into words, and ``usage.py`` shows the shares. The state machine only checks that a choice still fits,
-so no number here is part of the replicated rules.
+pass's decisions into words, ``headroom.py`` reads them for pools, and ``usage.py`` shows the shares. The state machine
+only checks that a choice still fits, so no number here is part of the replicated rules.
 
 The other modules decide what work is wanted at all: an engine's next item, copies of slow or hung items, and timeouts.
 """

@@ -170,7 +170,8 @@ def _about_places(snapshot: Snapshot, decision: Decision, whom: str) -> str:
     if decision.action is Action.RESERVE:
         message += f": {it} waits for the end of {listed(awaited_items(decision))} (rule 5)"
         message += _about_checkpoints(snapshot, decision)
-        return f"{message}; wait, cancel what is in the way, or add a worker" if whom == "it" else message
+        has_advice = whom == "it" and not decision.is_on_trainer
+        return f"{message}; wait, cancel what is in the way, or add a worker" if has_advice else message
     if decision.in_way:
         victims = listed(_named(decision.in_way))
         return f"{message}: {it} takes the place of {victims} at the next report or renewal (rule 4)"

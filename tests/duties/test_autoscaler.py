@@ -19,7 +19,7 @@ from ringraft.pools.demand import RunTimes, WorkerDemand, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state import commands as ops
 from ringraft.state.model import Command, Entry, Epoch
-from tests.duties.kit import LONG, WALL_MS, Log, campaign
+from tests.duties.kit import LONG, WALL_MS, Log, campaign, headroom_of
 from tests.state.support import Queue, new_item
 
 SETTINGS = replace(
@@ -42,7 +42,8 @@ def demand(queue: Queue, *, run_s: float = 300, later_s: float = 0, **rates: flo
     """The wanted and existing workers by GPU model, when an item may wait for ten minutes."""
     wall_ms = WALL_MS + round(later_s * 1000)
     target_rates = {name.replace("_of_", "/"): rate for name, rate in rates.items()}
-    return wanted(survey(queue.machine.tables, RunTimes(run_s), wait_s=600, rates=target_rates, wall_ms=wall_ms))
+    headroom = headroom_of(queue.machine.tables)
+    return wanted(survey(headroom, RunTimes(run_s), wait_s=600, rates=target_rates, wall_ms=wall_ms))
 
 
 def test_the_run_time_of_an_item_ends_when_its_program_exits() -> None:
@@ -92,7 +93,8 @@ def test_an_unhealthy_worker_does_not_count_as_capacity() -> None:
     queue = Queue(limits=LONG)
     worker(queue, "W1")
     add(queue, 1)
-    found = survey(queue.machine.tables, RunTimes(300), wait_s=600, rates={}, wall_ms=WALL_MS, unwell={"w1": "hot"})
+    headroom = headroom_of(queue.machine.tables)
+    found = survey(headroom, RunTimes(300), wait_s=600, rates={}, wall_ms=WALL_MS, unwell={"w1": "hot"})
     assert wanted(found) == {"rtx4090": WorkerDemand(1, 0)}
 
 

@@ -74,6 +74,10 @@ class Leader:
         )  # fmt: skip
         self.task = asyncio.create_task(self._run())
 
+    def scheduling_view(self):
+        scheduler = Scheduler() if self.is_deposed else self.world.scheduler
+        return scheduler.view(self.machine.tables, self.world.clock.monotonic_ms())
+
     async def _run(self):
         while True:
             await self.duty.run()

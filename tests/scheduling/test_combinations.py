@@ -7,10 +7,11 @@ import pytest
 
 from chaos.sim.scheduling.run import Run, requirements
 from chaos.sim.scheduling.worlds import DAY_MS, HOUR_MS, MINUTE_MS, Jobs, Loop, Machine, World
-from ringraft.pools.demand import RunTimes, within_quota
+from ringraft.pools.demand import RunTimes
 from ringraft.pools.waiting import Activity, survey
 from ringraft.scheduling import engines
 from ringraft.scheduling.engines import Engine
+from ringraft.scheduling.headroom import Headroom
 from ringraft.scheduling.usage import weights_in_force
 from ringraft.state import commands as ops
 from ringraft.state import invariants
@@ -34,8 +35,10 @@ from tests.scheduling.played import (
     long_job,
     played,
     quota,
+    view,
     why,
 )
+from tests.wording import Naming
 
 LARGE_JOB_WAITS = [long_job("bob", model="A100"), job("alice", 4, priority=50, from_ms=1), job("bob", model="A100")]
 CASES = {
@@ -111,11 +114,16 @@ def test_a_loop_and_campaigns_with_other_priorities_do_not_stop_each_other_in_a_
     assert stops and max(stop.at_ms for stop in stops) < 3 * HOUR_MS
 
 
+def missing_slots(run):
+    """Return how many slots a pool would rent for each kind of waiting work."""
+    tables, activity = run.leader.tables, Activity()
+    activity.update(tables, tables.wall_ms)
+    return [one.missing(10) for one in survey(Headroom(view(run)), RunTimes(60), activity, {}, (), tables.wall_ms)]
+
+
 def test_a_pool_lacks_only_those_members_of_a_gang_that_have_no_room():
     jobs = [long_job("alice", model="A100"), long_job("alice", model="H100"), job("bob", members=2)]
-    tables = played([TWO, H100], jobs, hours=2).leader.tables
-    [gang] = survey(tables, RunTimes(60), Activity(), {}, (), tables.wall_ms)
-    assert gang.missing(wait_s=10) == 1
+    assert missing_slots(played([TWO, H100], jobs, hours=2)) == [1]
 
 
 def test_no_engine_gives_up_its_lease_for_a_job_that_has_no_room():
@@ -267,16 +275,43 @@ def test_a_backlog_of_such_jobs_leaves_the_engines_their_share():
 @pytest.mark.parametrize(("model", "missing"), [("H100", [1]), ("A100", [])])
 def test_a_pool_rents_at_a_quota_that_engines_fill_only_for_what_no_worker_can_run(model, missing):
     jobs = [job("admin", model=model, count=5)]
-    tables = played([FOUR], jobs, ENGINES, quota("", 2), hours=1.5).leader.tables
-    assert [one.missing(10) for one in survey(tables, RunTimes(60), Activity(), {}, (), tables.wall_ms)] == missing
+    assert missing_slots(played([FOUR], jobs, ENGINES, quota("", 2), hours=1.5)) == missing
+
+
+@pytest.mark.parametrize(("owner", "missing"), [("bob", [1]), ("admin", [])])
+def test_a_pool_rents_at_a_quota_for_a_job_that_waits_for_another_submitters_room(owner, missing):
+    jobs = [long_job(owner, model="H100", from_ms=1), job("admin", model="H100")]
+    run = played([FOUR, H100], jobs, [replace(ENGINES[0], model="A100")], quota("", 2), hours=2)
+    assert f"of {owner} (rule" in why(run) and missing_slots(run) == missing
+
+
+def test_a_pool_rents_nothing_for_an_item_whose_lease_is_kept_for_an_earlier_one():
+    jobs = [long_job("bob"), job("alice", model="A100"), job("alice", model="H100", priority=10)]
+    run = played([ONE, H100], [replace(jobs[0], model="A100"), *jobs[1:]], (), quota("alice", 1), hours=2)
+    first, later = (run.leader.tables.items[work_id].spec.shape for work_id in run.waiting)
+    headroom = Headroom(view(run))
+    assert (headroom.slots_for(first), headroom.slots_for(later)) == (1, 0)
+    assert headroom.why_none(later) == Naming("quota of alice", f"next lease goes to {next(iter(run.waiting))}")
+
+
+def test_a_pool_rents_nothing_for_a_training_that_is_kept_for_its_trainer():
+    run, reasons = Run(World([ONE, ONE], [], [Loop("game", generation_ms=HOUR_MS)], 4 * HOUR_MS)), []
+
+    def watch():
+        for decision in (plan := view(run)).decisions:
+            if decision.is_on_trainer and decision.awaits:
+                headroom, shape = Headroom(plan), decision.item.queue.key.shape
+                assert not headroom.slots_for(shape)
+                reasons.append(headroom.why_none(shape))
+
+    run.play(watch)
+    assert reasons[0] == Naming("training", "has the files") and "add a worker" not in reasons[0]
 
 
 def test_a_pool_rents_nothing_for_the_lease_that_is_free_between_two_items():
     run = played([FOUR], [Jobs("alice", DAY_MS, from_ms=1)], (), quota("alice", 2), hours=1)
     run.leader.do(ops.Complete(run.history.starts[0].work_id, run.history.starts[0].token))
-    tables, activity = run.leader.tables, Activity()
-    activity.update(tables, tables.wall_ms)
-    assert [one.missing(10) for one in survey(tables, RunTimes(60), activity, {}, (), tables.wall_ms)] == [0]
+    assert not any(missing_slots(run))
 
 
 @pytest.mark.parametrize(
@@ -299,9 +334,10 @@ def test_nothing_is_stopped_on_a_worker_that_has_stopped_claiming():
 
 @pytest.mark.parametrize("has_job", [True, False])
 def test_at_a_quota_a_pool_may_rent_for_a_training_only_if_a_job_is_in_its_way(has_job):
-    loop = replace(ENGINES[0], model="A100", training_model="H100")
-    tables = played([TWO, H100], [long_job("bob", model="H100")] * has_job, [loop], quota("", 2), hours=1).leader.tables
-    assert within_quota(tables, shape_of(tables, tables.loops["loop-game"].order.train), 5) == int(has_job)
+    loop = replace(ENGINES[0], model="A100", training_model="H100", generation_ms=HOUR_MS)
+    run = played([TWO, H100], [long_job("bob", model="H100")] * has_job, [loop], quota("", 2), hours=9)
+    training = shape_of(run.leader.tables, run.leader.tables.loops["loop-game"].order.train)
+    assert Headroom(view(run)).slots_for(training) == int(has_job)
 
 
 @pytest.mark.parametrize("large", [Jobs("alice", 4 * MINUTE_MS, cpus=8), Loop("items", play_cpus=8)])

@@ -16,6 +16,7 @@ from tests.api.finishing import control
 from tests.api.training import test_rollback
 from tests.api.training.test_rollback import KEY, TOY
 from tests.breadth import by_tier
+from tests.duties.kit import headroom_of
 from tests.wording import Naming
 
 run = test_rollback.run
@@ -215,7 +216,7 @@ async def test_slots_that_wait_for_the_next_model_are_explained_and_ask_for_no_m
         await fleet.fill()
     status = await fleet.status()
     assert Counter(item["work_type"] for item in fleet.running)["selfplay"] == 0
-    assert status["is_held_back"] and "why" not in status and not campaign_shapes(run.tables)
+    assert status["is_held_back"] and "why" not in status and not campaign_shapes(headroom_of(run.tables))
     assert (await run.get(f"/datasets/{KEY}"))["window"]["games"] == SIZES["num_games"]
     if kind == "endless":
         assert "max_lag=0" in str(await run.get(f"/campaigns/{fleet.loop}.play"))

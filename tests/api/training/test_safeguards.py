@@ -33,6 +33,7 @@ from tests.api.training import test_rollback
 from tests.api.training.test_games import upload
 from tests.api.training.test_rollback import GAME, KEY, TOY
 from tests.breadth import sampled
+from tests.duties.kit import headroom_of
 from tests.wording import Naming
 
 run, add = test_rollback.run, test_rollback.add
@@ -144,7 +145,8 @@ class Toy:
         return (await self.run.get("/training/progress?config=toy"))["verdict"]
 
     def wants_machines(self):
-        return bool(list(ready_shapes(self.run.tables)) or campaign_shapes(self.run.tables))
+        headroom = headroom_of(self.run.tables)
+        return bool(list(ready_shapes(headroom)) or campaign_shapes(headroom))
 
 
 @pytest.fixture
