@@ -120,6 +120,31 @@ def test_deterministic_chess_engines_play_distinct_games_from_both_sides(tmp_pat
     assert len(set(played)) == games
 
 
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_chess_engines_play_with_a_clock():
+    need_stockfish()
+    result = results("uci", 2, clock="1+0.02")["match against stockfish-skill0"]
+    assert (result["games"], len(result["pairs"])) == (2, 1)
+
+
+def test_a_chess_engine_whose_clock_runs_out_loses():
+    need_module("chess")
+    code = """
+import chess, match, types
+now, clocks = [0], []
+match.time = types.SimpleNamespace(monotonic=lambda: now[0])
+def play(board, limit, **_):
+    clocks.append(limit.black_clock)
+    now[0] += 1 if board.turn == chess.WHITE else 3
+    return types.SimpleNamespace(move=next(iter(board.legal_moves)))
+engine = types.SimpleNamespace(play=play)
+board = match.play(engine, engine, chess.Board(), 1, match.seconds_of("6+1"))
+print(clocks[1::2], match.winner_of(board) == chess.WHITE)
+"""
+    assert output_of("uci", "-c", code).strip() == "[6.0, 4.0, 2.0] True"
+
+
 def test_chess_openings_do_not_repeat_across_items():
     need_module("chess")
     code = "import match; print(len({match.opening_of(n, n // 10).epd() for n in range(200)}))"
