@@ -1,6 +1,6 @@
 """Measures how often a gauntlet passes a candidate of known strength, with simulated games on a simulated fleet.
 
-    python -m bench.gauntlet                    1,000 gauntlets for each row; about ten minutes
+    python -m bench.gauntlet                    1,000 gauntlets for each row; about six minutes
     python -m bench.gauntlet --runs 200 --only late
 
 It runs the gauntlet's own planner, and is seeded, so the figures do not depend on the machine.
@@ -68,20 +68,21 @@ def run_plan(config: Mapping[str, Any], play: Play, slowdowns: Sequence[float], 
     planner, idle = PLANNERS[config["planner"]], deque(range(len(slowdowns)))
     waiting: deque[Mapping[str, Any]] = deque()
     running: list[tuple[float, int, str, FinishedItem]] = []
-    awaited: dict[str, FinishedItem | None] = {}
+    has_ended: dict[str, bool] = {}
+    results: dict[str, FinishedItem] = {}
     now_s = added_s = busy_s = 0.0
     while True:
-        has_ended = {work_id: item is not None for work_id, item in awaited.items()}
         if all(has_ended.values()) or streams.is_due(config, has_ended, len(slowdowns), int(1000 * (now_s - added_s))):
-            done = {work_id: item for work_id in streams.to_count(config, has_ended) if (item := awaited.pop(work_id))}
-            stream = Stream(len(slowdowns), len(has_ended) - sum(has_ended.values()), len(awaited))
+            done = {work_id: results.pop(work_id) for work_id in streams.to_count(config, has_ended)}
+            has_ended = {work_id: value for work_id, value in has_ended.items() if work_id not in done}
+            stream = Stream(len(slowdowns), len(has_ended) - len(results), len(has_ended))
             step = planner(name, config, done, Standing(stream=stream))
             if step.then is None:
                 return Simulated(step.result, busy_s / now_s / len(slowdowns))
             if not step.keeps_items:
-                awaited, waiting, running, idle = {}, deque(), [], deque(range(len(slowdowns)))
+                has_ended, results, waiting, running, idle = {}, {}, deque(), [], deque(range(len(slowdowns)))
             name, config, added_s = step.then["work_id"], step.then["config"], now_s
-            awaited |= {item["work_id"]: None for item in step.spawn}
+            has_ended |= {item["work_id"]: False for item in step.spawn}
             waiting += step.spawn
             continue
         while idle and waiting:
@@ -91,7 +92,7 @@ def run_plan(config: Mapping[str, Any], play: Play, slowdowns: Sequence[float], 
             heapq.heappush(running, (now_s + seconds * slowdowns[slot], slot, match["work_id"], finished))
         busy_s += (running[0][0] - now_s) * len(running)
         now_s, slot, work_id, finished = heapq.heappop(running)
-        awaited[work_id] = finished
+        has_ended[work_id], results[work_id] = True, finished
         idle.append(slot)
 
 
