@@ -76,7 +76,7 @@ def use_between(before: Counters, after: Counters) -> ResourceSample:
     }
 
 
-def findings(counters: Sequence[Counters], asked: ResourceAmounts) -> Iterator[ResourceFinding]:
+def findings(counters: Sequence[Counters], asked: ResourceAmounts, *, is_running: bool) -> Iterator[ResourceFinding]:
     """Yield what the samples plainly show. CPUs and GPUs are judged by the second half, which is past the start-up."""
     if len(counters) < FINDING_SAMPLES_MIN:
         return
@@ -85,7 +85,9 @@ def findings(counters: Sequence[Counters], asked: ResourceAmounts) -> Iterator[R
     cpus, gpu_percent = use["cpus"], use["gpu_percent"]
     is_gpu_busy = gpu_percent is not None and gpu_percent >= WAITING_GPU_PERCENT
     if cpus < IDLE_CPUS and not gpu_percent:
-        yield {"code": "idle", "detail": "it has lately used almost no CPU time, so it waits for something or hangs"}
+        if is_running:
+            detail = "it has lately used almost no CPU time, so it waits for something or hangs"
+            yield {"code": "idle", "detail": detail}
         return
     if (asked["cpus"] or 0) >= 2 and cpus <= ONE_THREAD_CPUS and not is_gpu_busy:
         detail = f"it uses {cpus:g} of its {asked['cpus']:g} CPUs, as a program with one thread does"

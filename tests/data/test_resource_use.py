@@ -41,8 +41,10 @@ def samples(cpus=lambda step: 8, memory=lambda step: 2, gpu=None, count=40):
     ],
 )
 def test_only_the_plain_cases_are_named(use, gpus, codes):
-    findings = resource_use.findings(list(samples(**use)), {"cpus": 8, "memory_gb": None, "gpus": gpus})
-    assert [finding["code"] for finding in findings] == codes
+    counters, asked = list(samples(**use)), {"cpus": 8, "memory_gb": None, "gpus": gpus}
+    assert [finding["code"] for finding in resource_use.findings(counters, asked, is_running=True)] == codes
+    once_ended = [finding["code"] for finding in resource_use.findings(counters, asked, is_running=False)]
+    assert once_ended == [code for code in codes if code != "idle"]
 
 
 def test_a_long_attempt_keeps_few_samples_with_exact_means_apart_from_32_series_of_its_own(tmp_path):

@@ -250,7 +250,7 @@ async def resources(call: Call) -> Resources:
             "asked": asked,
             "items": [resource_use.use_between(*pair) for pair in pairwise([start, *counters])],
             "overall": overall,
-            "findings": list(resource_use.findings(counters, asked)),
+            "findings": list(resource_use.findings(counters, asked, is_running=bool(attempt and attempt.is_leased))),
         }
 
     return await sync.on_disk(read)
