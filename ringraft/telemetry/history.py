@@ -7,6 +7,7 @@ import json
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +21,8 @@ log = logging.getLogger(__name__)
 
 HISTORY_FILE: Final = "metrics.json"
 SAMPLE_S: Final = 10.0
+GAP_S: Final = 3 * SAMPLE_S
+"""A longer time between two samples is a gap in the history."""
 ROWS_MAX: Final = 2160
 """The number of samples kept: six hours."""
 WRITE_EVERY: Final = 6
@@ -49,7 +52,11 @@ class History:
         """Add a row, and periodically write the file. Raises OSError if it cannot be written."""
         if self._sample_count == 0:
             self._rows.extend(await asyncio.to_thread(self._read))
-        self._rows.append(row_of(self._snapshot(), self._rates(), self._clock.wall_ms() / 1000))
+        snapshot, at_s = self._snapshot(), self._clock.wall_ms() / 1000
+        if self._sample_count == 0 or at_s - self._rows[-1][0] > GAP_S:
+            # The node has not watched the queue, and may not have caught up. Charts leave a gap at such a row.
+            snapshot = replace(snapshot, work=None)
+        self._rows.append(row_of(snapshot, self._rates(), at_s))
         self._sample_count += 1
         if self._sample_count % WRITE_EVERY == 0:
             rows = list(self._rows)

@@ -259,11 +259,19 @@ class DataChart extends HTMLElement {
       marked: { points: { ...dots, show: (plot) => plot.data[0].length <= 80 } },
     };
     const dash = isDashed ? [6, 4].map((length) => length * uPlot.pxRatio) : [];
-    return { label, stroke, dash, width: 2, spanGaps: true, points, ...styles[style] };
+    // Over time, a missing value is unknown. On another axis, it belongs to another series.
+    return { label, stroke, dash, width: 2, spanGaps: Boolean(this.#spec.xLabel), points, ...styles[style] };
   }
 
-  /** Leaves room for the outermost marks and bars. */
+  /** Unless the chart is zoomed, it reaches to the marks that lie after its last point. */
   #xRange(min, max) {
+    const { x, marks = [] } = this.#spec;
+    const [low, high] = this.#paddedRange(min, max);
+    return [low, max < x.at(-1) ? high : Math.max(high, ...marks.map((mark) => mark.x))];
+  }
+
+  /** Leaves room for the outermost dots and bars. */
+  #paddedRange(min, max) {
     const { x, xLabel, series } = this.#spec;
     if (x.length === 1) return xLabel ? [x[0] - 0.9, x[0] + 0.9] : [x[0] - 300, x[0] + 60];
     const step = (x.at(-1) - x[0]) / (x.length - 1);

@@ -76,16 +76,22 @@ function workerVerdict(workers) {
 
 export function busyChart({ series }, size) {
   if (series.length < 2 || !series.some((point) => point.gpus > 0)) return null;
+  // The points are at equal intervals, and an interval without samples has none.
+  const steps = series.slice(1).map((point, index) => point.at_s - series[index].at_s);
+  const step = Math.min(...steps);
+  const points = series.flatMap((point, index) =>
+    steps[index] > step ? [point, { at_s: point.at_s + step, gpus: null, busy: null }] : point,
+  );
   return chart({
     label: "Busy GPUs over time",
     size,
     min: 0,
     whole: true,
     format: number,
-    x: series.map((point) => point.at_s),
+    x: points.map((point) => point.at_s),
     series: [
-      { label: "Available", color: "gray", values: series.map((point) => point.gpus) },
-      { label: "Busy", color: "green", style: "area", values: series.map((point) => point.busy) },
+      { label: "Available", color: "gray", values: points.map((point) => point.gpus) },
+      { label: "Busy", color: "green", style: "area", values: points.map((point) => point.busy) },
     ],
   });
 }

@@ -216,3 +216,11 @@ async def test_behind_its_command_the_page_tells_of_a_stopped_cluster_and_a_revo
             command.terminate()
             command.wait(HANG_S)
             command.stdout.close()
+
+
+async def test_the_chart_of_busy_gpus_has_a_gap_where_an_interval_has_no_samples(page, api):
+    series = [{"at_s": 60 * minute, "gpus": 2, "busy": 1} for minute in (1, 2, 5, 6)]
+    spec = f"busyChart({{series: {json.dumps(series)}}}).children[0].props.spec"
+    module = "new URL('gpus.js', document.querySelector('script[type=module]').src)"
+    values = await page.evaluate(f"import({module}).then(({{busyChart}}) => {spec}.series[1].values)")
+    assert values == [1, 1, None, 1, 1]

@@ -27,10 +27,20 @@ async def test_the_history_continues_after_a_restart(tmp_path: Path) -> None:
     await second.sample()
     rows = [dict(zip(FIELDS, row, strict=True)) for row in second.since(0)["rows"]]
     assert len(rows) == WRITE_EVERY + 1
-    assert [row["completed_per_minute"] for row in rows[-2:]] == [5.0, 0]
-    assert (rows[0]["waiting"], rows[0]["workers_alive"], rows[0]["loop_lag_s"], rows[0]["term"]) == (0, 2, 0.25, None)
+    assert [row["completed_per_minute"] for row in rows[-2:]] == [5.0, None]
+    assert (rows[1]["waiting"], rows[1]["workers_alive"], rows[1]["loop_lag_s"], rows[1]["term"]) == (0, 2, 0.25, None)
     assert rows == sorted(rows, key=lambda row: row["at_s"])
     assert len(second.since(rows[-2]["at_s"])["rows"]) == 2
+
+
+async def test_the_queue_is_unknown_at_a_start_and_after_a_time_without_samples(tmp_path: Path) -> None:
+    clock = ManualClock()
+    history = History(tmp_path / "metrics.json", snapshot, dict, clock)
+    for pause_s in (10, 12, 120, 10, 10):
+        await history.sample()
+        clock.advance_ms(1000 * pause_s)
+    for name in ("waiting", "leased", "completed_per_minute", "failed_per_minute"):
+        assert [row[FIELDS.index(name)] for row in history.since(0)["rows"]] == [None, 0, 0, None, 0]
 
 
 @pytest.mark.parametrize("kept", [b"{", b"[]", b'{"fields":[],"rows":[[1]]}', b'{"rows":{"a":1},"fields":1}'])

@@ -296,7 +296,7 @@ function queueCard({ work, history }) {
         series: series.map(([text, name, color]) => ({ label: text, color, style: "area", values: column(name) })),
       }),
     );
-  const hasHistory = [...column("waiting"), ...column("leased"), ...column("completed_per_minute")].some(Boolean);
+  const hasHistory = ["waiting", "leased", "completed_per_minute", "failed_per_minute"].flatMap(column).some(Boolean);
   const plots = h(
     "div.plots",
     plot("Items in the queue", ["Waiting", "waiting", "amber"], ["Running", "leased", "blue"]),
