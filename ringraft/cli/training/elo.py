@@ -241,7 +241,7 @@ async def _progress_of(target: Target, run: RunKey | None) -> tuple[Answer, list
         namesakes = [key for key in of_game if own.name and RunKey.of(key).name == own.name]
         others = ", ".join((namesakes or experiments or of_game)[:5]) or "`ringraft model list`"
         ending = group_hint(own.run, known) or f"; try {others}"
-        raise CommandFailed(ExitCode.ERROR, f"{run} has no models{ending}")
+        raise CommandFailed(ExitCode.NOT_FOUND, f"{run} has no models{ending}")
     if experiments and not found["models"]:
         echo_err(f"{found['config']} has no models of its own; try {', '.join(experiments[:5])}")
     return found, known

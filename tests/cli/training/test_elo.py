@@ -32,4 +32,4 @@ def test_games_are_entered_rated_and_listed(single_node: tuple[object, str], tmp
     lines = [line.split(None, 1) for line in run(tmp_path, "elo", "progress", *addr).stdout.splitlines()]
     assert lines[:3] == [["run", "hex8_2p"], ["stronger", "Yes"], ["gain", "+512 Elo (+282 to +741) at generation 2"]]
     unknown = run(tmp_path, "elo", "progress", "hex9_2p", *addr)
-    assert (unknown.returncode, "ringraft model list" in unknown.stderr) == (ExitCode.ERROR, True)
+    assert (unknown.returncode, "ringraft model list" in unknown.stderr) == (ExitCode.NOT_FOUND, True)

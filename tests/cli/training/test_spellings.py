@@ -102,6 +102,8 @@ def corrected(spelling, command):
         return RELEASED["discs.hex7_3p:big"][command]
     if spelling == "discs:twin":  # These two have always refused a run as an invalid field.
         return released if command.startswith(("elo leaderboard", "elo history")) else "4"
+    if command.startswith(("elo progress", "elo milestones")) and released.startswith("1"):
+        return "4"
     return released.removesuffix(" advises discs")
 
 
