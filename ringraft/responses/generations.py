@@ -37,6 +37,8 @@ class GenerationDetails(Generation):
 class DetailedGenerations(TypedDict):
     config: str
     items: list[GenerationDetails]
+    loop_settings: Json | None
+    """The fields of `loop start` that trained the best model, or else those of the last loop. None without a loop."""
     next: int | None
 
 

@@ -715,6 +715,8 @@ class LoopPace(TypedDict):
 
 
 class Loop(Plan, LoopReport, LoopUsage):
+    best_generation: NotRequired[int | None]
+    """The generation of ``best``, if it is one of the run's."""
     engines: NotRequired[LoopEngines]
     pace: NotRequired[LoopPace]
     failures: NotRequired[list[LoopFailures]]

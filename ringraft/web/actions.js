@@ -30,7 +30,7 @@ export function confirm(title, text, verb, details = null) {
       h("h2", { id: "dialog-title" }, title),
       details,
       h("p", text),
-      h("p.muted", `On the cluster ${session.clusterId ?? ""} at ${location.host}.`),
+      h("p.muted", `On the cluster ${session.clusterId ?? ""}.`),
       h(
         "div.actions",
         h("button", { id: "dialog-no", autofocus: true, onclick: answer(false) }, "Go back"),

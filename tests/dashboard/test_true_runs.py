@@ -1,6 +1,7 @@
 """The pages of a run give the answers of the commands, on runs whose truth is known. The tests share one Chromium."""
 
 import asyncio
+import json
 import re
 
 import pytest
@@ -112,6 +113,7 @@ async def test_pages_and_commands_give_the_same_answers(page, toy, command, pict
 
     assert f"Best model Generation {best}" in shown
     assert f"best {toy.run.model(best)[:12]}, generation {best}," in await command("loop status toy")
+    assert f" generation {best} " in await command("loop list")
     await page.go(f"#/run/{KEY}")
     assert (await page.column("#elo .legend span"))[0] == "Best model and its ancestors"
     troubles = [plain(text) for text in await page.column("#trouble .notice")]
@@ -153,6 +155,7 @@ async def test_the_dialog_of_a_rollback_has_the_words_of_the_command(page, toy, 
     await page.click("[aria-label='Roll back to generation 2']")
     await page.shows("#effects", "generation 4, once a new loop starts")
     await picture("rollback")
+    assert await page.evaluate("location.host") not in await page.text("#dialog"), "it may be a proxy's address"
     effects, undo = plain(await page.text("#effects")), await page.text("#dialog code")
     printed = await command("model rollback toy@2")
     assert effects.lower() in printed and printed.endswith(undo)
@@ -170,3 +173,35 @@ async def test_the_table_of_runs_shows_which_is_stuck(page, toy):
     await page.go("#/training")
     fits, huge = await page.column("#all-runs tbody tr")
     assert "Loop stuck" in huge and "Loop" not in fits
+
+
+async def test_a_rollback_after_the_last_training_is_shown_and_the_final_match_keeps_its_player(page, toy, picture):
+    await rolled_back(toy)
+    await page.go(f"#/plan/loop/{toy.id}")
+    await page.shows(".page .card", "Final match: generation 7 against")
+    await page.go(f"#/run/{KEY}")
+    await page.shows("#branches", "From 7 to 6")
+    await picture("rolled-back")
+
+
+async def test_a_chart_reaches_a_mark_after_its_last_point_and_has_a_gap_in_time(page, toy):
+    script = """(async (spec) => {
+        const plot = Object.assign(document.createElement("data-chart"), {style: "display: block; width: 600px"});
+        document.body.append(plot);
+        plot.spec = {...spec, series: [{label: "a", color: "red", values: [1, 1, null, 1, 1]}], x: [1, 2, 3, 4, 5]};
+        await new Promise(requestAnimationFrame);
+        const canvas = plot.querySelector("canvas");
+        const {data} = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
+        const columns = new Set();
+        for (let at = 0; at < data.length; at += 4)
+            if (data[at] > data[at + 2] + 80 && data[at + 3] > 100) columns.add((at / 4) %% canvas.width);
+        plot.remove();
+        return [...columns].filter((column) => !columns.has(column - 1)).length;
+    })(%s)"""
+
+    async def red_stretches(**spec):
+        return await page.evaluate(script % json.dumps(spec))
+
+    assert await red_stretches() == 2
+    assert await red_stretches(xLabel="Generation") == 1
+    assert await red_stretches(xLabel="Generation", marks=[{"x": 6.4, "label": ""}]) == 2

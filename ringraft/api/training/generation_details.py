@@ -77,7 +77,12 @@ async def list_details(call: Call) -> DetailedGenerations:
             }
         )
         await asyncio.sleep(0)
-    return {"config": key, "items": rows, "next": page["next"]}
+    return {
+        "config": key,
+        "items": rows,
+        "loop_settings": continuation.best_settings(tables, key),
+        "next": page["next"],
+    }
 
 
 def _bundle_of(tables: Tables, generation: GenerationRecord) -> str | None:

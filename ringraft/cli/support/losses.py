@@ -14,7 +14,7 @@ from ringraft.client.files import Files
 from ringraft.client.items import Items
 from ringraft.client.nodes import Nodes
 from ringraft.client.notifications import Notifications
-from ringraft.client.plans import Loops
+from ringraft.client.plans import ENDED, Loops
 from ringraft.client.policy import Policy
 from ringraft.client.records import FINAL
 from ringraft.client.subject import if_found
@@ -67,7 +67,9 @@ async def of_plan(client: Client, plan: Record) -> Loss:
 
 async def of_rollback(client: Client, run: str) -> Loss:
     loop = await if_found(Loops(client).status(run))
-    return await read_loss(client, f"the trainings and gates in flight of {run}{_author_text(loop)}")
+    if not loop or loop["state"] in ENDED:
+        return await read_loss(client)
+    return await read_loss(client, f"any trainings and gates in flight of {run}{_author_text(loop)}")
 
 
 async def of_dataset(client: Client, run: str) -> Loss:

@@ -23,7 +23,6 @@ from ringraft.cli.training.generations import all_details, generations_table
 from ringraft.cli.training.result_export import counted_results, labels_of, results_table
 from ringraft.client import ApiError, Client, artifacts
 from ringraft.client.errors import TransferError
-from ringraft.client.plans import Loops
 from ringraft.client.ratings import Ratings
 from ringraft.client.small_files import SMALL_FILE_BYTES_MAX, NamedFile, read_batches
 from ringraft.client.subject import if_found
@@ -54,11 +53,13 @@ README: Final = """# The training run {run}
 | `state/` | The trainer's directory, as the last training left it. |
 | `dataset.json` | The best `model`, the `code` and the `loop` settings to go on with, and each version's commit. |
 
-A part that the run does not have is absent. To continue the run on a ringraft cluster, type this here:
+A part that the run does not have is absent. To continue the run on a ringraft cluster, type this here, with the
+directory that `code` in `dataset.json` names. If it names none, leave out the first line.
 
+    ringraft game add code/VERSION
     ringraft dataset import {run} .
 
-It prints the commands that add the code and start the loop.
+The import prints the command that starts the loop.
 """
 
 
@@ -261,12 +262,12 @@ class _Export:
         unpacked.rename(self._to / path)
 
     async def loop(self) -> dict[str, Any] | None:
-        """Return the settings of the run's last loop, as ``loop start`` takes them."""
-        found = await if_found(Loops(self._client).status(self._key))
-        if found.get("config") != self._key:
-            return None
-        settings: dict[str, Any] = ({"endless": True} if found.get("endless") else {}) | found.get("settings", {})
-        return settings | ({"params": self.credentials.masked(found["params"])} if found.get("params") else {})
+        """Return the settings to go on with, as ``loop start`` takes them."""
+        found = await if_found(Models(self._client).details(self._key, limit=1))
+        settings: dict[str, Any] | None = found.get("loop_settings")
+        if settings and "params" in settings:
+            settings["params"] = self.credentials.masked(settings["params"])
+        return settings
 
     async def results(self) -> list[str]:
         """Write the results that count in the ratings, and return the names of their files."""

@@ -129,7 +129,7 @@ class Source:
     results: Sequence[result_files.ResultFile] = ()
     code: Path | None = None
     loop: dict[str, Any] | None = None
-    """The settings of an export's last loop."""
+    """The settings that trained an export's best model."""
 
 
 def _usage(message: str) -> CommandFailed:
@@ -329,16 +329,18 @@ async def _put_games(client: Client, items: Sequence[Played]) -> list[dict[str, 
 
 
 async def _check_code(client: Client, source: Source) -> list[str]:
-    """Warn if the game has other code than the export. Raises CommandFailed if the cluster lacks the game.
+    """Warn if the game has other code than the export. Raises CommandFailed if it has none, or is missing.
 
-    The user adds the code, because workers will run it, and because all runs of a game share it.
+    The user adds the code, because workers will run it, and because all runs of a game share it. A built-in game of
+    the same name is another game, and would rate the export's models as other agents.
     """
     if source.code is None:
         return []
     add = f"ringraft game add {shlex.quote(str(source.code))}"
     game = await if_found(Games(client).get(source.variant))
-    if not game:
-        raise _usage(f"this cluster has no game {source.variant}; add its code first, if you trust it: {add}")
+    if not game.get("bundle"):
+        lack = "only a built-in game by the name" if game else "no game"
+        raise _usage(f"this cluster has {lack} {source.variant}; add the export's code first, if you trust it: {add}")
     with scratch_directory() as scratch, suppress(bundle.BundleError):
         if (await asyncio.to_thread(bundle.pack, source.code, scratch / "bundle.tar")).sha256 == game["bundle"]:
             return []

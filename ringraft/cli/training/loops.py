@@ -54,6 +54,7 @@ from ringraft.cli.training import plans, several_loops
 from ringraft.cli.training.agents import (
     HASH_CHARS,
     LEAGUE,
+    agent_text,
     interval_columns,
     pairs_text,
     points_columns,
@@ -238,10 +239,24 @@ def _best_text(model: str | None, rated: Report) -> str | None:
     return ", ".join(parts)
 
 
+def _best_cell(row: Report) -> str | None:
+    number = row.get("best_generation")
+    return agent_text(row["best"], number and f"generation {number}") if row.get("best") else None
+
+
 def _final_text(report: Report, final: Report) -> str:
     opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
     lead = f"led by {lead_text(final['points']['lead'], is_points=True)}, and " if "points" in final else ""
-    return f"{lead}{record_text(final)} against {opponent}{_void_text(final)}{even_note(report.get('num_players'))}"
+    text = f"{lead}{record_text(final)} against {opponent}{_void_text(final)}{even_note(report.get('num_players'))}"
+    return f"{player} {text}" if (player := _former_best(report, final)) else text
+
+
+def _former_best(report: Report, final: Report) -> str | None:
+    """Name the model that played the final match, if a rollback has replaced it as the best."""
+    if final.get("model") in (None, report.get("best")):
+        return None
+    generation = _generation_of(report, final["model"])
+    return f"generation {generation}" if generation else short_agent(final["model"])
 
 
 def _void_text(final: Report) -> str:
@@ -365,7 +380,7 @@ def _summary(report: Report) -> list[str]:
     if final := report.get("final"):
         opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
         record = record_text(final) + _void_text(final) + even_note(report.get("num_players"))
-        lines.append(f"In the final match against {opponent}, the best {record}.")
+        lines.append(f"In the final match against {opponent}, {_former_best(report, final) or 'the best'} {record}.")
     if report.get("verdict"):
         lines += verdict_lines(report["verdict"])
     elif history and report.get("config"):
@@ -452,7 +467,7 @@ The main settings, with their defaults unless game.yaml has others:
 KIND = plans.Kind(
     Loops, "training loop", ABOUT, ABOUT_START, "hex5 generations=4 --wait",
     _advance,
-    {"!RUN": _run_of, "GENERATIONS#": _generations, "BEST MODEL": plans.agent_cell("best")},
+    {"!RUN": _run_of, "GENERATIONS#": _generations, "BEST MODEL": _best_cell},
     _history_table,
     details=_details, problems=_problems, shown=_shown, summary_of=_summary,
     form=RUN_FORM, add_run=_add_run, example_id=EXAMPLE_RUN, title=_title,

@@ -152,6 +152,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
         **complete_report(config_of(record), report),
         "config": record.key,
+        "best_generation": _number_of(tables, record, report.get("best")) or None,
         "forked_from": settings.forked_from and (deleted_fork_point(tables, record.key) or settings.forked_from),
         "threshold": settings.threshold,
         "games": usage.games,
@@ -164,7 +165,7 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
         "match_share": round(usage.busy_ms[-1] / sum(usage.busy_ms), 4) if any(usage.busy_ms) else None,
         **cost_view(cost_of_loop(tables, record)),  # type: ignore[typeddict-item]
         "traffic": traffic_view(usage.traffic),
-        "settings": _changeable(settings),
+        "settings": changeable(settings),
         "changes": unpacked_map(record.changes),
         "author": record.by or OPERATOR,
         "created_at": rfc3339(record.created_wall_ms),
@@ -184,9 +185,11 @@ def _has_lost_its_best(tables: Tables, record: LoopRecord, best: str | None) -> 
     rollbacks = generations.ancestry_of(tables, record.key).rollbacks
     if record.has_ended and rollbacks and rollbacks[-1].wall_ms >= record.changed_wall_ms:
         return True
-    return generations.is_abandoned(
-        tables, record.key, generations.number_of(tables, record.key, sha256_of(best) or b"")
-    )
+    return generations.is_abandoned(tables, record.key, _number_of(tables, record, best))
+
+
+def _number_of(tables: Tables, record: LoopRecord, model: str | None) -> int:
+    return generations.number_of(tables, record.key, sha256_of(model) or b"")
 
 
 def _only_plays_ahead(tables: Tables, record: LoopRecord) -> bool:
@@ -195,7 +198,7 @@ def _only_plays_ahead(tables: Tables, record: LoopRecord) -> bool:
     return "selfplay" in work_types and "training" not in work_types
 
 
-def _changeable(settings: LoopSettings) -> Json:
+def changeable(settings: LoopSettings) -> Json:
     """The settings that ``loop set`` takes, as they were given. The parameters are shown apart."""
     given = settings.given
     return {name: value for name, value in given.items() if SETTINGS[name].traits.can_change and name != "params"}

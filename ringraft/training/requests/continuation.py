@@ -17,13 +17,13 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.boards import share_boards
 from ringraft.state.training.changes import PARAMS_PREFIX, given_settings, text_of
-from ringraft.state.training.decide.change import differences
+from ringraft.state.training.decide.change import differences, newest_loop
 from ringraft.state.training.runs import all_runs, is_deleted_since
 from ringraft.training.catalog import BUNDLE
 from ringraft.training.controller.recovery import as_it_trained
 from ringraft.training.history.changes import original
 from ringraft.training.history.experiments import params_of
-from ringraft.training.history.loops import settings_of
+from ringraft.training.history.loops import changeable, settings_of
 from ringraft.training.requests import game_catalog, variants
 from ringraft.training.requests.branches import fork_point, named_source
 
@@ -50,6 +50,17 @@ def trainer_of(tables: Tables, generation: GenerationRecord) -> LoopRecord | Non
     return None if loop is None else as_it_trained(tables, loop, generation)
 
 
+def best_settings(tables: Tables, key: str) -> dict[str, Any] | None:
+    """Return the fields of ``loop start`` that trained a run's best model, or else those of its last loop."""
+    best = original(tables, key, generations.number_of(tables, key, tables.best_model(key)))
+    loop = (best and trainer_of(tables, best)) or newest_loop(tables, key)
+    if loop is None:
+        return None
+    settings = settings_of(loop)
+    fields = ({"endless": True} if settings.endless else {}) | changeable(settings)
+    return fields | ({"params": dict(settings.params)} if settings.params else {})
+
+
 def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, Any]:
     """Fill a request with the old settings that it leaves out. Raises RequestError."""
     run, number = key, generations.head(tables, key)
@@ -60,6 +71,10 @@ def with_kept(tables: Tables, key: str, body: Mapping[str, Any]) -> dict[str, An
         trained = body.get("from", key)
         hint = "" if run in all_runs(tables) else variants.missing_run_hint(tables, run)
         fault = f"/{KEEP} is true, but no loop that trained {trained} is on record"
+        if generation is not None and not generation.work_id:
+            fault += f", because generation {number} came from outside, without its settings"
+            fix = "leave it out and give them; for an export, `ringraft dataset import` prints them"
+            raise RequestError("not_found", f"{fault}; {fix}")
         raise RequestError("not_found", fault + (hint if RunKey.of(run).name and hint else "; leave it out"))
     kept = {name: value for name, value in settings_of(earlier).given.items() if name in KEPT}
     if earlier.class_key != RunKey.of(key).variant and share_boards(tables, key, earlier.key):

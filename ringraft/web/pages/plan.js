@@ -312,7 +312,7 @@ function loop(report) {
         ["Best model", nameOf(best)],
         hasGate && ["Gate score to pass", score(report.threshold), EVEN],
         final && [
-          "Final match against its starting model",
+          `Final match: ${nameOf(final.model ?? best).toLowerCase()} against its starting model`,
           score(final.scaled_score),
           evenWins(report) ? `${EVEN} · ${record(final)}, where ${evenWins(report)}` : `${record(final)} · ${EVEN}`,
         ],

@@ -155,6 +155,7 @@ function progressTab({ progress, branches, newest, metrics }) {
     grid(points, elo && card("Estimated Elo by generation", { id: "elo", aside }, elo)),
     grid(agentsCard(progress), lossCards(progress, marks), statCards(progress, marks)),
     changesCard(progress),
+    branches?.rollbacks?.length > 0 && branchesCard(branches),
     plots &&
       card(`Training of generation ${newest.generation}`, { id: "newest", aside: itemLink(newest.work_id) }, plots),
   ];

@@ -397,6 +397,8 @@ async def test_after_a_rollback_the_old_settings_are_those_that_trained_its_gene
     await run.until_after(2, "selfplay")
     await run.post("/loop/cancel", id=KEY)
     await run.post("/models/toy/rollback", to=1)
+    exported = (await run.get("/models/toy/details"))["loop_settings"]
+    assert exported == SIZES | {"endless": True, "params": {"width": 7}}
     started = await run.post("/loop/start", **TOY, **SIZES, endless=True, on_collapse="pause")
     assert Naming("changes params.width from 7 to 1;") in started["warnings"]
     await run.post("/loop/cancel", id=KEY)

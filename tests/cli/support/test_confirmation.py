@@ -82,6 +82,16 @@ async def test_each_command_names_the_cluster_and_the_owner(admin, ada, run):
     assert not silent
 
 
+async def test_a_rollback_lists_nothing_in_flight_for_a_run_whose_loop_has_ended(admin, run):
+    for model in (A, B):
+        await generation(admin, "a", model)
+    started = await ok(admin.post("/loop/start", HEX | {"name": "a", "endless": True}))
+    assert "in flight" in (await run("model", "rollback", "hex5:a@1", "--dry-run"))[2]
+    await ok(admin.post("/loop/cancel", {"id": started["id"]}))
+    code, _, stderr = await run("model", "rollback", "hex5:a@1")
+    assert (code, stderr) == (0, Naming("cluster c-test")) and "in flight" not in stderr
+
+
 @pytest.mark.parametrize(
     ("line", "add"),
     [

@@ -69,6 +69,25 @@ def test_credentials_that_an_earlier_release_took_are_in_no_file_of_an_export(an
     assert answer("dataset", "import", "leaky:copy", export)["warnings"] == []
 
 
+def test_an_export_with_code_is_refused_where_only_a_built_in_game_has_its_name(answer, live, tmp_path):
+    trained(answer, tmp_path, "nim:published", 1)
+    answer("dataset", "export", "nim:published", "--to", export := tmp_path / "export")
+    readme = (export / "README.md").read_text()
+    assert readme.index("ringraft game add") < readme.index("ringraft dataset import")
+    (code := export / "code/1").mkdir(parents=True)
+    manifest = json.loads((export / "dataset.json").read_text())
+    (export / "dataset.json").write_text(json.dumps(manifest | {"code": "code/1"}))
+    status, _, error = live("dataset", "import", "nim:copy", str(export))
+    assert (status, error) == (ExitCode.USAGE, Naming("built-in", f"ringraft game add {code}"))
+    assert "nim_2p:copy" not in [row["dataset"] for row in answer("dataset", "list")["items"]]
+
+
+def test_an_imported_run_says_why_it_has_no_settings_to_keep(answer, live, tmp_path):
+    trained(answer, tmp_path, "hex5:foreign", 1)
+    status, _, error = live("loop", "start", "hex5:foreign", "keep_settings=true")
+    assert (status, error) == (ExitCode.NOT_FOUND, Naming("generation 1 came from outside", "dataset import"))
+
+
 def test_a_credential_among_the_parameters_is_in_no_setting_and_no_change():
     change = {"settings": [{"name": "params.hub", "old": KEY, "new": "none"}], "text": f"params.hub {KEY} -> none"}
     harmless = {"settings": [{"name": "params.rate", "old": 1, "new": 2}], "text": "params.rate 1 -> 2"}

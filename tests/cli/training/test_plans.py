@@ -299,6 +299,15 @@ def test_a_status_names_the_abandoned_generations_and_has_the_loops_changes_of_c
     assert [line for line in lines if "the code" in line] == ["changed for generation 6: the code"]
 
 
+def test_the_final_match_names_its_player_once_a_rollback_has_replaced_the_best(ruined, run_at):
+    report = ruined.answers["GET", "/loop/status"][1]
+    report["final"]["model"] = "b"
+    assert "final won 2, drew 0" in " ".join(lines_of(run_at(ruined.address, "loop", "status", "l")[1]))
+    report["best"] = "a"
+    assert "final generation 6 won 2, drew 0" in " ".join(lines_of(run_at(ruined.address, "loop", "status", "l")[1]))
+    assert "(generation 5), generation 6 won 2" in run_at(ruined.address, *START, "--wait")[2]
+
+
 def test_counts_of_four_players_say_what_is_even_and_void_games_are_no_errors(ruined, run_at):
     report = ruined.answers["GET", "/loop/status"][1]
     report |= {"num_players": 4, "final": report["final"] | {"errors": 1}}
