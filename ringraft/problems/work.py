@@ -278,7 +278,8 @@ def waiting_loops(plan: Plan) -> Iterator[Problem]:
         if (why := reasons.why_loop_waits(plan, name)) is not None:
             fix, page = "see what runs and waits with ringraft work list", page_of("plan", "loop", name)
             waited_ms = max(snapshot.waited_ms(queue) for queue in overdue if queue.key.source == name)
-            yield Problem(Kind.LOOP_WAITS, name, INFO, f"{name}: {why}", fix, page, snapshot.wall_ms - waited_ms)
+            cause = f"{name}: {why.partition('; ')[0]}"  # The scheduler's advice follows its reason.
+            yield Problem(Kind.LOOP_WAITS, name, INFO, cause, fix, page, snapshot.wall_ms - waited_ms)
 
 
 def small_quotas(tables: Tables) -> Iterator[Problem]:

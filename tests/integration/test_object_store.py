@@ -29,6 +29,7 @@ from ringraft.base.clock import SystemClock
 from ringraft.base.datadir import DirectoryLocation
 from ringraft.cli import main
 from ringraft.client import Client, Queue, SyncQueue, presigned
+from ringraft.client.transfer import put_file
 from ringraft.data.checkpoints import Origin
 from ringraft.data.download import Peer
 from ringraft.data.objects import backups, trial, writer
@@ -529,8 +530,9 @@ class Leader:
         return StoreOwner(self.context, self.store, replace(self.where, **where))
 
     async def put(self, data, *, pin=False):
+        """Store a file as a worker does, so that it is no user's upload."""
         (self.directory / "file.bin").write_bytes(data)
-        sha256 = await Queue(self.client).put_file(self.directory / "file.bin")
+        sha256 = await put_file(self.client, self.directory / "file.bin")
         if pin:
             await self.client.post("/data/pin", {"sha256": sha256})
         return sha256
