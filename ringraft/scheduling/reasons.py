@@ -169,7 +169,7 @@ def _about_places(snapshot: Snapshot, decision: Decision, whom: str) -> str:
         message = f"{subject} is kept for {names}, which has the files of its last training, for {left} (rule 7)"
     if decision.action is Action.RESERVE:
         message += f": {it} waits for the end of {listed(awaited_items(decision))} (rule 5)"
-        message += _about_checkpoints(snapshot, decision)
+        message += _about_setup(decision) + _about_checkpoints(snapshot, decision)
         has_advice = whom == "it" and not decision.is_on_trainer
         return f"{message}; wait, cancel what is in the way, or add a worker" if has_advice else message
     if decision.in_way:
@@ -187,6 +187,12 @@ def _about_places(snapshot: Snapshot, decision: Decision, whom: str) -> str:
     if is_gang or decision.is_on_trainer or whom != "it":
         return f"{message}, and {it} starts at the next claim"
     return f"it starts at the next claim of {names}, or of another worker with room"
+
+
+def _about_setup(decision: Decision) -> str:
+    """An engine that has not started cannot be stopped."""
+    waits = (work.item.waiting for work in decision.in_way if work.item is not None and work.item.waiting)
+    return next((f", while the worker is {wait}" for wait in waits), "")
 
 
 def _about_checkpoints(snapshot: Snapshot, decision: Decision) -> str:
