@@ -65,7 +65,7 @@ def _cost_s(case: Case, times: Times) -> float:
 def report(rig: Rig, cases: Sequence[Case], options: argparse.Namespace) -> None:
     rig.queue.wait_all(rig.queue.run(["true"]), wait_s=120)
     for case in cases:
-        for size in case.sizes[1:] if options.large else case.sizes:
+        for size in case.sizes[-1:] if options.large else case.sizes:
             found = measure(rig, case, size, options.way, options.rounds)
             for way, times in found.items():
                 ratio = _cost_s(case, times) / _cost_s(case, found["baseline"])

@@ -32,14 +32,14 @@ Prepare = Callable[[Rig, int], Ways]
 class Case:
     name: str
     prepare: Prepare
-    sizes: tuple[int, int]
-    """A small and a large input."""
+    sizes: tuple[int, ...]
+    """A small and a large input, or only the large one."""
     unit: str
     baseline: str
     is_wall: bool
     """Whether the ratio is of wall time, for a feature that waits. Otherwise it is of CPU time."""
 
 
-def case(sizes: tuple[int, int], unit: str, baseline: str, *, is_wall: bool = False) -> Callable[[Prepare], Case]:
+def case(sizes: tuple[int, ...], unit: str, baseline: str, *, is_wall: bool = False) -> Callable[[Prepare], Case]:
     """Declare a case, which is named after its function."""
     return lambda prepare: Case(prepare.__name__, prepare, sizes, unit, baseline, is_wall)

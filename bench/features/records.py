@@ -185,7 +185,7 @@ def data_usage(rig: Rig, size: int) -> Ways:
 
 
 def _fill_queue(rig: Rig, count: int) -> None:
-    """Give the queue ``count`` waiting items. They stay, so the cases that need them come last."""
+    """Give the queue ``count`` waiting items. They stay, so only the first such case has a small input."""
     waiting = rig.queue.wait_for(rig.queue.client.get("/work/status"))["by_status"]["PENDING"]
     if waiting < count:
         rig.queue.add_many("waiting", [{}] * (count - waiting))
@@ -207,7 +207,7 @@ def list_running(rig: Rig, size: int) -> Ways:
     )
 
 
-@case((10_000, 100_000), "items", "work show")
+@case((100_000,), "items", "work show")
 def work_why(rig: Rig, size: int) -> Ways:
     """The item waits for a slot, behind jobs that take them all."""
     _fill_queue(rig, size)
@@ -222,13 +222,13 @@ def work_why(rig: Rig, size: int) -> Ways:
     )
 
 
-@case((10_000, 100_000), "items", HEALTH)
+@case((100_000,), "items", HEALTH)
 def overview_page(rig: Rig, size: int) -> Ways:
     _fill_queue(rig, size)
     return Ways(_requests(rig, ["/health"] * len(OVERVIEW)), http=_requests(rig, OVERVIEW))
 
 
-@case((10_000, 100_000), "items", HEALTH)
+@case((100_000,), "items", HEALTH)
 def work_page(rig: Rig, size: int) -> Ways:
     _fill_queue(rig, size)
     return Ways(_requests(rig, ["/health"] * len(WORK_PAGE)), http=_requests(rig, WORK_PAGE))
