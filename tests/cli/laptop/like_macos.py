@@ -6,7 +6,7 @@ forks a command for each JSON list on stdin. It answers each with a JSON list of
 This finds a use of what only Linux has. It cannot show what the kernel or the file systems of macOS do differently.
 """
 
-import ctypes
+import ctypes.util  # On "darwin", it would look for functions of the real macOS.
 import errno
 import importlib
 import json
