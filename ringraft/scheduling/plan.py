@@ -261,6 +261,8 @@ class _Pass:
         for loop_id, work in self._snapshot.places_between_stages():
             worker = self._snapshot.worker(work.worker)
             worker.soon.add(work)
+            if work.length is Length.STAGE:
+                worker.dealt_stages.append(work)
             self._plan.kept[worker.name] = loop_id
 
     def _finish_stops(self) -> None:
@@ -380,7 +382,7 @@ class _Pass:
         if fits_without([]):
             return None if worker.now.fits(work) else Place(worker)
         in_way: list[Work] = []
-        staying = (other for other in worker.running if other not in worker.soon.gone)
+        staying = (other for other in (*worker.running, *worker.dealt_stages) if other not in worker.soon.gone)
         for victim in sorted(staying, key=lambda victim: self._price_of(victim, item)):
             if self._may_take(item, victim, [*taken, *in_way], is_begun):
                 in_way.append(victim)
@@ -430,7 +432,8 @@ class _Pass:
             return work.party[0] == GPU or item.is_late
         own, other = rivals_of(work.party, victim.party)
         if len(own) == SOURCE and not (is_loop(own[-1]) and is_loop(other[-1])):
-            assert victim.item is not None
+            if victim.item is None:
+                return False
             urgency = self._priority_among_sources(own, item.priority)
             if urgency != (rivals_urgency := self._priority_among_sources(other, victim.item.priority)):
                 return urgency > rivals_urgency
@@ -460,11 +463,11 @@ class _Pass:
 
     def _price_of(self, victim: Work, item: Candidate) -> tuple[object, ...]:
         """Return a sort key among the work on one worker."""
-        assert victim.item is not None and victim.item.grant is not None
-        preempted_priority = victim.item.priority if self._preempts(item, victim) else -1
+        job = victim.item
+        preempted_priority = job.priority if job is not None and self._preempts(item, victim) else -1
         richness = round(self._snapshot.standing(victim.party))
-        is_silent = victim.item is not self._reporting
-        youth = victim.item.grant.token
+        is_silent = job is not self._reporting
+        youth = math.inf if job is None or job.grant is None else job.grant.token
         return self._wait_for(victim, item), victim.length, preempted_priority, -richness, is_silent, -youth
 
     def _cost_of(self, place: Place, item: Candidate) -> tuple[object, ...]:
@@ -507,8 +510,10 @@ class _Pass:
                 snapshot.held[level] -= victim.size
         for worker, _, _, starting in decision.places:
             work = starting or worker.place(queue.work, worker.soon.shared_gpu_for(queue.work))
-            for room in _rooms_for(worker, work):
+            for room in (rooms := _rooms_for(worker, work)):
                 room.add(work)
+            if work.length is Length.STAGE and (worker.later is None or len(rooms) > 1):
+                worker.dealt_stages.append(work)
             if decision.action is Action.START:
                 worker.now.add(work)
                 self._claimed += worker is self._claimer

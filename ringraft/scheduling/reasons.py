@@ -25,6 +25,7 @@ HELD: Final = (
     "wait, add those items with a developer's token, or raise campaign.pending_high and campaign.pending_low"
 )
 NOT_DEALT: Final = f"the scheduler deals the first {QUEUES_MAX} queues, and later ones get only the room that is left"
+GOING_FIRST: Final = "the items that go first"
 WEIGHT_COMMANDS: Final = {SUBMITTER: "ringraft work shares", KIND: "ringraft work weights"}
 
 
@@ -63,8 +64,7 @@ def why_loop_waits(plan: Plan, source: str) -> str | None:
         item, queue = decision.item, decision.item.queue
         if queue.key.source != source or not item.is_first or (is_running and not queue.work.is_loop_stage):
             continue
-        awaits_own_work = bool(decision.in_way) and all(work.key.source == source for work in decision.in_way)
-        if decision.action is Action.START or awaits_own_work:
+        if decision.action is Action.START or _awaits_own_work(plan, decision):
             continue
         if decision.action is Action.NO_WORKER and not _closed_to(snapshot, queue):
             continue
@@ -76,8 +76,8 @@ def why_loop_waits(plan: Plan, source: str) -> str | None:
 
 
 def awaited_items(decision: Decision) -> list[str]:
-    """Return the running items that a reservation waits for."""
-    return _named(work for work in decision.in_way if work.length is not Length.ENGINE)
+    """Return the items that a reservation waits for."""
+    return _named(work for work in decision.in_way if work.length is not Length.ENGINE) or [GOING_FIRST]
 
 
 # -- the workers and the rivals ----------------------------------------------------------------------------------
@@ -119,6 +119,18 @@ def _earlier_than(plan: Plan, decision: Decision) -> list[Decision]:
     return plan.decisions[: plan.decisions.index(decision)]
 
 
+def _awaits_own_work(plan: Plan, decision: Decision) -> bool:
+    """Return whether only its own loop is in an item's way; if it has no place, on all the workers that suit it."""
+    queue, ahead = decision.item.queue, list(decision.in_way)
+    if decision.action is Action.NO_ROOM:
+        for worker in _suitable_workers(plan.snapshot, queue):
+            ahead += worker.running
+            ahead += (other.item.queue.work for other in _earlier_than(plan, decision) if worker.name in other.workers)
+    elif not ahead:
+        return False
+    return all(work.key.source == queue.key.source for work in ahead)
+
+
 def _holder_of(plan: Plan, worker: Worker, decision: Decision) -> Decision | None:
     """Return the earlier item that gets room on the worker. One that must wait for that comes first."""
     holders = [earlier for earlier in _earlier_than(plan, decision) if worker.name in earlier.workers]
@@ -145,7 +157,7 @@ def explain(plan: Plan, decision: Decision, *, is_own: bool = True) -> str:
     snapshot, queue = plan.snapshot, decision.item.queue
     if decision.places:
         whom = "it" if is_own else f"{_name_of(snapshot, decision)}, which goes first"
-        message = _about_places(snapshot, decision, whom)
+        message = _about_places(plan, decision, whom)
         if decision.action is Action.RESERVE and not decision.holds_workers:
             kept = _about_kept_room(plan, decision, _suitable_workers(snapshot, queue))
             return message if kept is None else f"{kept}; {message}"
@@ -157,12 +169,15 @@ def explain(plan: Plan, decision: Decision, *, is_own: bool = True) -> str:
     return _about_lack_of_room(plan, decision)
 
 
-def _about_places(snapshot: Snapshot, decision: Decision, whom: str) -> str:
+def _about_places(plan: Plan, decision: Decision, whom: str) -> str:
+    snapshot = plan.snapshot
     names, it = _names(snapshot, decision.workers), "it" if whom == "it" else "that item"
     is_gang = len(decision.places) > 1
     message = f"{names} {'are' if is_gang else 'is'} reserved for {whom}"
     if not decision.holds_workers:
-        message = f"the next room on {names} is for {whom}"
+        holder = _holder_of(plan, decision.places[0].worker, decision)
+        is_next = holder is None or holder.action is Action.START
+        message = f"{'the next' if is_next else 'a later'} room on {names} is for {whom}"
     if decision.is_on_trainer:
         left = _span(TRAINER_WAIT_MS_MAX - snapshot.waited_ms(decision.item.queue))
         subject = "it" if whom == "it" else f"{whom},"
@@ -254,7 +269,7 @@ def _about_kept_room(plan: Plan, decision: Decision, workers: list[Worker]) -> s
             return f"{name} keeps a place for the next stage of {plan.kept[worker.name]} for a minute (rule 7)"
         holder = _holder_of(plan, worker, decision)
         if holder is not None and (queue.members == 1 or len(workers) == queue.members):
-            return _about_places(snapshot, holder, f"{_name_of(snapshot, holder)}, which goes first")
+            return _about_places(plan, holder, f"{_name_of(snapshot, holder)}, which goes first")
     return None
 
 
@@ -264,7 +279,7 @@ def _about_rival(snapshot: Snapshot, decision: Decision, workers: list[Worker]) 
     running = [work for worker in workers for work in worker.running]
     parties = Counter(work.party for work in running if work.party != queue.work.party)
     if not parties:
-        beside = listed(_named(running)) or "the items that go first"
+        beside = listed(_named(running)) or GOING_FIRST
         return f"it waits for the end of {beside} (rule 2): wait, or start another worker"
     [(party, _)] = parties.most_common(1)
     beside = listed(_named(work for work in running if work.party == party))
@@ -281,6 +296,7 @@ def _about_rival(snapshot: Snapshot, decision: Decision, workers: list[Worker]) 
     )
     if len(own) == SOURCE and not (is_loop(own[-1]) and is_loop(rival[-1])):
         return f"{message}; within a variant, the higher priority goes first"
+    message += ", so with this item the first would be ahead"
     return f"{message}; {WEIGHT_COMMANDS[len(own)]} sets the weights" if len(own) < SOURCE else message
 
 

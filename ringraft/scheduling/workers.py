@@ -53,6 +53,8 @@ class Worker:
         self.reserved_priority = -1
         self.promised: list[Work] = []
         """The items that are to start here after a stop or a wait."""
+        self.dealt_stages: list[Work] = []
+        """The items of loops and campaigns that the pass has put here. A later item waits for them as if they ran."""
         self.has_refused = False
         """Whether an item would start here if it were not for those."""
 

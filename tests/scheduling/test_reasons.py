@@ -208,3 +208,9 @@ def test_a_reservation_names_the_jobs_in_its_way_with_their_submitters():
     run = played([FOUR], jobs, hours=1.1)
     reason = run.leader.why(next(iter(run.waiting)))
     assert "w1 is reserved for it: it waits for the end of job-7 of alice, job-8 of carol" in reason
+
+
+def test_only_one_item_is_promised_the_next_room():
+    waiting = [job("bob", priority=0), job("alice", priority=0)]
+    run = played([FOUR], [replace(long_job("alice"), count=4), *waiting], hours=1.1)
+    assert sorted("the next room on" in run.leader.why(work_id) for work_id in run.waiting) == [False, True]

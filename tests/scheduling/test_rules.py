@@ -74,6 +74,14 @@ def test_a_large_job_waits_only_for_the_running_jobs_while_engines_fill_the_gaps
     assert sum(run.history.gpu_ms.values()) > 0.97 * 4 * run.world.span_ms
 
 
+@pytest.mark.parametrize("loop", [ENGINES[0], Loop("game", has_end=True)], ids=["engines", "rounds"])
+def test_no_job_passes_a_large_one_while_a_loops_next_stage_starts(loop):
+    large, small = (job("alice", gpus, priority=0, from_ms=10 * MINUTE_MS + later) for gpus, later in ((4, 0), (1, 1)))
+    run = played([FOUR], [long_job("alice"), large, small], [replace(loop, generation_ms=20 * MINUTE_MS)])
+    assert sum(lease.work_type == "training" for lease in run.history.starts) >= 4
+    assert count_starts(run, small) == 0
+
+
 def test_a_training_gets_the_one_gpu_that_suits_it_although_its_loop_holds_all_others():
     loop = replace(ENGINES[0], model="A100", training_model="H100", generation_ms=4 * HOUR_MS)
     run = played([FOUR, H100], [replace(BACKLOG, model="H100")], [loop], hours=8)
