@@ -96,6 +96,7 @@ def imitate():
     # What the standard library has concluded from those names at its import.
     tempfile._O_TMPFILE_WORKS = shutil._USE_CP_SENDFILE = False
     shutil._copyxattr = lambda *_, **__: None
+    os.process_cpu_count = os.cpu_count
     selectors.DefaultSelector = selectors.PollSelector
     resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 
