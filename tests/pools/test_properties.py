@@ -235,7 +235,7 @@ def ignores_the_price_limit(patch):
 
 
 def lets_items_outlast_the_budget(patch):
-    patch.setattr(lifecycle, "DRAIN_MS", 10**9)
+    patch.setattr(lifecycle, "SPENT_DRAIN_MS", 10**9)
 
 
 SEEDED_FAULTS = {
