@@ -233,7 +233,7 @@ def test_a_loop_goes_on_beside_the_long_job_that_a_large_one_waits_for(go):  # n
     job(go, "small", "--gpus", "1")
     play(go, 3, "endless=true", "num_games=60", "judge_games=2")
     eventually(lambda: len(go.events("train")) >= 3)
-    assert "for it: it waits for the end of long of admin" in why(go, "large")
+    eventually(lambda: "for it: it waits for the end of long of admin" in why(go, "large"))
     assert go.item("small")["state"] == "PENDING"
     end(go, "long")
     runs(go, "large")
