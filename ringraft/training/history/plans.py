@@ -43,6 +43,8 @@ async def report_of(name: str, item: Step, reporter: Reporter, standing: Standin
     if not report:
         # A failed or cancelled step has no result, so the previous step's result shows the progress.
         report = {name: value for name, value in result_of(before).items() if name != "next"}
+        if ended["state"] == "CANCELLED" and report:
+            report |= await _report_at_cancel(ended, reporter, standing, find)
         report |= {"state": ended["state"].lower()} | ({"why": ended["error"]} if ended["state"] == "FAILED" else {})
     if following is None and ended["state"] == "PENDING" and ended["config"].get(PAUSED) is True:
         report["state"] = "paused"
@@ -63,20 +65,36 @@ async def _next(ended: Step, find: Find) -> Step | None:
     return found if is_step else None
 
 
+async def _report_at_cancel(step: Step, reporter: Reporter, standing: Standing, find: Find) -> Json:
+    """Return the figures that a plan had when ``step`` was cancelled. Empty if one of its items is no longer kept."""
+    items, has_ended = {}, {}
+    for work_id in step["depends_on"]:
+        if (item := await find(work_id)) is None:
+            return {}
+        # The games that were cancelled with the plan are not void: nobody waits for them.
+        is_cut_off = item["state"] == "CANCELLED" and item["finished_at"] >= step["finished_at"]
+        items[item["work_id"]], has_ended[item["work_id"]] = item, item["state"] in FINAL and not is_cut_off
+    return _count(step, items, has_ended, reporter, standing)
+
+
 def progress_of(waiting: Step, reporter: Reporter, lookup: Lookup, standing: Standing = NO_STANDING) -> Json:
     """Return a plan's status, computed from the finished items that its next step ``waiting`` depends on."""
-    items = [lookup(work_id) for work_id in waiting["depends_on"]]
-    known = {item["work_id"]: item for item in items if item is not None}
-    counts = Counter(item["state"] for item in known.values())
-    try:
-        counted = streams.to_count(waiting["config"], {name: item["state"] in FINAL for name, item in known.items()})
-        done = {name: FinishedItem.of(known[name]) for name in counted}
-        report = reporter(waiting["work_id"], waiting["config"], done, standing)
-    except (LookupError, TypeError, ValueError, AttributeError, ArgumentError) as fault:
-        report = {"state": "running", "why": f"the finished items cannot be counted: {fault!r}"}
+    items = {item["work_id"]: item for item in map(lookup, waiting["depends_on"]) if item is not None}
+    has_ended = {work_id: item["state"] in FINAL for work_id, item in items.items()}
+    report = _count(waiting, items, has_ended, reporter, standing)
     if waiting["config"].get(PAUSED) is True:
         report["state"] = "paused"
-    return report | {"items": dict(counts)}
+    return report | {"items": dict(Counter(item["state"] for item in items.values()))}
+
+
+def _count(
+    step: Step, items: Mapping[str, Step], has_ended: Mapping[str, bool], reporter: Reporter, standing: Standing
+) -> Json:
+    try:
+        done = {name: FinishedItem.of(items[name]) for name in streams.to_count(step["config"], has_ended)}
+        return reporter(step["work_id"], step["config"], done, standing)
+    except (LookupError, TypeError, ValueError, AttributeError, ArgumentError) as fault:
+        return {"state": "running", "why": f"the finished items cannot be counted: {fault!r}"}
 
 
 def scalars(report: Mapping[str, Any]) -> Json:

@@ -191,6 +191,27 @@ async def test_a_paused_test_starts_nothing_for_hours_and_loses_nothing(fleet):
     assert (await fleet.api.post("/gauntlet/pause", {"id": started["id"]}))[0] == 409
 
 
+@pytest.mark.parametrize(("kind", "body"), [("gauntlet", TEST), ("spsa", DUEL | MARGIN | {"candidate": "base"})])
+async def test_a_plan_that_is_paused_and_then_cancelled_keeps_its_figures(fleet, kind, body):
+    started = await fleet.post(f"/{kind}/start", **body)
+    first, second, _unfinished, later = await fleet.claim(4)
+    await fleet.post(f"/{kind}/pause", id=started["id"])
+    for item in (first, second, later):
+        await fleet.finish(item, 2)
+    paused = await fleet.status(started, kind)
+    assert (paused["games"], paused["errors"]) == (2 * first["config"]["num_games"], 0)
+    figures = {name: value for name, value in paused.items() if name not in ("state", "error", "items", "next")}
+    await fleet.post("/work/cancel", group=started["id"])
+    assert (await fleet.status(started, kind)).items() >= (figures | {"state": "cancelled"}).items()
+    fleet.api.node.archive = fleet.api.node.real_archive
+    await archive(fleet.api.node)
+    fleet.api.node.clock.advance_ms(86_400_000)
+    fleet.api.node.cluster.append(Command(Tick()))
+    assert not fleet.tables.items
+    assert (await fleet.status(started, kind)).items() >= (figures | {"state": "cancelled"}).items()
+    assert (await ok(fleet.api.get(f"/{kind}/list")))["items"][0]["games"] == paused["games"]
+
+
 async def test_another_priority_holds_for_waiting_and_later_games(fleet):
     first = await fleet.post("/gauntlet/start", **TEST, elo1=5)
     second = await fleet.post("/gauntlet/start", **TEST | {"candidate": "third"}, elo1=5)
