@@ -1,9 +1,12 @@
 """Creates the scripts' virtual environment if needed, and prints its interpreter. Uses only the standard library.
 
 The environment is ``.venv`` in this checkout, or RINGRAFT_VENV. It is installed from ``requirements/NAME.txt`` with
-hash checking. A marker file records the installed locks, so later starts skip the installation, and a changed lock
-causes a rebuild. A file lock serialises builds, and an interrupted build starts over. An interpreter that already has
-every locked package, as in a container, is used directly.
+hash checking. A marker file records the installed locks, so later starts skip the installation. A file lock serialises
+builds, and an interrupted one starts over. An interpreter that already has every locked package, as in a container, is
+used directly.
+
+Nodes may be running from the environment, so one that works is never deleted. A changed lock is installed into it, and
+another version of Python gets its own beside it, such as ``.venv-3.15``.
 """
 
 from __future__ import annotations
@@ -31,10 +34,15 @@ FROM_SOURCE = "pysyncobj"
 def main() -> int:
     """Print the interpreter and return 0, or print an error and return 1."""
     name = sys.argv[1]
+    if name == "--version":
+        print(version())
+        return 0
     if has_all(name):
         print(sys.executable)
         return 0
     directory = Path(os.environ.get("RINGRAFT_VENV") or ROOT / ".venv").absolute()
+    if read_marker(directory).get("python") != version() and is_working(directory):
+        directory = directory.with_name(f"{directory.name}-{sys.version_info.major}.{sys.version_info.minor}")
     python = directory / "bin" / "python"
     if not is_ready(directory, name):
         directory.parent.mkdir(parents=True, exist_ok=True)
@@ -77,6 +85,15 @@ def is_ready(directory: Path, name: str) -> bool:
     )
 
 
+def is_working(directory: Path) -> bool:
+    """Return True if the environment was once finished, and its Python still starts and has that version."""
+    try:
+        answer = subprocess.run([directory / "bin/python", __file__, "--version"], capture_output=True, text=True)
+    except OSError:
+        return False
+    return answer.stdout.strip() == read_marker(directory).get("python")
+
+
 def read_marker(directory: Path) -> dict[str, str]:
     """Read the marker file. It is empty if the environment is missing or unfinished."""
     try:
@@ -98,16 +115,21 @@ def lock_hash(name: str) -> str:
 
 
 def build(directory: Path, name: str) -> str | None:
-    """Create the environment, or extend one that has a smaller lock. Return an error message on failure."""
-    marker = read_marker(directory)
-    grows = name == "test" and marker.get("run") == lock_hash("run") and is_ready(directory, "run")
-    if directory.exists() and not grows:
-        if not (directory / MARKER).exists():
-            return f"{directory} exists and was not made by this script; move it away, or set RINGRAFT_VENV"
-        shutil.rmtree(directory)
-    print_progress(f"creating {directory} for Python {version()}; this takes about a minute, the first time only")
+    """Install a lock into the environment, which is created unless it works. Return an error message on failure."""
+    if directory.exists() and not (directory / MARKER).exists():
+        return f"{directory} exists and was not made by this script; move it away, or set RINGRAFT_VENV"
     try:
-        if not grows:
+        if is_working(directory):
+            print_progress(f"installing requirements/{name}.txt into {directory}")
+            # An installation that fails halfway leaves no outdated lock whole.
+            current = {lock: lock_hash(lock) for lock in LOCKS if is_ready(directory, lock)}
+            write_marker(directory, {"python": version(), **current})
+        else:
+            print_progress(
+                f"creating {directory} for Python {version()}; this takes about a minute, the first time only"
+            )
+            if directory.exists():
+                shutil.rmtree(directory)
             directory.mkdir()
             (directory / MARKER).write_text("{}")
             venv.create(directory, with_pip=True, symlinks=True)

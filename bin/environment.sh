@@ -19,7 +19,9 @@ first_python() {
 
 find_python() {
     first_python 99 ${RINGRAFT_PYTHON:+"$RINGRAFT_PYTHON"} && return
-    # From 3.15 on, the lock lacks OpenSpiel, which the demo needs.
+    # An environment keeps its Python, whatever the PATH has now.
+    [ -e "$venv/ringraft-environment.json" ] && first_python 99 "$venv/bin/python" && return
+    # From 3.15 on, the lock lacks OpenSpiel, which the built-in games need.
     first_python 15 python3 python3.14 python3.13 python3.12 python3.11 python && return
     first_python 99 python3 python3.15 python && return
     echo "ringraft needs Python 3.11 or newer and found none on PATH; install one, or set RINGRAFT_PYTHON to it" >&2

@@ -131,17 +131,69 @@ def test_scripts_and_hosts_build_the_same_packages_from_source(environment: Modu
         ({"python3": 10, "python3.15": 15}, "", "python3.15"),
     ],
 )
-def test_scripts_prefer_a_python_that_runs_the_demo(tmp_path: Path, installed, named: str, chosen: str) -> None:
+def test_scripts_prefer_a_python_that_runs_the_built_in_games(
+    tmp_path: Path, installed, named: str, chosen: str
+) -> None:
     (tmp_path / "dirname").symlink_to(str(shutil.which("dirname")))
     for name, minor in installed.items():
         check = f'exec "{sys.executable}" -IS -c "import sys; sys.version_info = (3, {minor}, 0); $2"'
         (tmp_path / name).write_text(f'#!/bin/sh\n[ "$1" != -c ] || {check}\necho {name}\n')
         (tmp_path / name).chmod(0o755)
     command = [str(shutil.which("sh")), "-c", 'needs=run; . "$0"; echo $python', str(ROOT / "bin" / "environment.sh")]
-    assert (
-        subprocess.check_output(command, env={"PATH": str(tmp_path), "RINGRAFT_PYTHON": named}, text=True)
-        == f"{chosen}\n"
-    )
+    variables = {"PATH": str(tmp_path), "RINGRAFT_PYTHON": named, "RINGRAFT_VENV": str(tmp_path / "venv")}
+    assert subprocess.check_output(command, env=variables, text=True) == f"{chosen}\n"
+
+
+def test_scripts_keep_the_python_of_their_environment_when_another_is_first_on_the_path(environment, tmp_path) -> None:
+    finished(environment, tmp_path / "venv", "run")
+    (tmp_path / "dirname").symlink_to(str(shutil.which("dirname")))
+    for name in ("python3", "venv/bin/python"):
+        (tmp_path / name).write_text(f"#!/bin/sh\necho {name}\n")
+        (tmp_path / name).chmod(0o755)
+    command = [str(shutil.which("sh")), "-c", 'needs=test; . "$0"; echo $python', str(ROOT / "bin" / "environment.sh")]
+    variables = {"PATH": str(tmp_path), "RINGRAFT_VENV": str(tmp_path / "venv")}
+    assert subprocess.check_output(command, env=variables, text=True) == "venv/bin/python\n"
+
+
+@pytest.fixture
+def working(environment, tmp_path, monkeypatch) -> Path:
+    """An environment whose Python starts, with a file that a running node might still import."""
+    directory = tmp_path / "venv"
+    finished(environment, directory, "run")
+    (directory / "bin/python").unlink()
+    (directory / "bin/python").symlink_to(sys.executable)
+    (directory / "package.py").touch()
+    monkeypatch.setenv("RINGRAFT_VENV", str(directory))
+    monkeypatch.setattr(sys, "argv", ["environment.py", "run"])
+    monkeypatch.setattr(environment, "has_all", lambda name: False)
+    monkeypatch.setattr(environment, "install", lambda directory, name: None)
+    monkeypatch.setattr(environment.venv, "create", lambda directory, **options: None)
+    return directory
+
+
+def test_another_version_of_python_gets_its_own_environment(environment, working, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(environment, "version", lambda: "3.99 x86_64")
+    assert environment.main() == 0
+    assert capsys.readouterr().out == f"{working}-3.{sys.version_info.minor}/bin/python\n"
+    assert (working / "package.py").exists()
+
+
+def test_a_changed_lock_is_installed_into_the_environment_also_after_a_failure(environment, working, monkeypatch):
+    def fail(directory, name):
+        raise subprocess.CalledProcessError(1, "pip")
+
+    monkeypatch.setattr(environment, "lock_hash", lambda name: "changed")
+    with monkeypatch.context() as offline:
+        offline.setattr(environment, "install", fail)
+        assert environment.main() == 1 and not environment.is_ready(working, "run")
+    assert environment.main() == 0 and environment.is_ready(working, "run")
+    assert (working / "package.py").exists()
+
+
+def test_an_environment_whose_python_is_gone_is_built_again(environment, working) -> None:
+    (working / "bin/python").unlink()
+    assert environment.main() == 0
+    assert not (working / "package.py").exists()
 
 
 @pytest.mark.parametrize("changed", ["requirements/run.txt", ".venv/ringraft-environment.json", "python", "named"])
