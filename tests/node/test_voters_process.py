@@ -87,7 +87,7 @@ async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path:
         joining.start()
         joining.wait_ready()
         code, _, stderr = await cli("node", "members", "add", "n4", address, "--addr", known)
-        assert (code, stderr) == (0, "n4 is a voter\n")
+        assert (code, stderr.splitlines()[-1]) == (0, "n4 is a voter"), "earlier lines may tell of the copying"
         await agree(cluster)
         status = await cluster.get("n4", "/status")
         assert status["cluster_id"] == (await cluster.get("n1", "/status"))["cluster_id"]
