@@ -12,6 +12,8 @@ NAME_BYTES_MAX: Final = 255
 """The longest file name that Linux file systems allow."""
 OVERFLOW_NAME: Final = "ringraft-artifacts.tar"
 """The name of the archive that holds an item's remaining output files when its artifact list is full."""
+PACK_NAME: Final = re.compile(r"ringraft-artifacts-[0-9a-f]{12}\.tar")
+"""A job has several such archives, its *packs*. The names in each start at the folder that its own name has."""
 _OVERFLOW_FILE: Final = re.compile(r"overflow-[0-9a-f]{16}\.tar")
 """Its name in an attempt's directory, which stores up to release 0.5 have recorded."""
 _ENCODED: Final = re.compile(r"filename\*=UTF-8''([^;\s]+)", re.IGNORECASE)

@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import itertools
 import os
 import secrets
 import shutil
 import tarfile
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base import saved_output
-from ringraft.base.filenames import OVERFLOW_NAME, safe_name
+from ringraft.base.filenames import OVERFLOW_NAME, PACK_NAME, safe_name
 from ringraft.base.mac_files import path_key
 from ringraft.base.outcomes import first_few
 from ringraft.base.saved_output import SavedFile, listing_hash
 from ringraft.base.scratch import scratch_directory
-from ringraft.client import presigned
+from ringraft.client import checkpoints, presigned
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, TransferError
 from ringraft.client.items import Items
@@ -31,11 +32,9 @@ DOWNLOADS_AT_ONCE: Final = 32
 """Each has a file and a connection open, and macOS allows a process 256."""
 SAVES_TRIED: Final = 5
 """A running job may replace its saved output during a download, which then goes on with the new one."""
-CHECKPOINT_DIRECTORY: Final = "checkpoint"
 
 Item = Mapping[str, Any]
-UnpackCheckpoint = Callable[[Item, Path], Awaitable[None]]
-"""Creates a directory with an item's newest checkpoint."""
+Entry = Mapping[str, Any]
 
 
 class _Paths:
@@ -45,6 +44,14 @@ class _Paths:
         self._directory = directory
         self._files: set[str] = set()
         self._directories: set[str] = set()
+        self._hashes: dict[str, str] = {}
+
+    def take_for(self, name: str, sha256: str, rank: int) -> Path | None:
+        """Like ``take``. If a lower rank has the name, the file goes below ``rank-N/``, or is left out if equal."""
+        if rank and name in self._hashes:
+            return None if self._hashes[name] == sha256 else self.take(f"rank-{rank}/{name}")
+        self._hashes[name] = sha256
+        return self.take(name)
 
     def take(self, name: str) -> Path:
         """Reserve a path for ``name``, without ``..`` or a leading ``/``. A duplicate gets a number: ``model.2.pt``."""
@@ -81,10 +88,11 @@ class Artifact:
     unpack_to: _Paths | None = None
     """The destination for unpacking this artifact.
 
-    Set only for the tar archive of the files that exceeded the item's artifact limit.
+    Set only for a pack: a tar archive of files for which the item's list had no room.
     """
     has_replaced: bool = False
     """After a download: whether ``path`` had other content."""
+    rank: int = 0
 
 
 def unfinished(items: Iterable[Item], saved: Iterable[Artifact]) -> list[str]:
@@ -106,7 +114,8 @@ def download_warnings(items: Iterable[Item], saved: Collection[Artifact]) -> Ite
 
 def downloadable(item: Item) -> Item:
     """Return ``item``. Raises TransferError unless it is completed, or an attempt has left files."""
-    if item["state"] != "COMPLETED" and not item.get("partial_artifacts") and listing_hash(item) is None:
+    has_files = item.get("partial_artifacts") or listing_hash(item) is not None or has_last_checkpoint(item)
+    if item["state"] != "COMPLETED" and not has_files:
         hint = f"; for its checkpoint, run ringraft work download {item['work_id']} --checkpoint"
         raise TransferError(
             f"item {item['work_id']} is {item['state']}; only a completed item has artifacts, "
@@ -138,7 +147,7 @@ def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
     """List the artifacts of ``items`` with their local paths. Entries without a SHA-256, such as URLs, are skipped."""
     wanted: list[Artifact] = []
     for item, directory in _directories(items, to, by_item=by_item):
-        wanted += _plan_item(item, _Paths(directory))
+        wanted += _plan_item(item, _entries(item), _Paths(directory))
     return wanted
 
 
@@ -148,17 +157,33 @@ def _directories(items: Iterable[Item], to: Path, *, by_item: bool) -> Iterator[
         yield item, paths.take(safe_name(item["work_id"]) or "item") if by_item else to
 
 
-def _plan_item(item: Item, paths: _Paths, saved_hashes: Collection[str] = ()) -> Iterator[Artifact]:
-    """``saved_hashes`` are those of the item's saved output. It also has the files of a failed attempt's archive."""
+def _entries(item: Item) -> list[Entry]:
+    """Return the entries of an item's stored files. A worker may report any JSON value."""
     listed = item.get("artifacts") or item.get("partial_artifacts")
-    for entry in listed if isinstance(listed, list) else ():
-        sha256 = entry.get("sha256") if isinstance(entry, dict) else None
-        if isinstance(sha256, str) and SHA256.match(sha256):
-            name = str(entry.get("name") or str(entry.get("path") or sha256).rpartition("/")[2])
-            size = entry["bytes"] if isinstance(entry.get("bytes"), int) else 0
-            unpack_to = paths if name == OVERFLOW_NAME and "packed" in entry else None
-            if sha256 not in saved_hashes and not (unpack_to and saved_hashes):
-                yield Artifact(item["work_id"], name, sha256, size, paths.take(name), unpack_to)
+    entries = [entry for entry in listed if isinstance(entry, dict)] if isinstance(listed, list) else []
+    return [entry for entry in entries if isinstance(entry.get("sha256"), str) and SHA256.match(entry["sha256"])]
+
+
+def _rank_of(entry: Entry) -> int:
+    """Return the rank of the gang member that has stored the file, if its name may be in a lower rank's pack."""
+    rank = entry.get("of_rank")
+    return rank if isinstance(rank, int) else 0
+
+
+def _plan_item(
+    item: Item, entries: Iterable[Entry], paths: _Paths, saved_hashes: Collection[str] = ()
+) -> Iterator[Artifact]:
+    """``saved_hashes`` are those of the item's saved output. It also has the files of a failed attempt's packs."""
+    for entry in entries:
+        sha256, rank = entry["sha256"], _rank_of(entry)
+        name = str(entry.get("name") or str(entry.get("path") or sha256).rpartition("/")[2])
+        size = entry["bytes"] if isinstance(entry.get("bytes"), int) else 0
+        last = name.rpartition("/")[2]
+        if PACK_NAME.fullmatch(last) or (last == OVERFLOW_NAME and "packed" in entry):
+            if rank or not saved_hashes:
+                yield Artifact(item["work_id"], name, sha256, size, paths.take(name), paths, rank=rank)
+        elif sha256 not in saved_hashes and (path := paths.take_for(name, sha256, rank)) is not None:
+            yield Artifact(item["work_id"], name, sha256, size, path)
 
 
 def plan_records(sampled: Iterable[Item], to: Path) -> list[Artifact]:
@@ -177,48 +202,46 @@ async def folded_note(client: Client, group: str) -> str | None:
 
 
 async def download_items(
-    client: Client,
-    items: Iterable[Item],
-    to: Path,
-    progress: Progress | None,
-    *,
-    by_item: bool,
-    unpack_checkpoint: UnpackCheckpoint | None = None,
-) -> list[Artifact]:
-    """Download the artifacts of completed items, and what the others have stored so far.
+    client: Client, items: Sequence[Item], to: Path, progress: Progress | None, *, by_item: bool
+) -> tuple[list[Artifact], list[str]]:
+    """Download the artifacts of completed items, and what the others have stored so far. Also returns the warnings.
 
-    With ``unpack_checkpoint``, that includes the last checkpoint of a failed or cancelled item.
+    That includes the last checkpoint of a failed or cancelled item.
     """
     saved: list[Artifact] = []
-    wanted: list[Artifact] = []
-    incomplete = []
-    ended: list[tuple[Item, _Paths]] = []
+    outputs: list[_OutputDownload] = []
+    incomplete, warnings = [], []
     for item, directory in _directories(items, to, by_item=by_item):
-        output = _OutputDownload(client, item, directory, to, progress)
+        outputs.append(output := _OutputDownload(client, item, directory, to, progress))
         if not await output.run():
             incomplete.append(item["work_id"])
         saved += output.saved
-        wanted += _plan_item(output.item, output.paths, {artifact.sha256 for artifact in output.saved})
-        if has_last_checkpoint(output.item):
-            ended.append((output.item, output.paths))
-    saved += await download(client, wanted, to, progress)
-    if unpack_checkpoint is not None:
-        for item, paths in ended:
-            with scratch_directory(to) as scratch:
-                await unpack_checkpoint(item, scratch / CHECKPOINT_DIRECTORY)
-                saved += await asyncio.to_thread(_install_checkpoint, item["work_id"], scratch, paths, to)
+    # A rank's packs are unpacked before the next rank's files get their names.
+    for rank in sorted({0, *(_rank_of(entry) for output in outputs for entry in _entries(output.item))}):
+        wanted: list[Artifact] = []
+        for output in outputs:
+            entries = [entry for entry in _entries(output.item) if _rank_of(entry) == rank]
+            wanted += _plan_item(output.item, entries, output.paths, {artifact.sha256 for artifact in output.saved})
+        saved += await download(client, wanted, to, progress)
+    for output in (output for output in outputs if has_last_checkpoint(output.item)):
+        with scratch_directory(to) as scratch:
+            try:
+                await checkpoints.download_checkpoint(client, output.item, scratch / checkpoints.DIRECTORY, progress)
+            except TransferError as error:  # A lost checkpoint must not hold back the files of other items.
+                warnings.append(str(error))
+            saved += await asyncio.to_thread(_install_checkpoint, output.item["work_id"], scratch, output.paths, to)
     if incomplete:
         raise TransferError(
             f"a part of the saved output of {', '.join(incomplete[:MISSING_SHOWN])} has expired, was replaced, or is "
             f"on no reachable node; {len(saved)} files were saved in {to}. Try again later"
         )
-    return saved
+    return saved, [*warnings, *download_warnings(items, saved)]
 
 
 def _install_checkpoint(work_id: str, scratch: Path, paths: _Paths, to: Path) -> list[Artifact]:
     """Move an unpacked checkpoint among the item's files. A link to one of its files becomes a copy, as in a result."""
     top, saved = scratch.resolve(), []
-    found = [Path(parent, name) for parent, _, names in os.walk(top / CHECKPOINT_DIRECTORY) for name in names]
+    found = [Path(parent, name) for parent, _, names in os.walk(top / checkpoints.DIRECTORY) for name in names]
     files = [file for file in sorted(found) if os.path.isfile(file) and file.resolve().is_relative_to(top)]
     for link, target in [(file, file.resolve()) for file in files if file.is_symlink()]:
         link.unlink()
@@ -445,25 +468,30 @@ def _hash_of(path: Path) -> str:
         return hash_file(file)
 
 
-def _unpack(archive: Artifact, to: Path) -> list[Artifact]:
-    """Unpack a tar artifact and delete it. Only uncompressed archives are read, so the files cannot exceed its size."""
-    assert archive.unpack_to is not None
-    saved = []
+def _unpack(pack: Artifact, to: Path) -> list[Artifact]:
+    """Unpack a pack into the folder that it lies in, and delete it. Only uncompressed archives are read."""
+    assert pack.unpack_to is not None
+    folder, saved = pack.name[: pack.name.rfind("/") + 1], []
+    regular: dict[str, tarfile.TarInfo] = {}
     try:
-        with tarfile.open(archive.path, "r:") as tar:
+        with tarfile.open(pack.path, "r:") as tar:
             for member in tar:
-                content = tar.extractfile(member) if member.isreg() and not member.issparse() else None
-                if content is None:
+                if member.isreg() and not member.issparse():
+                    regular[member.name] = member
+                source = regular.get(member.linkname if member.islnk() else member.name)
+                if source is None or (content := tar.extractfile(source)) is None:
                     raise tarfile.ReadError(f"{member.name!r} is not a regular file")
-                path = archive.unpack_to.take(member.name)
+                name, sha256 = folder + member.name, hashlib.file_digest(content, "sha256").hexdigest()  # type: ignore[call-overload]
+                if (path := pack.unpack_to.take_for(name, sha256, pack.rank)) is None:
+                    continue
                 _make_parents([path], to)
-                old_hash = _hash_of(path) if path.is_file() else None
+                has_replaced = path.is_file() and _hash_of(path) != sha256
                 path.unlink(missing_ok=True)
-                with path.open("x+b") as file:
+                content.seek(0)
+                with path.open("xb") as file:
                     shutil.copyfileobj(content, file)
-                    artifact = Artifact(archive.work_id, member.name, hash_file(file), member.size, path)
-                saved.append(replace(artifact, has_replaced=old_hash not in (None, artifact.sha256)))
+                saved.append(Artifact(pack.work_id, name, sha256, source.size, path, has_replaced=has_replaced))
     except tarfile.TarError as error:
-        raise TransferError(f"{archive.path} cannot be unpacked: {error}") from None
-    archive.path.unlink()
+        raise TransferError(f"{pack.path} cannot be unpacked: {error}") from None
+    pack.path.unlink()
     return saved

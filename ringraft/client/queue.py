@@ -191,9 +191,9 @@ class Queue:
     ) -> list[Path]:
         """Download an item's artifacts into ``to``, or a group's into ``to/<work_id>``. Returns the files' paths.
 
-        The files of failed or running attempts are saved too, but not returned, as they may be unfinished. For one
-        item that has not completed, TransferError is then raised; for a group, a warning is logged.
-        Also raises TransferError and OSError.
+        It saves what ``ringraft work download`` does, and logs that command's warnings. The files of failed or running
+        attempts, and a failed or cancelled item's last checkpoint, are not returned, as they may be unfinished. For one
+        item that has not completed, TransferError is then raised. Also raises TransferError and OSError.
         """
         if (work_id is None) == (group is None):
             raise ValueError("give either work_id or group")
@@ -201,14 +201,13 @@ class Queue:
             items = [artifacts.downloadable(await Items(self.client).get(str(work_id)))]
         else:
             items = reruns.current_items(await artifacts.group_items(self.client, group))
-        saved = await artifacts.download_items(self.client, items, Path(to), progress, by_item=group is not None)
-        unfinished = artifacts.unfinished(items, saved)
+        saved, notes = await artifacts.download_items(self.client, items, Path(to), progress, by_item=group is not None)
+        for note in notes:
+            logger.warning("%s", note)
         if group is None and items[0]["state"] != "COMPLETED":
             note = artifacts.unfinished_note([items[0]["work_id"]])
             raise TransferError(f"item {work_id} is {items[0]['state']}; {note}; they are in {to}")
-        if unfinished:
-            logger.warning("%s", artifacts.unfinished_note(unfinished))
-        left_out = set(unfinished)
+        left_out = set(artifacts.unfinished(items, saved))
         return [one.path for one in saved if one.work_id not in left_out]
 
     async def claim(

@@ -540,6 +540,17 @@ def test_no_download_passes_unfinished_files_off_as_whole(cluster, queue, tmp_pa
         assert (tmp_path / name / bad.work_id / "model.pt").read_text() == "half\n"
 
 
+def test_python_downloads_a_failed_items_checkpoint_as_the_command_does(cluster, queue, tmp_path):
+    script = "echo 7 >$1/step; head -c 200000 /dev/zero >$1/large; ln -s step $1/last; exit 1"
+    item = ran(queue, ["sh", "-c", script, "sh", "{checkpoint}"], max_attempts=1)
+    cluster.cli("work", "download", item.work_id, "--to", tmp_path / "command", code=1)
+    with pytest.raises(TransferError, match="may be unfinished"):
+        queue.download(item.work_id, tmp_path / "python")
+    for name in ("command", "python"):
+        files = {path.name: path.read_text() for path in (tmp_path / name / "checkpoint").iterdir()}
+        assert files == {"step": "7\n", "last": "7\n", "large": "\0" * 200_000}
+
+
 def test_a_command_under_setsid_is_waited_for(queue):
     """In the leader of a process group, ``setsid`` forks and exits with 0 at once."""
     assert ran(queue, ["setsid", "sh", "-c", """echo '{"ok": 1}'"""]).result == {"ok": 1}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -112,14 +111,14 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
       ringraft work download --group night --to results
       ringraft work download 7f3a --checkpoint --to rescued
     """
-    from ringraft.cli.files.checkpoint import download_checkpoints, unpack_or_warn
+    from ringraft.cli.files.checkpoint import download_checkpoints
     from ringraft.client import artifacts, reruns
 
     if (work_id is None) == (group is None):
         raise click.UsageError("give either one work id or --group")
     if work_id is not None:
         item = await items.read(target.client, work_id)
-        found = [item if checkpoint or artifacts.has_last_checkpoint(item) else artifacts.downloadable(item)]
+        found = [item if checkpoint else artifacts.downloadable(item)]
     else:
         if note := await artifacts.folded_note(target.client, str(group)):
             echo_err(f"warning: {note}")
@@ -129,12 +128,9 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
             await download_checkpoints(target.client, found, to, by_item=work_id is None)
         return ExitCode.OK
     with local_files(), transfer_bar(work_id or str(group)) as progress:
-        unpack = partial(unpack_or_warn, target.client)
-        saved = await artifacts.download_items(
-            target.client, found, to, progress, by_item=work_id is None, unpack_checkpoint=unpack
-        )
+        saved, warnings = await artifacts.download_items(target.client, found, to, progress, by_item=work_id is None)
     incomplete = [item["work_id"] for item in found if item["state"] != "COMPLETED"]
-    for warning in artifacts.download_warnings(found, saved):
+    for warning in warnings:
         echo_err(f"warning: {warning}")
     rows = [{"work_id": one.work_id, **_described(one.sha256, one.path), "name": one.name} for one in saved]
     left_out = f"; {len(incomplete)} of {len(found)} items are not completed" if incomplete else ""

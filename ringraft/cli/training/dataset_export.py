@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from ringraft.base import bundle
 from ringraft.base.atomic_file import write_durably
 from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
+from ringraft.base.checkpoint_archive import BadCheckpoint
 from ringraft.base.scratch import scratch_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar
@@ -31,7 +32,7 @@ from ringraft.client.transfer import get_file, hash_file
 from ringraft.data.store import Store, StoreError
 from ringraft.games.manifest import FILE_NAME
 from ringraft.run_key import RunKey
-from ringraft.worker.files.checkpoint_files import BadCheckpoint, unpack
+from ringraft.worker.files.checkpoint_files import unpack
 from ringraft.worker.files.scratch import remove_tree
 
 MANIFEST, ITEMS, STATE = "dataset.json", "items.jsonl", "state"

@@ -18,6 +18,7 @@ from typing import Any, BinaryIO, Final, NamedTuple
 
 from ringraft.base import bundle, credential_files
 from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
+from ringraft.base.checkpoint_archive import BadCheckpoint
 from ringraft.base.rows import RowsError
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Checker, Field, Integer, Nullable, Object, String
 from ringraft.base.scratch import scratch_directory
@@ -48,7 +49,6 @@ from ringraft.worker.files.checkpoint_files import (
     SEPARATE_BYTES_MIN,
     SEPARATE_FILES_MAX,
     STATE,
-    BadCheckpoint,
     Changed,
     Packer,
     Tree,

@@ -91,11 +91,11 @@ async def reproduce(
 def _explained(work_id: str) -> Iterator[None]:
     """Turn each reason why the program was not started into a message and an exit code."""
     from ringraft.base.bundle import BundleError
+    from ringraft.base.checkpoint_archive import BadCheckpoint
     from ringraft.base.endings import ArgumentError
     from ringraft.data.store import StoreError
     from ringraft.data.transfer import TransferFailed
     from ringraft.games.manifest import ManifestError
-    from ringraft.worker.files.checkpoint_files import BadCheckpoint
     from ringraft.worker.reproduce.inputs import InputsGone, Refused
     from ringraft.worker.reproduce.run import SetupFault
 

@@ -224,15 +224,11 @@ async def _follow(queue: Queue, job: Job, ranks: int) -> None:
 
 
 async def _download(queue: Queue, job: Job, found: Sequence[items.Item], to: Path) -> list[str]:
-    from ringraft.cli.files.checkpoint import unpack_or_warn
     from ringraft.client import artifacts
 
     with local_errors(), transfer_bar("downloading") as progress:
-        unpack = partial(unpack_or_warn, queue.client)
-        saved = await artifacts.download_items(
-            queue.client, found, to, progress, by_item=job.is_array, unpack_checkpoint=unpack
-        )
-    for warning in artifacts.download_warnings(found, saved):
+        saved, warnings = await artifacts.download_items(queue.client, found, to, progress, by_item=job.is_array)
+    for warning in warnings:
         echo_err(f"warning: {warning}")
     echo_err(f"{plural(len(saved), 'file')} in {to}")
     return [str(artifact.path) for artifact in saved]

@@ -1,8 +1,7 @@
 """Packs a checkpoint directory into the content store, and unpacks it again. All calls block on the disk.
 
-A checkpoint is one tar archive and up to ``SEPARATE_FILES_MAX`` further files. The archive holds the directories and
-the small files. For each large file it holds an empty member that names the stored copy, so that a large file that has
-not changed is neither copied nor sent again. A trainer's state is packed in the same way.
+A checkpoint is one tar archive (``base/checkpoint_archive.py``) and up to ``SEPARATE_FILES_MAX`` large files. So a
+large file that has not changed is neither copied nor sent again. A trainer's state is packed in the same way.
 """
 
 from __future__ import annotations
@@ -12,21 +11,21 @@ import hashlib
 import heapq
 import os
 import re
-import shutil
 import stat
 import tarfile
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from ringraft.base.checkpoint_archive import ENTRIES_MAX, INVALID_ARCHIVE, STORED_KEY, BadCheckpoint, extract
 from ringraft.data.checkpoints import Origin
 from ringraft.data.store import CHUNK_BYTES, NoSuchFile, Store, open_plain
 from ringraft.worker.machine.user import User
 
-ENTRIES_MAX: Final = 100_000
 SEPARATE_FILES_MAX: Final = 255
 SEPARATE_BYTES_MIN: Final = 128 << 10
 TEMPORARY_SUFFIXES: Final = (".tmp", ".part", ".orbax-checkpoint-tmp")
@@ -35,7 +34,6 @@ APPENDED: Final = re.compile(r"\.log$|(^|/)(events\.out\.tfevents[^/]*|log\.txt)
 """Logs, which only grow. Any start of one is a valid copy."""
 HELD_FILES_MAX: Final = 256
 """The most files that are kept open while a changing directory is packed. Smaller ones must outlast the packing."""
-STORED_KEY: Final = "ringraft.stored"
 CONTENT_KEY: Final = "ringraft.content"
 PLACE_KEY: Final = "ringraft.directory"
 
@@ -52,10 +50,6 @@ class Kind(NamedTuple):
 
 CHECKPOINT: Final = Kind("the checkpoint", "RINGRAFT_CHECKPOINT_DIR", TEMPORARY_SUFFIXES)
 STATE: Final = Kind("the trainer's state", "{state}", ())
-
-
-class BadCheckpoint(Exception):
-    """A directory cannot be stored as a checkpoint, or a stored checkpoint is not valid."""
 
 
 class Changed(Exception):
@@ -282,10 +276,15 @@ def unpack(store: Store, archive: str, directory: Path, user: User | None, other
     ``others`` are the archives of the other ranks of a gang, which add the paths that are still free. A rank that has
     saved nothing has an empty ``archive``.
     """
+
+    def check_room(sha256: str, name: str) -> None:
+        store.check_room(store.size(sha256), name)
+
+    open_content = partial(_content, store)
     try:
-        own = _extract(store, archive, directory) if archive else {}
+        own = extract(open_content, archive, directory, check_room) if archive else {}
         for other in others:
-            _extract(store, other, directory)
+            extract(open_content, other, directory, check_room)
         if user is not None:
             _chown(directory, scan(directory, STATE), user)
         found = scan(directory, STATE)
@@ -295,41 +294,10 @@ def unpack(store: Store, archive: str, directory: Path, user: User | None, other
             for name, one in own.items()
             if STORED_KEY in one
         }
-    except (tarfile.TarError, ValueError, KeyError, ArithmeticError, FileExistsError) as error:
+    except INVALID_ARCHIVE as error:
         raise BadCheckpoint(f"the checkpoint's archive is not valid: {error!r}") from error
     borrowed = {name: entry for name, entry in found.items() if name not in tree}
     return Packed(tree, archive, separate, borrowed, next(iter(own.values()), {}).get(PLACE_KEY))
-
-
-def _extract(store: Store, archive: str, directory: Path) -> dict[str, Mapping[str, str]]:
-    """Add an archive's members to the directory, and return their pax headers by name."""
-    taken, headers = scan(directory, STATE), {}
-    directories, links = {""}, []
-    with _content(store, archive) as file, tarfile.open(fileobj=file, mode="r|", encoding="utf-8") as tar:
-        for count, member in enumerate(tar):
-            parent, _, last = member.name.rpartition("/")
-            if parent not in directories or last in ("", ".", "..") or member.name[0] == "/" or count > ENTRIES_MAX:
-                raise BadCheckpoint(f"the checkpoint has the path {member.name!r}, which is outside its directory")
-            path, headers[member.name] = directory / member.name, member.pax_headers
-            if member.isdir():
-                if member.name not in taken or not stat.S_ISDIR(taken[member.name].mode):
-                    path.mkdir(mode=0o700 | member.mode & 0o777)
-                directories.add(member.name)
-            elif member.name in taken:
-                continue
-            elif member.issym():
-                links.append(member)  # Links are created last, so that no file is written through one.
-            elif STORED_KEY in member.pax_headers:
-                store.check_room(store.size(member.pax_headers[STORED_KEY]), member.name)
-                with _content(store, member.pax_headers[STORED_KEY]) as content:
-                    _write(content, path, member)
-            elif member.isreg():
-                _write(tar.extractfile(member), path, member)  # type: ignore[arg-type]
-    for member in links:
-        if member.name in directories:
-            raise BadCheckpoint(f"the checkpoint has the path {member.name!r} twice")
-        (directory / member.name).symlink_to(member.linkname)
-    return headers
 
 
 @contextlib.contextmanager
@@ -337,14 +305,6 @@ def _content(store: Store, sha256: str) -> Iterator[BinaryIO]:
     with store.open(sha256) as file:
         Origin.read(file)
         yield file
-
-
-def _write(source: BinaryIO, path: Path, member: tarfile.TarInfo) -> None:
-    with path.open("xb") as file:
-        shutil.copyfileobj(source, file, CHUNK_BYTES)
-    path.chmod(0o600 | member.mode & 0o777)
-    modified_ns = int(Decimal(member.pax_headers.get("mtime", 0)).scaleb(9))
-    os.utime(path, ns=(modified_ns, modified_ns))
 
 
 def _chown(directory: Path, names: Iterable[str], user: User) -> None:

@@ -35,6 +35,7 @@ from typing import Any, Final
 
 import psutil
 
+from ringraft.base.checkpoint_archive import BadCheckpoint
 from ringraft.base.setup_wait import CHECKPOINT_WAIT
 from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import Origin
@@ -44,7 +45,6 @@ from ringraft.worker.files.checkpoint_choice import Choice, choose, last_numbere
 from ringraft.worker.files.checkpoint_files import (
     APPENDED,
     TEMPORARY_SUFFIXES,
-    BadCheckpoint,
     Changed,
     Entry,
     Packed,

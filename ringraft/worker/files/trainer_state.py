@@ -18,13 +18,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.checkpoint_archive import BadCheckpoint
 from ringraft.base.clock import wall_s
 from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import state_origin
 from ringraft.data.store import Store, StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker.files.artifacts import BadArtifacts
-from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, Changed, Packed, Packer, Tree, scan, unpack
+from ringraft.worker.files.checkpoint_files import STATE, Changed, Packed, Packer, Tree, scan, unpack
 from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.machine.user import User

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from ringraft.base import bundle
+from ringraft.base.checkpoint_archive import BadCheckpoint
 from ringraft.base.endings import AttemptFailure
 from ringraft.base.schema import shown
 from ringraft.config import inherited_environment
@@ -33,7 +34,7 @@ from ringraft.worker.bundles.cache import run_setup
 from ringraft.worker.executors import Setup
 from ringraft.worker.files import workdir
 from ringraft.worker.files.artifacts import Found, find_artifacts
-from ringraft.worker.files.checkpoint_files import STATE, BadCheckpoint, scan
+from ringraft.worker.files.checkpoint_files import STATE, scan
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.files.trainer_state import check_size
 from ringraft.worker.games import stage, timing, unread

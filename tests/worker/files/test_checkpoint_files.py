@@ -9,9 +9,10 @@ import time
 
 import pytest
 
+from ringraft.base.checkpoint_archive import BadCheckpoint
 from ringraft.data.checkpoints import Origin, is_garbage
 from ringraft.data.store import Store
-from ringraft.worker.files.checkpoint_files import SEPARATE_BYTES_MIN, BadCheckpoint, Changed, Packer, scan, unpack
+from ringraft.worker.files.checkpoint_files import SEPARATE_BYTES_MIN, Changed, Packer, scan, unpack
 
 LARGE = os.urandom(SEPARATE_BYTES_MIN)
 
