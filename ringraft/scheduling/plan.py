@@ -6,7 +6,8 @@
    self-play, and may stop its engines for one item of each.
 3. Start. An item starts if it fits. A slot, a limit and a quota are part of that.
 4. Take. Otherwise it may take room from those who would afterwards still stand at least as high as it does, on the
-   workers where least is in the way. If only engines are, they stop. It pays for their warm-ups, and goes first there.
+   workers and GPUs where least is in the way. If only engines are, they stop. It pays for their warm-ups, and goes
+   first there.
 5. Reserve. If more is in the way, it waits for that. No job may use its room meanwhile. Engines may, and so may the
    items of loops, campaigns and matches while it waits for a job (``Length``).
 6. Waiting counts. If nothing like a party's next item runs, a credit comes off what the party holds: the item's size
@@ -383,7 +384,7 @@ class _Pass:
             return None if worker.now.fits(work) else Place(worker)
         in_way: list[Work] = []
         staying = (other for other in (*worker.running, *worker.dealt_stages) if other not in worker.soon.gone)
-        for victim in sorted(staying, key=lambda victim: self._price_of(victim, item)):
+        for victim in self._by_price(item, staying):
             if self._may_take(item, victim, [*taken, *in_way], is_begun):
                 in_way.append(victim)
                 if fits_without(in_way):
@@ -410,7 +411,7 @@ class _Pass:
         own = (work for work in running if work.key.shape.submitter == submitter and work not in in_way)
         stoppable = (work for work in own if not self._wait_for(work, item))
         victims: list[Work] = []
-        for victim in sorted(stoppable, key=lambda victim: self._price_of(victim, item)):
+        for victim in self._by_price(item, stoppable):
             if self._may_take(item, victim, [*in_way, *victims], is_begun):
                 victims.append(victim)
                 if len(victims) >= missing:
@@ -461,14 +462,28 @@ class _Pass:
     def _wait_for(self, victim: Work, item: Candidate) -> Length:
         return Length.ENGINE if self._preempts(item, victim) else victim.length
 
-    def _price_of(self, victim: Work, item: Candidate) -> tuple[object, ...]:
-        """Return a sort key among the work on one worker."""
-        job = victim.item
-        preempted_priority = job.priority if job is not None and self._preempts(item, victim) else -1
-        richness = round(self._snapshot.standing(victim.party))
-        is_silent = job is not self._reporting
-        youth = math.inf if job is None or job.grant is None else job.grant.token
-        return self._wait_for(victim, item), victim.length, preempted_priority, -richness, is_silent, -youth
+    def _by_price(self, item: Candidate, victims: Iterable[Work]) -> list[Work]:
+        """Sort work by what it costs to take its room. Of equally long work, that on one GPU stays together."""
+        by_gpu: defaultdict[object, list[Work]] = defaultdict(list)
+        for victim in victims:
+            by_gpu[victim if victim.shared_gpu is None else (victim.worker, victim.shared_gpu)].append(victim)
+        prices = {}
+        for sharers in by_gpu.values():
+            gpu_price = self._price_of_gpu(sharers, item)
+            for victim in sharers:
+                job = victim.item
+                preempted_priority = job.priority if job is not None and self._preempts(item, victim) else -1
+                kind = self._wait_for(victim, item), victim.length, preempted_priority
+                prices[victim] = kind, gpu_price, self._price_of_gpu([victim], item)
+        return sorted(prices, key=prices.__getitem__)
+
+    def _price_of_gpu(self, sharers: list[Work], item: Candidate) -> tuple[float, ...]:
+        """Return a sort key for emptying one GPU. The emptiest goes first, so stops go on where they have begun."""
+        parts = {work: 1 if work.shared_gpu is None else work.size for work in sharers}
+        awaited = math.fsum(part for work, part in parts.items() if self._wait_for(work, item))
+        richness = min(round(self._snapshot.standing(work.party)) for work in sharers)
+        is_silent = all(work.item is not self._reporting for work in sharers)
+        return awaited, math.fsum(parts.values()), -richness, is_silent, -max(map(_youth_of, sharers))
 
     def _cost_of(self, place: Place, item: Candidate) -> tuple[object, ...]:
         """Return a sort key among workers. Only a stop depends on who asks, so a reservation stays where it is."""
@@ -544,6 +559,13 @@ def _own_order(item: Candidate) -> tuple[int, int]:
     if key.copy_of:
         return -1, STAGE_RANKS.get(key.shape.work_type, 1)
     return STAGE_RANKS.get(key.shape.work_type, 1), item.place
+
+
+def _youth_of(work: Work) -> float:
+    """Tokens rise with time. Work that was only dealt is the youngest."""
+    if work.item is None or work.item.grant is None:
+        return math.inf
+    return work.item.grant.token
 
 
 def _tier_of(item: Candidate) -> Tier:

@@ -55,6 +55,27 @@ def test_a_training_takes_the_place_of_one_of_its_own_engines():
     assert stop.why == "its slot goes to the next training item of game_2p"
 
 
+@pytest.mark.parametrize(
+    ("engine_gpus", "training_gpus", "seed"), [(0.5, 1, 4), (0.5, 1, 9), (0.5, 2, 7), (0.25, 1, 8)]
+)
+def test_a_training_stops_only_the_engines_on_the_gpus_that_it_gets(engine_gpus, training_gpus, seed):
+    loop = replace(ENGINES[0], play_gpus=engine_gpus, match_gpus=engine_gpus, training_gpus=training_gpus)
+    loop = replace(loop, generation_ms=int(8 / engine_gpus) * HOUR_MS)
+    history = Run(World((Machine(4, slots=20),), (), (loop,), 3 * HOUR_MS, 10 * MINUTE_MS), seed).play()
+    [training] = (lease for lease in history.starts if lease.work_type == "training")
+    assert len(history.stops) == training_gpus / engine_gpus
+    assert {card for stop in history.stops for card in stop.engine.cards} == set(training.cards)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_job_takes_one_gpu_from_the_engines_of_two_loops_and_not_one_that_a_job_shares(seed):
+    loops = tuple(replace(ENGINES[0], name=name, play_gpus=0.5, from_ms=1) for name in "ab")
+    half, whole = long_job("alice", 0.5), job("bob", from_ms=130 * MINUTE_MS)
+    history = Run(World((FOUR,), (half, whole), loops, 3 * HOUR_MS, 10 * MINUTE_MS), seed).play()
+    [cards] = (lease.cards for lease in history.starts if lease.work == whole)
+    assert [stop.engine.cards for stop in history.stops if "job-" in stop.why] == [cards, cards]
+
+
 def test_a_newcomer_takes_no_more_than_its_half_from_engines():
     sweep = replace(long_job("alice", from_ms=HOUR_MS), count=4)
     run = played([FOUR], [sweep], ENGINES)

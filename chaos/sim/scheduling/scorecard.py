@@ -21,7 +21,7 @@ from statistics import fmean, stdev
 from typing import Any, Final
 
 from chaos.sim.scheduling.scores import METRICS, score
-from chaos.sim.scheduling.typical import Scenario, draw_long, draw_typical
+from chaos.sim.scheduling.typical import Scenario, draw_halves, draw_long, draw_typical
 from chaos.sim.scheduling.worlds import draw_combined
 from ringraft.node.gc import YOUNG, YOUNG_COLLECTIONS
 
@@ -37,7 +37,7 @@ def _combined(seed: int) -> Scenario:
     return Scenario(world, {}, feature, str(len(world.loops)))
 
 
-WORLDS: Final = {"typical": draw_typical, "long": draw_long, "combined": _combined}
+WORLDS: Final = {"typical": draw_typical, "long": draw_long, "halves": draw_halves, "combined": _combined}
 
 
 def load(path: Path) -> Rows:

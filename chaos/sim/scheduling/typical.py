@@ -42,7 +42,8 @@ def draw_typical(seed: int) -> Scenario:
 
 
 class _Drawer:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, engines_per_gpu: int = 1) -> None:
+        self._engines_per_gpu = engines_per_gpu
         self._rng = rng = random.Random(f"{seed} scorecard")
         self._fleet = "10-12" if seed >= LARGE_FROM else FLEETS[seed % len(FLEETS)]
         count = {"3-6": rng.choice((3, 3, 3, 4, 4, 5, 6)), "10-12": rng.randint(10, 12)}.get(self._fleet, 1)
@@ -51,13 +52,17 @@ class _Drawer:
             sizes = [rng.choice((1, 2, 4) if count == 3 else (1, 2))] * count
         self._models = ("A100", "H100") if count > 1 and rng.random() < 0.3 else ("A100",)
         spare_slots = rng.choice((1, 2, 2, 6))
-        self._machines = tuple(Machine(size, rng.choice(self._models), size + spare_slots, 8 * size) for size in sizes)
+        self._machines = tuple(
+            Machine(size, rng.choice(self._models), engines_per_gpu * size + spare_slots, 8 * size) for size in sizes
+        )
         self._sizes, self._gpus = sizes, sum(sizes)
         self._span_ms = (48 if self._fleet == "1 GPU" else 24) * HOUR_MS
 
     def draw(self) -> Scenario:
         rng = self._rng
         [kinds] = rng.choices(list(LOOP_MIXES), list(LOOP_MIXES.values()))
+        if self._engines_per_gpu > 1:
+            kinds = ("engines",) * max(1, len(kinds))
         loops = tuple(self._draw_loop(f"game{number}", kind) for number, kind in enumerate(kinds))
         personas = {}
         for number in range(rng.choice((2, 3, 3)) - bool(loops)):
@@ -78,6 +83,8 @@ class _Drawer:
         if kind == "rounds":
             return replace(loop, has_end=True)
         loop = replace(loop, warm_up_ms=rng.choice((5, 10, 10, 20)) * MINUTE_MS, play_cpus=rng.choice((0, 4)))
+        if self._engines_per_gpu > 1:
+            loop = replace(loop, play_gpus=1 / self._engines_per_gpu)
         return replace(loop, max_lag=0) if kind == "lag0" else loop
 
     def _draw_jobs(self, persona: str, base: Jobs) -> list[Jobs]:
@@ -138,3 +145,8 @@ def draw_long(seed: int) -> Scenario:
     machines = tuple(Machine(size, cpus=8 * size) for size in sizes)
     world = World(machines, (jobs,), (loop,), 96 * HOUR_MS, 20 * MINUTE_MS)
     return Scenario(world, {jobs: "backlog"}, f"{sizes}, training on {training_gpus}", kind)
+
+
+def draw_halves(seed: int) -> Scenario:
+    """A typical world in which two engines share each GPU. Its loops all have engines, and there is at least one."""
+    return _Drawer(seed, engines_per_gpu=2).draw()
