@@ -1,8 +1,8 @@
 """Builds a worker from its parts, and starts and stops them in order.
 
-The worker first kills the processes left by its previous incarnation. It then delivers the spool, because the cluster
-accepts those results only while the previous incarnation's leases are valid. Then it registers the new incarnation,
-which frees those leases, and starts to claim.
+The worker first kills the processes left by its previous incarnation. It then delivers what that has finished, because
+the cluster accepts those results only while the previous incarnation's leases are valid. Then it registers the new
+incarnation, which frees those leases, and starts to claim.
 """
 
 from __future__ import annotations
@@ -400,10 +400,9 @@ class Worker:
             # Wait for admission first. A copied data directory lists another worker's processes and results.
             self._phase = "registering"
             await self._admitted()
-        await end_leftovers(self._services, self._node.poll_s)
-        await self._reports.on_disk(self._services.bundles.load)
         self._phase = "handing_in"
-        await self._reports.deliver()
+        await end_leftovers(self._services, self._node.node_id, renew_s=self._renew_s, retry_s=self._node.poll_s)
+        await self._reports.on_disk(self._services.bundles.load)
         self._phase = "registering"
         await asyncio.to_thread(self._node.health.detect_gpus)
         await self._node.gpu_checks.review()

@@ -6,7 +6,7 @@ import pytest
 
 from tests.integration.cluster import Cluster
 from tests.integration.commands import SECRET, SECURED, answer, cli, restore
-from tests.waiting import eventually
+from tests.waiting import eventually, leave_time
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -119,5 +119,33 @@ def test_full_voters_pause_self_play_and_say_why_an_item_waits_until_there_is_ro
         eventually(lambda: cluster.get("n1", f"/work/item/{work_id}").body.get("state") == "COMPLETED")
         eventually(lambda: cluster.get("n1", "/work/status").ok()["paused_types"] == [])
         assert "waiting" not in cluster.item(work_id)
+    finally:
+        cluster.close()
+
+
+@pytest.mark.parametrize("stop", ["terminate", "kill"])
+def test_a_finished_job_waits_for_room_through_its_workers_restart(tmp_path, stop):
+    lease_s, runs = 10, tmp_path / "runs.txt"
+    executor = {"command": ["sh", "-c", f"echo ran >> {runs}; echo made > model.pt"], "collect": True}
+    worker = {"executors": {"render": executor}, "lease_s": lease_s, "drain_s": 0.1}
+    (settings := tmp_path / "worker.yaml").write_text(json.dumps({"worker": worker}))
+    (room := tmp_path / "voter.yaml").write_text(f"data: {{sync_s: 0.2, free_bytes_min: {1 << 50}}}")
+    cluster = Cluster(tmp_path, "--config", str(room), voters=1)
+    try:
+        cluster.start().worker("w1", "--config", str(settings))
+        work_id = cluster.add(work_type="render", grace_s=0.1)
+        assert "free disk space" in eventually(lambda: cluster.item(work_id).get("waiting"))
+        getattr(cluster.nodes["w1"], stop)()
+        cluster.nodes["w1"].start()
+        leave_time(1.5 * lease_s, for_="a lease that nobody renews to expire")
+        eventually(lambda: f"item {work_id} is waiting to upload" in " ".join(cli(cluster, "status").stdout.split()))
+
+        cluster.nodes["n1"].terminate()
+        room.write_text("data: {sync_s: 0.2, free_bytes_min: 0}")
+        cluster.nodes["n1"].start().wait_ready()
+        item = cluster.final(work_id)
+        assert (item["state"], [entry["name"] for entry in item["artifacts"]]) == ("COMPLETED", ["model.pt"])
+        assert runs.read_text() == "ran\n"
+        assert cluster.final(cluster.add(work_type="render"))["state"] == "COMPLETED"
     finally:
         cluster.close()

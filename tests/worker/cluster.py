@@ -215,6 +215,8 @@ class FakeCluster:
             self.progress[lease["work_id"]] = lease["progress"]
         if item["state"] == "CANCELLED":
             return {"work_id": lease["work_id"], "ok": True, "expires_at": None, "cancel": True}
+        if item["state"] == "FAILED":
+            return {"work_id": lease["work_id"], "ok": False, "code": "already_final"}
         if lease["work_id"] in self.preempted:
             self.preempted.remove(lease["work_id"])
             item.update(state="PENDING", lease=None)

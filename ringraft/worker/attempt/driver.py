@@ -69,7 +69,15 @@ from ringraft.worker.files.left_files import ROWS_SHOWN, LeftFiles, store_list, 
 from ringraft.worker.files.partial_artifacts import record_partial, store_partial, with_repeated
 from ringraft.worker.files.scratch import has_entries, in_thread, remove_tree
 from ringraft.worker.files.shared_inputs import SharedInputs
-from ringraft.worker.files.staging import TRAINING_DATA_TYPES, Staging, Wait, named_files, storage_failure
+from ringraft.worker.files.staging import (
+    EXPECTED_ERRORS,
+    TRAINING_DATA_TYPES,
+    Staging,
+    Wait,
+    internal_error,
+    named_files,
+    storage_failure,
+)
 from ringraft.worker.files.suspects import suspect_in
 from ringraft.worker.files.trainer_state import Restored, TrainerStates
 from ringraft.worker.files.window import Windows, why_empty, with_window
@@ -112,6 +120,8 @@ BATCHED_S_MAX: Final = 1.0
 """An item that ran longer than this gets its own fsync and request, even if its type is usually short."""
 FAULTS_SHOWN: Final = 5
 RUNS_AGAIN: Final = "the item runs again on another GPU, which uses no attempt"
+BROKE: Final = "an attempt has raised an exception action=run_broke work_id=%s"
+NOT_ALL_SAVED: Final = "not all files were saved"
 AWAITED_TYPES: Final = frozenset({"training", "evaluation", "plan"})
 """Items whose completion makes the next step of a loop ready.
 
@@ -203,12 +213,15 @@ class Attempt:
         self._capture = services.uploader.capture(item)
         self._redactor, self._stopper = Redactor(), Stopper()
         self._process: Program | None = None
+        self._code: int | None = None
         self._waiting: LeaseField | None = None
         self._is_upload_noted = self._has_diverged = False
         self._trainer_state: Restored | None = None
         self._output: JobOutput | None = None
         self._left: LeftFiles | None = None
         self.failed_uploads = 0
+        self._save_error: str | None = None
+        """The first exception while the files of an unfinished program were saved."""
         self._given = AttemptInputs()
         self._exec_sessions: list[ExecSession] = []
         self._closers: list[Callable[[], object]] = [self._progress.close, self._capture.stop_following]
@@ -356,17 +369,27 @@ class Attempt:
 
     async def _perform(self, phase: Phase) -> StepEnded | Exited:
         if phase is Phase.RUNNING:
-            return await self._wait_for_exit()
+            try:
+                return await self._wait_for_exit()
+            except Exception as error:
+                logger.exception(BROKE, self.work_id)
+                assert self._process is not None
+                self._process.kill()
+                return Exited(_failure(_describe(error), retryable=isinstance(error, EXPECTED_ERRORS)))
         try:
             outcome = await STEPS[phase](self)
         except asyncio.CancelledError:
             if not self._is_aborted or self.task.cancelling() > 1:
                 raise
             outcome = None
-        except (ArgumentError, TransferFailed, StoreError, ClientError, OSError) as error:
-            if not Phase.FETCHING <= phase <= Phase.SPAWNING:
+        except Exception as error:
+            if phase is Phase.REPORTING:
                 raise
-            outcome = _outcome_of(error, self.work_id)
+            if Phase.FETCHING <= phase <= Phase.SPAWNING and isinstance(error, (ArgumentError, *EXPECTED_ERRORS)):
+                outcome = _outcome_of(error, self.work_id)
+            else:
+                logger.exception(BROKE, self.work_id)
+                outcome = _failure(_describe(error), retryable=phase < Phase.RUNNING)
         if self._is_aborted:
             self._is_aborted = False
             self.task.uncancel()
@@ -701,7 +724,7 @@ class Attempt:
         roots = [process.context.scratch, context.checkpoint_dir, *([context.output] if context.collects else [])]
         roots += [] if self._trainer_state is None else [self._trainer_state.directory]
         events = EventFiles(roots, context.uid, self._spawned_wall_s)
-        meter = Meter(lambda: process.pid, lambda: self._services.read_gpus(self._gpus or ()))
+        meter = Meter(lambda: process.pid, partial(self._services.read_gpus, self._gpus or ()))
         metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._redactor, events, meter)
         self._capture.follow_metrics(metrics, self._log.note)
         checkpoints.start(lambda: process.pid, self._services.checkpoint_s)
@@ -851,9 +874,14 @@ class Attempt:
                 stored = await keep_with_earlier(self.work_id, self.token, listed, sources, staging, cluster, note)
             else:
                 stored = await staging.keep(listed, sources, note)
-        except (StoreError, OSError) as error:
+            artifacts = stored.artifacts
+            if earlier := self._repeated_files:
+                artifacts = with_repeated(artifacts, earlier)
+        except EXPECTED_ERRORS as error:
             return await self._fail_to_store(error)
-        artifacts = with_repeated(stored.artifacts, earlier) if (earlier := self._repeated_files) else stored.artifacts
+        except Exception as error:
+            logger.exception(BROKE, self.work_id)
+            return await self._fail_to_store(error)
         self._completion, self._files = body | {"artifacts": artifacts}, (*stored.files, *state_files)
         self._until_report().enter_context(staging.holding(self._files))
         staging.release_fetched()
@@ -872,8 +900,6 @@ class Attempt:
                 if self._awaits_members:
                     await wait_for_members(self._services.cluster, self._item, self._log.note)
                 return Outcome("complete", self._completion)
-            except StoreError as error:
-                return await self._fail_to_store(error)
             except TransferFailed as error:
                 if self.failed_uploads % RETRIES_PER_NOTE == 0:
                     message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
@@ -881,19 +907,23 @@ class Attempt:
                     self._log.note(upload_wait(error))
                     self._is_upload_noted = True
                 self.failed_uploads += 1
+            except Exception as error:
+                logger.exception(BROKE, self.work_id)
+                return await self._fail_to_store(error)
             await asyncio.sleep(REPLICATE_RETRY_S)
 
     async def _save(self) -> None:
         fatal = signal.SIGKILL if self._stopper.has_killed else fatal_signal(self._code)
-        if self._has_diverged:
-            progress = {}  # It may name a checkpoint.
-        else:
-            progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
-            await self._checkpoints.save_last(fatal)
+        progress = {} if self._has_diverged else None  # That of a diverged program may name a checkpoint.
+        if not self._has_diverged:
+            with self._saving():
+                progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
+                await self._checkpoints.save_last(fatal)
         if self._left is not None:
             # After the checkpoint, because the machine may be about to vanish.
-            await self._left.add_to_output(self.state.outcome.body.get("artifacts"), with_checkpoint=False)
-            await self._checkpoints.save_last_output()
+            with self._saving():
+                await self._left.add_to_output(self.state.outcome.body.get("artifacts"), with_checkpoint=False)
+                await self._checkpoints.save_last_output()
             for row in summarize(self._left.not_kept, ROWS_SHOWN):
                 self._log.note(f"ringraft: not kept: {row.text}")
         stop = self.state.stop
@@ -901,8 +931,21 @@ class Attempt:
         # A job that only moves may have saved its output with its checkpoint. Games are simply played again.
         needs_files = not is_moving or self._checkpoints.lacks_output
         if not self._rank and needs_files and not (self.is_selfplay and stop is not None):
-            await self._keep_partial()
-        await self._checkpoints.finish(progress)
+            with self._saving():
+                await self._keep_partial()
+        with self._saving():
+            await self._checkpoints.finish(progress)
+
+    @contextlib.contextmanager
+    def _saving(self) -> Iterator[None]:
+        """Note an exception in one part of a save, so that the other parts are still saved."""
+        try:
+            yield
+        except Exception as error:
+            logger.exception(BROKE, self.work_id)
+            reason = _describe(error)
+            self._save_error = self._save_error or self._redactor.text(reason)
+            self._log.note(f"ringraft: warning: {NOT_ALL_SAVED}: {reason}")
 
     async def _fail_to_store(self, error: Exception) -> Outcome:
         await self._save()
@@ -930,6 +973,9 @@ class Attempt:
         is_reused = self._process is not None and self._process.release()
         is_batched = self._is_short and self._loop.time() - self.started_s <= BATCHED_S_MAX
         body = self._redactor.report(dict(self.state.outcome.body))
+        if verb == "fail" and self._save_error is not None and self._save_error not in body["error"]:
+            remark = f"; {NOT_ALL_SAVED}: {self._save_error}"[: ERROR_CHARS_MAX // 2]
+            body["error"] = body["error"][: ERROR_CHARS_MAX - len(remark)] + remark
         if verb is not None and is_batched:
             after = capture.close if capture.has_content else None
             await services.batches.report(verb, self.work_id, self.token, body, after=after)
@@ -962,6 +1008,10 @@ STEPS: Final[dict[Phase, Callable[[Attempt], Awaitable[Outcome | None]]]] = {
 
 def _failure(error: object, *, retryable: bool) -> Outcome:
     return Outcome("fail", {"error": str(error), "retryable": retryable})
+
+
+def _describe(error: Exception) -> str:
+    return (str(error) if isinstance(error, EXPECTED_ERRORS) else internal_error(error))[:ERROR_CHARS_MAX]
 
 
 def _outcome_of(error: Exception, work_id: str) -> Outcome:

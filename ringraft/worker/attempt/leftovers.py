@@ -1,76 +1,145 @@
-"""Ends the attempts that the worker's previous incarnation left: kills their programs and spools their results."""
+"""Ends the attempts that the worker's previous incarnation left: kills their programs and delivers their results.
+
+A new incarnation's registration ends the leases of the previous one. So the worker registers, and takes new work, only
+after it has delivered each finished result or lost its lease. Until then it renews those leases itself.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from dataclasses import replace
 from typing import Any
 
-from ringraft.client import ApiError, ClientError
-from ringraft.data.store import StoreError
+from ringraft.client import ClientError
 from ringraft.data.transfer import TransferFailed
+from ringraft.state.model import WAITING_CHARS_MAX
 from ringraft.worker.attempt.driver import Services
+from ringraft.worker.attempt.reclaiming import REQUEST_S, reclaim
+from ringraft.worker.attempt.states import REPLACED_CODES, REQUEUED_CODES
+from ringraft.worker.attempt.waiting import upload_wait
 from ringraft.worker.files.item_directories import checkpoint_path
 from ringraft.worker.files.job_output import keep_with_earlier
+from ringraft.worker.files.partial_artifacts import record_partial
 from ringraft.worker.files.scratch import remove_tree
-from ringraft.worker.files.staging import storage_failure
+from ringraft.worker.files.staging import StoredArtifacts, storage_failure
 from ringraft.worker.process.run_files import Leftover, clear_leftovers
 from ringraft.worker.reporting.reports import Cluster
 
 logger = logging.getLogger(__name__)
 
 
-async def end_leftovers(services: Services, retry_s: float) -> None:
-    """Return once every finished leftover has its artifacts replicated and its report in the spool."""
+class _Lease:
+    """The lease of a finished attempt whose files are on their way to the voters."""
+
+    def __init__(self, leftover: Leftover, node_id: str, cluster: Cluster) -> None:
+        self.waiting = ""
+        """The reason that the next renewal shows on the item."""
+        self.lost_code: str | None = None
+        """Set once the cluster has said that the result can no longer count."""
+        self._work_id, self._token = leftover.work_id, leftover.token
+        self._node_id = node_id
+        self._cluster = cluster
+
+    async def hold(self, every_s: float) -> None:
+        while self.lost_code is None:
+            await asyncio.sleep(every_s)
+            await self.renew()
+
+    async def renew(self) -> None:
+        """Renew the lease, or reclaim one that has expired. Does nothing while the cluster cannot be reached."""
+        lease = {"work_id": self._work_id, "token": self._token, "has_exited": True}
+        if self.waiting:
+            lease["waiting"] = self.waiting
+        try:
+            body = {"node_id": self._node_id, "leases": [lease]}
+            [answer] = (await self._cluster.post("/work/renew", body, deadline_s=REQUEST_S))["leases"]
+        except ClientError as error:
+            logger.warning("cannot renew a lease action=renew_failed work_id=%s error=%s", self._work_id, error)
+            return
+        if answer["ok"]:
+            self.lost_code = "cancelled" if answer.get("cancel") else None
+        elif answer["code"] in REQUEUED_CODES:
+            # If that is refused, the result still counts until another worker claims the item.
+            await reclaim(self._cluster, self._work_id, self._token, has_exited=True)
+        else:
+            self.lost_code = answer["code"]
+
+
+async def end_leftovers(services: Services, node_id: str, *, renew_s: float, retry_s: float) -> None:
+    """Return once the cluster has the reports of the finished leftovers, and those in the spool."""
     reports = services.reports
     leftovers = await reports.on_disk(clear_leftovers, services.runs_dir)
     await reports.on_disk(services.shared_inputs.recover)
-    for leftover in leftovers:
-        try:
-            artifacts = await _store_artifacts(leftover, services, retry_s)
-        except (StoreError, TransferFailed, OSError) as error:
-            await reports.put("fail", leftover.work_id, leftover.token, storage_failure(error))
-        else:
-            body = replace(leftover.finished, artifacts=artifacts).body()
-            await reports.put("complete", leftover.work_id, leftover.token, body)
-        await reports.on_disk(remove_tree, leftover.directory)
-        await reports.on_disk(remove_tree, checkpoint_path(services.runs_dir, leftover.work_id).parent)
-    services.staging.release_fetched()
+    async with asyncio.TaskGroup() as group:
+        # No result waits for another's files.
+        delivering = group.create_task(reports.run())
+        await asyncio.gather(
+            *(group.create_task(_end(leftover, services, node_id, renew_s, retry_s)) for leftover in leftovers)
+        )
+        await reports.idle()
+        delivering.cancel()
 
 
-async def _store_artifacts(leftover: Leftover, services: Services, retry_s: float) -> Any:
-    """Store and replicate the artifacts. Raises StoreError, or TransferFailed once the lease is lost."""
+async def _end(leftover: Leftover, services: Services, node_id: str, renew_s: float, retry_s: float) -> None:
+    """Store and replicate the artifacts, spool the report, and remove the attempt's directories."""
+    reports, lease = services.reports, _Lease(leftover, node_id, services.cluster)
+    await lease.renew()
+    holding = asyncio.create_task(lease.hold(renew_s))
+    try:
+        stored = await _store(leftover, services)
+        await _upload(leftover, stored, services, lease, retry_s)
+        verb, body = "complete", replace(leftover.finished, artifacts=stored.artifacts).body()
+        if lease.lost_code is not None and lease.lost_code not in REPLACED_CODES:
+            await _add_to_ended_item(leftover, stored.artifacts, services)
+    except Exception as error:  # Otherwise the same leftover would end each start of the worker.
+        logger.exception("cannot store a finished item's files action=leftover_failed work_id=%s", leftover.work_id)
+        verb, body = "fail", storage_failure(error)
+    finally:
+        holding.cancel()
+    await reports.put(verb, leftover.work_id, leftover.token, body)
+    await reports.on_disk(remove_tree, leftover.directory)
+    await reports.on_disk(remove_tree, checkpoint_path(services.runs_dir, leftover.work_id).parent)
+
+
+async def _store(leftover: Leftover, services: Services) -> StoredArtifacts:
     context = services.context(leftover.directory.name, None)
     context = replace(context, checkpoint=checkpoint_path(services.runs_dir, leftover.work_id))
     if not context.output.is_dir():
         context = replace(context, output=services.output_dir)
     listed, sources = leftover.finished.artifacts, context.sources
     if leftover.has_earlier_files:
-        kept = await keep_with_earlier(
+        return await keep_with_earlier(
             leftover.work_id, leftover.token, listed, sources, services.staging, services.cluster, logger.info
         )
-    else:
-        kept = await services.staging.keep(listed, sources, logger.info)
+    return await services.staging.keep(listed, sources, logger.info)
+
+
+async def _upload(
+    leftover: Leftover, stored: StoredArtifacts, services: Services, lease: _Lease, retry_s: float
+) -> None:
+    """Replicate the files, however long that takes. Raises StoreError, or TransferFailed once the lease is lost."""
     state_files = (leftover.finished.trainer_state or {}).get("files", ())
     while True:
         try:
-            await services.staging.send((*kept.files, *state_files))
-            return kept.artifacts
+            return await services.staging.send((*stored.files, *state_files))
         except TransferFailed as error:
-            if await _is_lost(leftover, services.cluster):
+            if lease.lost_code is not None:
                 raise
-            message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
-            logger.warning(message, leftover.work_id, error)
+            if not lease.waiting:
+                message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
+                logger.warning(message, leftover.work_id, error)
+            lease.waiting = upload_wait(error)[:WAITING_CHARS_MAX]
         await asyncio.sleep(retry_s)
 
 
-async def _is_lost(leftover: Leftover, cluster: Cluster) -> bool:
-    """Whether the cluster confirms that the lease has ended. False if the cluster is unreachable."""
-    try:
-        item = await cluster.get(f"/work/item/{leftover.work_id}")
-    except ApiError as error:
-        return error.status == 404
-    except ClientError:
-        return False
-    return (item.get("lease") or {}).get("token") != leftover.token
+async def _add_to_ended_item(leftover: Leftover, artifacts: Any, services: Services) -> None:
+    """Keep the files for ``work download`` if the item was cancelled, or has failed while its worker was down."""
+    listed = artifacts if isinstance(artifacts, list) else []
+    entries = [entry for entry in listed if isinstance(entry, dict) and {"name", "sha256", "bytes"} <= entry.keys()]
+    with contextlib.suppress(ClientError):
+        item = await services.cluster.get(f"/work/item/{leftover.work_id}")
+        if item["state"] != "COMPLETED":
+            item = {**item, "lease": {"token": leftover.token}}
+            await record_partial(item, [*entries], services.staging, services.cluster, logger.info)

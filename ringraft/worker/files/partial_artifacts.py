@@ -16,7 +16,7 @@ from ringraft.data.transfer import TransferFailed
 from ringraft.worker.files.artifacts import Found, Sources, find_artifacts
 from ringraft.worker.files.checkpoints import FINAL_TRIES, REQUEST_S, RETRY_S, SAVE_PATH
 from ringraft.worker.files.job_output import is_job
-from ringraft.worker.files.staging import Staging
+from ringraft.worker.files.staging import EXPECTED_ERRORS, Staging, internal_error
 from ringraft.worker.reporting.reports import Cluster
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 
@@ -43,10 +43,14 @@ async def store_partial(
         if (path := artifact.path) is not None:
             try:
                 stored = await staging.files.keep(path, sources.uid, is_disposable=sources.is_disposable(path))
-            except StoreError as error:
-                found.notes.append(f"{artifact.entry['name']} is not stored: {error}")
+            except Exception as error:  # One file must not cost the others.
+                reason = str(error)
+                if not isinstance(error, EXPECTED_ERRORS):
+                    logger.exception("cannot store a file action=run_broke path=%s", path)
+                    reason = internal_error(error)
+                found.notes.append(f"{artifact.entry['name']} is not stored: {reason}")
                 if artifact.size_bytes:
-                    unstored.append(NotKept(artifact.entry["name"], artifact.size_bytes, str(error)))
+                    unstored.append(NotKept(artifact.entry["name"], artifact.size_bytes, reason))
             else:
                 entries.append(artifact.entry | {"sha256": stored.sha256, "bytes": stored.size_bytes})
     for line in found.notes:
@@ -63,7 +67,7 @@ async def record_partial(
     try:
         await _record(item, entries, staging, cluster)
         note(f"ringraft: the files of this attempt are kept; get them with: ringraft work download {item['work_id']}")
-    except (StoreError, TransferFailed, ClientError, OSError) as error:
+    except EXPECTED_ERRORS as error:
         message = "cannot keep a failed attempt's files action=partial_lost work_id=%s error=%s"
         logger.warning(message, item["work_id"], error)
         note(f"{NOT_KEPT}: {error}")

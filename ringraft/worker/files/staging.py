@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from ringraft.base.endings import ERROR_CHARS_MAX
+from ringraft.client import ClientError
 from ringraft.client.small_files import SMALL_FILE_BYTES_MAX
 from ringraft.data.files import Files
 from ringraft.data.store import SHA256, Stored, StoreError
@@ -32,6 +33,8 @@ FETCH_RETRY_S: Final = 1.0
 NAMES_SHOWN: Final = 5
 TRAINING_DATA_TYPES: Final = frozenset({"selfplay"})
 """Work types whose artifacts are games."""
+EXPECTED_ERRORS: Final = (StoreError, TransferFailed, ClientError, OSError)
+"""What a disk, the network or a program's files can cause. Any other exception is a bug in the worker."""
 
 
 Share = Callable[[str, Path, Callable[[Path], None]], None]
@@ -280,9 +283,19 @@ class Staging:
 
 
 def storage_failure(error: Exception) -> dict[str, Any]:
-    """The failure report for an attempt whose artifacts could not be stored."""
+    """The failure report for an attempt whose artifacts could not be stored.
+
+    A bug in the worker would strike again after the whole program had run again, so that is not retried.
+    """
+    if not isinstance(error, EXPECTED_ERRORS):
+        return {"error": f"an artifact cannot be stored: {internal_error(error)}"[:ERROR_CHARS_MAX], "retryable": False}
     message = f"an artifact cannot be stored: {error}"[:ERROR_CHARS_MAX]
     return {"error": message, "retryable": not isinstance(error, BadArtifacts)}
+
+
+def internal_error(error: Exception) -> str:
+    """Describe an exception of the worker's own code for the item's user."""
+    return f"internal error in the worker ({type(error).__name__}: {error}); its log has the traceback"
 
 
 def named_files(progress: Any) -> list[str]:
