@@ -481,7 +481,8 @@ class Node:
             await self.worker.start()
             self.loops.continuous("worker", self.worker.wait, vital=True)
         self._gc.settle()
-        self.loops.every("memory", LOOK_S, self._gc.look)
+        if self.voter is not None:
+            self.loops.every("memory", LOOK_S, self._gc.look)
 
     def _start_reports(self) -> None:
         """Start the loops in which a node talks to its cluster, apart from heartbeats and work."""

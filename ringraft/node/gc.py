@@ -7,8 +7,10 @@ alone take 100 ms of CPU time, which on a busy machine is longer than an electio
 - The two young generations are collected as usual, at ``YOUNG`` objects and at ten times that.
 - The old generation is collected every few seconds. Once that takes ``OLD_CPU_S_MAX``, its objects are frozen with
   ``gc.freeze`` in constant time.
-- A frozen cycle is not freed, so requests and connections break their cycles when they end.
+- A frozen cycle is not freed, so requests, connections and a worker's attempts break their cycles when they end.
 - For the remaining cycles, everything is collected about once a day, but only on a node whose pause delays no other.
+
+A node without a voter has no large state and no elections. It freezes only what its start has created.
 """
 
 from __future__ import annotations

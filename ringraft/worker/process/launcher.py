@@ -101,8 +101,9 @@ class Child:
             return
         self.code, self.has_orphans = value, kind == fork_server.EXITED_WITH_ORPHANS
         self.exited.set()
-        if self.on_exit is not None:
-            self.on_exit()
+        on_exit, self.on_exit = self.on_exit, None  # It refers back to this child, which would be a cycle.
+        if on_exit is not None:
+            on_exit()
 
 
 class _Channel:
@@ -140,6 +141,7 @@ class _Channel:
     def close(self) -> None:
         if self.is_open:
             self.is_open = False
+            self._on_data = lambda data: None  # It refers back to this channel, which would be a cycle.
             self._loop.remove_reader(self._socket.fileno())
             self._loop.remove_writer(self._socket.fileno())
             self._socket.close()
@@ -332,6 +334,7 @@ class PipeReader:
     def close(self) -> None:
         if not self.closed.is_set():
             self.closed.set()
+            self._on_data = lambda data: None  # It refers back to this reader, which would be a cycle.
             asyncio.get_running_loop().remove_reader(self._descriptor)
             os.close(self._descriptor)
 

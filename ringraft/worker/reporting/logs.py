@@ -127,6 +127,8 @@ class ItemLog:
         return f"{exceptions[-1]} … {line}"[:chars_max] if exceptions and exceptions[-1] not in line else line
 
     def close(self) -> None:
+        """Close the file, and drop the callbacks. Their owners refer to this log, which would be a cycle."""
+        self.copy, self.copy_announcement, self.on_note = lambda data: None, None, lambda text: None
         if self._file is not None:
             self._file.close()
 
