@@ -1065,6 +1065,8 @@ class Rollback:
     wall_ms: int
     by: str = ""
     keeps_games: bool = False
+    strongest: Annotated[tuple[int, ...], Since(15)] = ()
+    """The run's two strongest generations and its best one at the time. The ratings forget abandoned ones."""
 
 
 @record

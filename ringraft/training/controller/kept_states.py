@@ -17,11 +17,15 @@ EARLY_STATE_LIFE: Final = 16
 """The state of the 1st, 2nd, 4th, 8th… training stays for this many times as many trainings."""
 CHANGES_KEPT: Final = 3
 """The state from just before a change of settings or code is kept for this many of the newest changes."""
+ROLLBACKS_KEPT: Final = 3
 
 
 def drop_states(tables: Tables, key: str, now_wall_ms: int) -> DropStates | None:
     """Return the command that lets go of the states that are no longer worth keeping, if there are any."""
-    ranked = _rank_states(tables, generations.ancestry_of(tables, key), now_wall_ms)
+    ancestry = generations.ancestry_of(tables, key)
+    if ancestry.rollbacks and ancestry.rollbacks[-1].newest == ancestry.newest:
+        return None  # A rollback deletes nothing. States only make room for those of further trainings.
+    ranked = _rank_states(tables, ancestry, now_wall_ms)
     keeping = ranked[: tables.limits.kept_states_max]
     dropped = tuple(number for number in generations.kept(tables, key) if number not in keeping)
     if not dropped:
@@ -45,6 +49,7 @@ def _rank_states(tables: Tables, ancestry: AncestryRecord, now_wall_ms: int) -> 
         *islice(before_changes(tables, ancestry.key), CHANGES_KEPT),
         *protection.strongest_of(tables, ancestry.key),
         *newest_first[:NEWEST_STATES],
+        *_abandoned_strongest(ancestry),
         *before_versions[:CHANGES_KEPT],
         *spaced,
         *unrated,
@@ -62,6 +67,12 @@ def _strongest(tables: Tables, key: str) -> list[int]:
     check = protection.check_of(tables, key)
     measured = [check.strongest] if check is not None and (check.step or check.fall_elo) else []
     return [*measured, *protection.strongest_of(tables, key)[:1]]
+
+
+def _abandoned_strongest(ancestry: AncestryRecord) -> list[int]:
+    """Return the strongest generations that the newest rollbacks have abandoned, as one that went too far back does."""
+    numbers = (number for rollback in reversed(ancestry.rollbacks[-ROLLBACKS_KEPT:]) for number in rollback.strongest)
+    return [number for number in numbers if generations.is_within(ancestry.abandoned, number)]
 
 
 def _wanted_by_users(tables: Tables, ancestry: AncestryRecord, now_wall_ms: int) -> set[int]:

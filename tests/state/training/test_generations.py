@@ -11,7 +11,7 @@ from chaos.sim import training_run
 from ringraft.duties.file_references import references
 from ringraft.state import commands as ops
 from ringraft.state.model import Command, Done, Entry, Limits, NewItem
-from ringraft.state.records import CampaignOrder, GenerationRecord, Selection
+from ringraft.state.records import CampaignOrder, GenerationRecord, Selection, Strength
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.decide import generation as rules
 from ringraft.training.controller.run import decide
@@ -144,6 +144,30 @@ async def test_kept_states_are_referenced_and_include_that_of_a_best_model_that_
     assert generations.kept(queue.machine.tables, KEY) == [1, 2, 3, 8, 9, 10]
     queue.done(ops.DeleteDataset(KEY))
     assert [one async for one in references(queue.machine.tables) if one.kind == "state"] == []
+
+
+@pytest.mark.parametrize("rollbacks", [(6,), (8, 6)])
+def test_a_rollback_keeps_the_state_of_the_strongest_generation_that_it_abandons(rollbacks):
+    def note_strongest(*strongest):
+        tables = queue.machine.tables
+        strength = Strength(generations.newest(tables, KEY), strongest, False, False, (), 0)
+        queue.done(ops.NoteStrength(KEY, generations.ancestry_of(tables, KEY).choices, strength))
+
+    queue = with_game()
+    train(queue, *range(1, 8))
+    note_strongest(7, 6)
+    train(queue, *range(8, 12))
+    before = generations.kept(queue.machine.tables, KEY)
+    for to in rollbacks:
+        queue.done(ops.RollBack(KEY, to))
+    note_strongest(6, 4)
+    queue.control(KEY)
+    assert generations.kept(queue.machine.tables, KEY) == before
+    train(queue, *range(12, 40))
+    restored(queue)
+    assert {7, 9, 10} & set(generations.kept(queue.machine.tables, KEY)) == {7}
+    queue.done(ops.RollBack(KEY, 7))
+    assert queue.machine.tables.datasets[KEY].state == state(7)
 
 
 def test_a_rollback_to_a_state_that_is_gone_names_the_nearest_ones():

@@ -1,8 +1,8 @@
 """``model rollback``: one entry takes a variant or an experiment back to one of its generations.
 
-Nothing is deleted. The later generations are marked as abandoned, their games are excluded by a rule, and their kept
-states age as before. So a rollback to one of them undoes it. With a gate the newest generation need not have been the
-best, so that rollback can name the best model apart.
+Nothing is deleted. The later generations are marked as abandoned, their games are excluded by a rule, and their states
+stay kept (``training/controller/kept_states.py``). So a rollback to one of them undoes it. With a gate the newest
+generation need not have been the best, so that rollback can name the best model apart.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from ringraft.state.model import Done, Rejected
 from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.training import commands as ops
-from ringraft.state.training import generations
+from ringraft.state.training import generations, protection
 from ringraft.state.training.datasets import key_of, pages_of, source_of, span_of, unlisted
 from ringraft.state.training.decide.choice import Choice
 from ringraft.state.training.decide.dataset import with_state
@@ -41,6 +41,7 @@ EXACT_SINCE = 9
 """From this version on, a rollback stops the trainings in flight even if it changes nothing else, refuses a best model
 that it abandons, and spares imported games that only have the number of an abandoned generation."""
 STOPS_MILESTONE_SINCE = 13
+STRONGEST_SINCE = 15
 GAPS_MAX = 16
 """The most stretches of such games that one range of generations spares. Each costs a rule."""
 ROLLBACKS_MAX = 100
@@ -64,7 +65,8 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
     if source_of(tables, op.key) != op.key:
         op = replace(op, keeps_games=True)  # Its models have played none of its games.
     before, left = generations.ancestry_of(tables, op.key), generations.head(tables, op.key)
-    after = _with_rollback(before, Rollback(op.to, before.newest, left, at.wall_ms, op.by, op.keeps_games), target)
+    new = Rollback(op.to, before.newest, left, at.wall_ms, op.by, op.keeps_games, _strongest(tables, op.key))
+    after = _with_rollback(before, new, target)
     if (refusal := _refusal(tables, op, after)) is not None:
         return refusal
     rules = _exclusions(tables, op, before.abandoned, after.abandoned, at.wall_ms)
@@ -108,6 +110,13 @@ def roll_back(tables: TrainingTables, op: ops.RollBack, at: EntryContext) -> Dec
     return Decision(answer, choice.items, events, records=records, key_lifetime=key_lifetime(tables, at))
 
 
+def _strongest(tables: TrainingTables, key: str) -> tuple[int, ...]:
+    if tables.version < STRONGEST_SINCE:
+        return ()
+    best = generations.number_of(tables, key, tables.best_model(key))
+    return tuple(number for number in dict.fromkeys((*protection.strongest_of(tables, key), best)) if number)
+
+
 def _refusal(tables: TrainingTables, op: ops.RollBack, after: AncestryRecord) -> Rejected | None:
     if len(after.rollbacks) > ROLLBACKS_MAX:
         message = f"{op.key} has had {ROLLBACKS_MAX} rollbacks, which is the limit: fork it under a new name"
@@ -122,7 +131,7 @@ def _with_rollback(ancestry: AncestryRecord, new: Rollback, target: GenerationRe
     """A rollback replaces the one before it if no generation came in between."""
     earlier = ancestry.rollbacks
     if earlier and earlier[-1].newest == new.newest:
-        earlier, new = earlier[:-1], replace(new, left=earlier[-1].left)
+        earlier, new = earlier[:-1], replace(new, left=earlier[-1].left, strongest=earlier[-1].strongest)
     rollbacks = (*earlier, new)
     return replace(
         ancestry,
