@@ -52,6 +52,25 @@ def test_a_job_is_tried_again_as_long_as_each_attempt_saves_even_after_its_time_
     assert (job["state"], job["attempt"]) == ("FAILED", 3)
 
 
+def test_a_job_with_one_attempt_fails_only_when_its_worker_has_stored_its_files():
+    queue = with_job(max_attempts=1)
+    token = time_out(queue)
+    for _ in range(3):
+        assert (queue.item("job")["state"], queue.claim()) == ("PENDING", [])
+        queue.done(ops.SaveCheckpoint("job", token, hold_ms=15_000))
+        queue.done(ops.Tick(), 10_000)
+    queue.done(ops.SaveCheckpoint("job", token, 1, (bytes(32),), 7, hold_ms=0))
+    assert queue.claim() == []
+    job = settled(queue)
+    assert (job["state"], job["attempt"], job["error"]) == ("FAILED", 1, "ran longer than 1.0 s on n1")
+
+
+def test_a_job_with_one_attempt_fails_soon_after_its_time_if_its_worker_is_gone():
+    queue = with_job(max_attempts=1)
+    time_out(queue)
+    assert settled(queue)["state"] == "FAILED"
+
+
 def test_other_work_is_tried_again_after_a_timeout_because_it_may_have_hung():
     queue = Queue()
     queue.done(ops.Add(new_item("job", timeout_ms=1000)))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
+from ringraft.state.queue.decide.gang_files import with_finished_ranks
 from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.queue.records import Checkpoint, Item, Save, SavedOutput
 from ringraft.state.queue.scheduling.policy import backoff_ms
@@ -63,7 +64,7 @@ def save(tables: QueueTables, op: ops.SaveCheckpoint, at: EntryContext) -> Decis
         output = SavedOutput(op.token, op.serial, op.output_files, op.output_bytes, at.wall_ms)
         item = item._replace(checkpoint=item.checkpoint._replace(output=output))
     if op.partial_artifacts is not None and not rank:
-        item = item._replace(partial_artifacts=op.partial_artifacts)
+        item = with_finished_ranks(item._replace(partial_artifacts=op.partial_artifacts), tables.version)
     if op.progress is not None and not rank:
         item = item._replace(progress=op.progress)
     if op.hold_ms == 0 and not item.is_leased:

@@ -50,6 +50,8 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
         return wrong_state(item, f"{grant.node_id} is banned, so its late result is not wanted")
     if item.members and op.token != grant.token:
         return _complete_member(tables, item, op, at)
+    if item.members and (ranks := gang_files.awaited_ranks(item, tables.version)):
+        return wrong_state(item, f"rank {ranks[0]} has not completed, so the job lacks its files")
     faults = payload_faults(op, tables.limits)
     hook = tables.completion_hook(item, op)
     if hook is not None and hook.then is not None:
@@ -69,7 +71,7 @@ def complete(tables: QueueTables, op: ops.Complete, at: EntryContext) -> Decisio
     retire_log_ms = at.log_ms + tables.limits.retention_ms
     artifacts, members = op.artifacts, item.members
     if members:
-        artifacts = gang_files.merged(artifacts, members)
+        artifacts = gang_files.merged(artifacts, members, tables.version)
         members = tuple(member._replace(artifacts=None) for member in members)
     end = End(at.wall_ms, retire_log_ms, "complete", op.token, op.result, artifacts, tuple(names), then)
     grant = structs.replace(grant, verdict="completed", verdict_wall_ms=None)
@@ -195,7 +197,7 @@ def fail(tables: QueueTables, op: ops.Fail, at: EntryContext) -> Decision | Reje
     error = _error_text(item, op)[: limits.error_chars_max]
     effects, node_id = Effects(tables, at), (member_with(item, op.token) or grant).node_id
     after = effects.fail(item, node_id, "failed", error, is_last=not op.retryable, verb="fail")
-    after = with_gang_delay(tables, after, at, op.token)
+    after = gang_files.with_finished_ranks(with_gang_delay(tables, after, at, op.token), tables.version)
     if tables.version >= SAVED_MEMBERS_SINCE:  # Earlier versions only reported that delay.
         effects.items[item.spec.id] = after
     data = lease_event_data(item.spec, grant)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from ringraft.state.model import RUN_TYPE, Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide import lost_machines, retries
+from ringraft.state.queue.decide import gang_files, lost_machines, retries
 from ringraft.state.queue.decide.add import BROKEN
 from ringraft.state.queue.decide.checkpoint import SAVE_DELAY_MS, delayed, with_save_delay
 from ringraft.state.queue.decide.failing_workers import Effects
@@ -31,6 +31,8 @@ KEY_RECHECK_MS = 1_000
 LAST_TIMEOUT_SINCE = 14
 """Since this version, a job that runs out of time is tried again only if that attempt has saved a checkpoint."""
 NOT_TRIED_AGAIN = "it saved no checkpoint, so it is not tried again: rerun it with a longer --timeout-s"
+LAST_SAVE_SINCE = 15
+"""Since this version, a job whose last attempt runs out of time fails only once its worker has stored its files."""
 
 BATCH_DEPENDENTS_SINCE = 5
 """Since this version, an item that is cancelled as it is added or retried notifies all of its dependents.
@@ -76,9 +78,18 @@ def item_due(tables: QueueTables, work_id: str, at: EntryContext) -> Decision:
         return Decision(Done({}), {work_id: tables.check_kept(item, at.log_ms)})
     if item.is_ready:
         return Decision(Done({}), {work_id: retries.checked(tables, item, at)})
+    if _is_saving_last_attempt(tables, item):
+        return _fail_for_good(tables, item, item.error, at)
     if _would_time_out_again(tables, item):
-        return _fail_for_good(tables, item, at)
+        return _fail_for_good(tables, item, f"{item.error}; {NOT_TRIED_AGAIN}", at)
     return _wake(item, at)
+
+
+def _is_saving_last_attempt(tables: QueueTables, item: Item) -> bool:
+    """Whether a job has run out of time and of attempts."""
+    if tables.version < LAST_SAVE_SINCE or item.spec.new.work_type != RUN_TYPE:
+        return False
+    return item.grant is not None and item.grant.verdict == "timeout" and item.attempt >= item.spec.new.max_attempts
 
 
 def _would_time_out_again(tables: QueueTables, item: Item) -> bool:
@@ -92,15 +103,16 @@ def _would_time_out_again(tables: QueueTables, item: Item) -> bool:
     return item.checkpoint is None or tokens.isdisjoint(save.token for save in item.checkpoint.kept)
 
 
-def _fail_for_good(tables: QueueTables, item: Item, at: EntryContext) -> Decision:
+def _fail_for_good(tables: QueueTables, item: Item, error: str | None, at: EntryContext) -> Decision:
     assert item.grant is not None
     failed = item._replace(
         state=WorkState.FAILED,
         wake_log_ms=None,
         wake_wall_ms=None,
-        error=f"{item.error}; {NOT_TRIED_AGAIN}",
+        error=error,
         end=End(at.wall_ms, at.log_ms + tables.limits.retention_ms),
     )
+    failed = gang_files.with_finished_ranks(failed, tables.version)
     data = lease_event_data(item.spec, item.grant) | {"attempt": item.attempt}
     items: dict[str, Item | None] = {item.spec.id: retries.avoiding(tables, failed, at)}
     return Decision(Done({}), items, [failed_event(tables, failed, data)])
@@ -148,7 +160,9 @@ def _timed_out(tables: QueueTables, item: Item, reason: str, at: EntryContext, *
     effects = Effects(tables, at)
     blamed = None if item.members or is_last else item.grant.node_id
     after = with_save_delay(effects.fail(item, blamed, "timeout", reason, is_last=is_last), at)
-    if _would_time_out_again(tables, after):  # It may yet save on SIGTERM.
+    if _is_saving_last_attempt(tables, after):  # Whoever waits for the job would find none of its files yet.
+        after = delayed(after._replace(state=WorkState.PENDING, end=None), at, SAVE_DELAY_MS)
+    elif _would_time_out_again(tables, after):  # It may yet save on SIGTERM.
         after = delayed(after, at, SAVE_DELAY_MS)
     data = lease_event_data(item.spec, item.grant) | {"attempt": after.attempt}
     ended = _ended(tables, item, after, "WORK_TIMEOUT", data)
