@@ -23,8 +23,9 @@ from ringraft.state.cluster.decide import credential, enrolment, secret
 from ringraft.state.pools import decide as pools
 from ringraft.state.training.decide.file import UPLOADS_MAX
 from ringraft.state.training.decide.promotion import FORMER_MAX
+from ringraft.worker.attempt import gang
 from ringraft.worker.bundles.cache import BUNDLES_MAX
-from ringraft.worker.files import artifacts, checkpoint_files, left_files, output_packs
+from ringraft.worker.files import artifacts, checkpoint_files, folders, output_packs
 from ringraft.worker.reporting import tensorboard
 
 
@@ -63,10 +64,11 @@ _JOBS = {
     "A session's output": f"{size(exec_session.OUTPUT_BYTES_PER_S)} a second",
     "Files of a checkpoint": f"{checkpoint_files.ENTRIES_MAX:,}",
     "Files in `{out}`, over all attempts of a job": f"{output_packs.FILES_MAX:,}",
-    "Kept files of a job's working directory": (
-        f"the newest {left_files.WORKDIR_FILES_MAX:,}, within {size(left_files.WORKDIR_BYTES_MAX)}"
+    "Kept files of a job's working directory": f"{artifacts.FILES_MAX:,}, and as many names through links",
+    "A folder that `run --wait` names as large": (
+        f"{folders.LARGE_FILES_MIN:,} files or {size(folders.LARGE_BYTES_MIN)}"
     ),
-    "Kept files of a completed job's checkpoint directory": f"the newest {left_files.CHECKPOINT_FILES_MAX:,}",
+    "A gang's wait for its other ranks": f"{gang.EXIT_WAIT_S:g} s",
     "Kept output of an attempt": f"the first {size(output.HEAD_BYTES)} and the last {size(output.TAIL_BYTES)}",
     "A line of metrics": size(output.POINT_BYTES_MAX),
     "Points of a series, before it is thinned": f"{output.SERIES_POINTS_MAX:,}",

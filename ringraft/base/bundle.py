@@ -28,7 +28,8 @@ BUNDLE_FILES_MAX: Final = 20_000
 """Maximum number of files, links and directories together."""
 DEPTH_MAX: Final = 64
 PATH_BYTES_MAX: Final = 4096
-IGNORE_FILES: Final = (".gitignore", ".ringraftignore")
+OWN_IGNORE_FILE: Final = ".ringraftignore"
+IGNORE_FILES: Final = (".gitignore", OWN_IGNORE_FILE)
 """In ascending precedence: ``!name`` in the second file includes a path that the first file excludes."""
 IGNORE_FILE_BYTES_MAX: Final = 1 << 20
 ALWAYS_LEFT_OUT: Final = frozenset({".git", "__pycache__"})
@@ -60,10 +61,18 @@ class Bundle:
     warnings: tuple[str, ...] = ()
 
 
-def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files: Iterable[str] = ()) -> Bundle:
+def pack(
+    directory: Path,
+    to: Path,
+    *,
+    left_out: Iterable[str] = (),
+    setup_files: Iterable[str] = (),
+    is_for_job: bool = False,
+) -> Bundle:
     """Write the archive of ``directory``, without credentials and the relative paths ``left_out``, to ``to``.
 
-    ``setup_files`` must be in it. Raises BundleError.
+    ``setup_files`` must be in it. One that ``is_for_job`` has the ``.ringraftignore`` files, because they also say
+    which of the job's new files are left out. Raises BundleError.
     """
     root = Path(os.path.realpath(directory))
     if not root.is_dir():
@@ -71,7 +80,9 @@ def pack(directory: Path, to: Path, *, left_out: Iterable[str] = (), setup_files
     try:
         tracked, outer_files, git_notes = _ask_git(root)
         above = {name[:end] for name in tracked for end, letter in enumerate(name) if letter == "/"}
-        walk = _Walk(root, {Path(os.path.realpath(to)), *(root / name for name in left_out)}, tracked | above)
+        walk = _Walk(
+            root, {Path(os.path.realpath(to)), *(root / name for name in left_out)}, tracked | above, is_for_job
+        )
         members = _collect(walk)
         notes = credential_files.left_out(walk.credentials, "to upload one, write !PATH in .ringraftignore")
         if missing := set(map(posixpath.normpath, setup_files)) - {member.name for member in members}:
@@ -148,6 +159,7 @@ class _Walk:
     left_out: set[Path]
     tracked: set[str]
     """The files that git tracks, and their directories."""
+    is_for_job: bool
     wanted: set[str] = field(default_factory=set)
     """Filled with the paths that a ``!`` pattern includes."""
     credentials: list[str] = field(default_factory=list)
@@ -185,13 +197,17 @@ def _walk(walk: _Walk, prefix: str, rules: _Rules, *, is_ignored: bool) -> Itera
     if prefix.count("/") > DEPTH_MAX:
         raise BundleError(f"{prefix} is more than {DEPTH_MAX} directories deep; list it in .ringraftignore")
     directory = walk.root / prefix
-    rules += tuple((prefix, name, _read_rules(path)) for name in IGNORE_FILES if (path := directory / name).is_file())
+    rules += tuple((prefix, name, read_rules(path)) for name in IGNORE_FILES if (path := directory / name).is_file())
     names = mac_files.user_files(directory)
     is_kept = not names
     for name in names:
         path, relative = directory / name, prefix + name
         found = path.lstat()
         is_directory = stat.S_ISDIR(found.st_mode)
+        if name == OWN_IGNORE_FILE and walk.is_for_job and path.is_file():
+            is_kept = True
+            yield from _leaf(path, relative, path.stat())  # Also if it is a link, or lists itself.
+            continue
         verdict = _verdict(relative, rules, is_directory=is_directory)
         is_excluded = is_ignored or verdict is True
         is_tracked = relative in walk.tracked and not _verdict(relative, _own(rules), is_directory=is_directory)
@@ -237,7 +253,8 @@ def _mode(mode: int) -> int:
     return 0o755 if mode & stat.S_IXUSR else 0o644
 
 
-def _read_rules(path: Path) -> list[gitignore.Rule]:
+def read_rules(path: Path) -> list[gitignore.Rule]:
+    """Read an ignore file. Raises BundleError, OSError."""
     with path.open("rb") as file:
         data = file.read(IGNORE_FILE_BYTES_MAX + 1)
     if len(data) > IGNORE_FILE_BYTES_MAX:
@@ -250,7 +267,7 @@ def _read_rules(path: Path) -> list[gitignore.Rule]:
 
 def _own(rules: _Rules) -> _Rules:
     """The rules of ``.ringraftignore`` files, which also hold for tracked files."""
-    return tuple(one for one in rules if one[1] == IGNORE_FILES[-1])
+    return tuple(one for one in rules if one[1] == OWN_IGNORE_FILE)
 
 
 def _is_named(name: str, rules: _Rules) -> bool:
@@ -271,7 +288,7 @@ def _verdict(name: str, rules: _Rules, *, is_directory: bool) -> bool | None:
 
 def _warnings(walk: _Walk, members: Sequence[tarfile.TarInfo], outer_files: list[tuple[Path, str]]) -> tuple[str, ...]:
     """Name the members that git would leave out because of an ignore file outside the directory."""
-    outer = [(path, prefix, _read_rules(path)) for path, prefix in reversed(outer_files)]
+    outer = [(path, prefix, read_rules(path)) for path, prefix in reversed(outer_files)]
     ignored: dict[str, Path] = {}
     shown: dict[Path, list[str]] = {}
     for member in members if outer else ():
@@ -291,7 +308,7 @@ def _warnings(walk: _Walk, members: Sequence[tarfile.TarInfo], outer_files: list
         more = f" and {len(names) - IGNORED_SHOWN} more" if len(names) > IGNORED_SHOWN else ""
         warnings.append(
             f"uploaded although {path} ignores them: {', '.join(names[:IGNORED_SHOWN])}{more}. To leave one out, "
-            f"list it in {walk.root / IGNORE_FILES[-1]}; write !NAME there to upload it without this warning"
+            f"list it in {walk.root / OWN_IGNORE_FILE}; write !NAME there to upload it without this warning"
         )
     return tuple(warnings)
 
@@ -316,7 +333,10 @@ def _hint(
         inside = (name for name in weights if top.endswith("/") and name.startswith(top))
         part = max((name for name in inside if weights[name] >= NEARLY_ALL * weight), key=len, default=top)
         parts.append(f"{part} ({show(weights[part])})")
-    return f"The largest parts: {', '.join(parts)}. To leave one out of the bundle, list it in .ringraftignore."
+    return (
+        f"The largest parts: {', '.join(parts)}. To leave one out of the bundle, list it in .gitignore, or in "
+        ".ringraftignore if git tracks it."
+    )
 
 
 def _size(size_bytes: int) -> str:

@@ -5,7 +5,7 @@ The list is itself an artifact, ``FILE_NAME``. Its entry repeats the largest row
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from ringraft.base.byte_sizes import format_bytes
@@ -31,12 +31,17 @@ class NotKept(NamedTuple):
 
 def rows_of(item: Mapping[str, Any]) -> list[NotKept]:
     """Return what an item's result lacks, or else what its unfinished attempts lack."""
-    artifacts = item.get("artifacts") or item.get("partial_artifacts")
     rows = []
-    for entry in artifacts if isinstance(artifacts, list) else ():
-        listed = entry.get(FIELD) if isinstance(entry, dict) else None
-        for row in listed if isinstance(listed, list) else ():
-            match row:  # A worker may report any JSON value.
-                case {"name": str(name), "bytes": int(size_bytes), "reason": str(reason)}:
-                    rows.append(NotKept(name, size_bytes, reason))
+    for row in listed_under(item, FIELD):
+        match row:
+            case {"name": str(name), "bytes": int(size_bytes), "reason": str(reason)}:
+                rows.append(NotKept(name, size_bytes, reason))
     return rows
+
+
+def listed_under(item: Mapping[str, Any], field: str) -> Iterator[Any]:
+    """Yield what the entries of an item's artifacts list under ``field``. A worker may report any JSON value."""
+    artifacts = item.get("artifacts") or item.get("partial_artifacts")
+    for entry in artifacts if isinstance(artifacts, list) else ():
+        listed = entry.get(field) if isinstance(entry, dict) else None
+        yield from listed if isinstance(listed, list) else ()

@@ -46,15 +46,18 @@ class _Paths:
         self._directories: set[str] = set()
         self._hashes: dict[str, str] = {}
 
+    def has(self, name: str, sha256: str) -> bool:
+        return self._hashes.get(name) == sha256
+
     def take_for(self, name: str, sha256: str, rank: int) -> Path | None:
         """Like ``take``. If a lower rank has the name, the file goes below ``rank-N/``, or is left out if equal."""
         if rank and name in self._hashes:
-            return None if self._hashes[name] == sha256 else self.take(f"rank-{rank}/{name}")
-        self._hashes[name] = sha256
-        return self.take(name)
+            return None if self.has(name, sha256) else self.take(f"rank-{rank}/{name}", sha256)
+        return self.take(name, sha256)
 
-    def take(self, name: str) -> Path:
+    def take(self, name: str, sha256: str = "") -> Path:
         """Reserve a path for ``name``, without ``..`` or a leading ``/``. A duplicate gets a number: ``model.2.pt``."""
+        self._hashes.setdefault(name, sha256)
         *parents, last = [part for part in map(safe_name, name.split("/")) if part] or ["artifact"]
         path = self._directory
         for part in parents:
@@ -247,8 +250,10 @@ def _install_checkpoint(work_id: str, scratch: Path, paths: _Paths, to: Path) ->
         link.unlink()
         shutil.copyfile(target, link)
     for file in files:
-        name = str(file.relative_to(top))
-        artifact = Artifact(work_id, name, _hash_of(file), file.stat().st_size, paths.take(name))
+        name, sha256 = str(file.relative_to(top)), _hash_of(file)
+        if paths.has(name, sha256):
+            continue  # An attempt that failed after its program had finished has it among its files.
+        artifact = Artifact(work_id, name, sha256, file.stat().st_size, paths.take(name))
         _make_parents([artifact.path], to)
         saved.append(replace(artifact, has_replaced=artifact.path.exists() and not _is_downloaded(artifact)))
         file.replace(artifact.path)
@@ -311,7 +316,9 @@ class _OutputDownload:
         names, lacking = saved_output.result_names((file.name, file.sha256) for file in files), {}
         for file in files:
             name = names[file.name, file.sha256]
-            artifact = Artifact(self.item["work_id"], name, file.sha256, file.size_bytes, self.paths.take(name))
+            artifact = Artifact(
+                self.item["work_id"], name, file.sha256, file.size_bytes, self.paths.take(name, file.sha256)
+            )
             _make_parents([artifact.path], self._to)
             if _is_downloaded(artifact):
                 self.saved.append(artifact)

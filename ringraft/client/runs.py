@@ -393,7 +393,9 @@ async def upload(client: Client, submission: Submission, report: StepProgress) -
             large = [name for name, path in inputs.items() if await asyncio.to_thread(_is_large, path)]
             needed = submission.configs[0].get("setup_files", ())
             try:
-                bundle = await asyncio.to_thread(pack, directory, archive, left_out=large, setup_files=needed)
+                bundle = await asyncio.to_thread(
+                    pack, directory, archive, left_out=large, setup_files=needed, is_for_job=True
+                )
             except BundleError as error:
                 raise ValueError(str(error)) from None
             submission.warnings += bundle.warnings

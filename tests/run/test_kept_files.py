@@ -3,9 +3,12 @@
 import itertools
 import shutil
 import sys
+import time
 
 import pytest
 
+from ringraft.worker.attempt import gang
+from tests.breadth import by_tier
 from tests.run.secured import SecuredCluster
 from tests.waiting import eventually
 from tests.wording import Naming
@@ -27,6 +30,13 @@ def save(*_):
 signal.signal(signal.SIGTERM, save)
 print("ready", flush=True)
 time.sleep(600)
+"""
+UNPACKER = """
+import pathlib, sys
+pathlib.Path("model.pt").write_text(sys.argv[1])
+pathlib.Path("data").mkdir()
+for number in range(int(sys.argv[2])):
+    pathlib.Path(f"data/{number}").write_text(f"{number:2000}")
 """
 
 
@@ -65,21 +75,60 @@ def test_an_unchanged_script_gets_its_model_back_and_hears_what_is_left_out(clus
     start_worker()
     (code := tmp_path / "code").mkdir()
     (code / ".gitignore").write_text("checkpoints/\n")
+    (code / ".ringraftignore").write_text("/raw/\n")
     (code / "notes").write_text("a")
     (code / "train.sh").write_text(
-        "mkdir checkpoints .cache; printf m >checkpoints/model.pt; printf b >>notes; printf 12345 >.cache/x; echo >.env"
+        "mkdir checkpoints raw; printf m >checkpoints/model.pt; ln -s checkpoints best; printf b >>notes; "
+        "printf 12345 >.cache/model.pt; echo >raw/a; echo >raw/b"
     )
-    flags = ("--id", "script", "--workdir", code, "--input", shutil.copy(__file__, tmp_path))
+    flags = ("--id", "script", "--workdir", code, "--setup", "mkdir .cache", "--input", shutil.copy(__file__, tmp_path))
     done = cluster.cli("run", *flags, "--download", tmp_path / "result", "--", "sh", "train.sh")
     files = files_in(tmp_path / "result")
-    left_out = Naming(".cache/ (5 B)", ".env (1 B)")
-    assert files == {"checkpoints/model.pt": "m", "notes": "ab", "ringraft-not-kept.txt": left_out}
+    left_out = Naming(".cache/model.pt (5 B)", "raw/ (2 B)")
+    assert files == {
+        "checkpoints/model.pt": "m",
+        "best/model.pt": "m",
+        "notes": "ab",
+        "ringraft-not-kept.txt": left_out,
+    }
     assert done.stderr == left_out and cluster.cli("work", "show", "script").stdout == left_out
+
+
+def test_a_model_with_a_secret_in_it_is_kept_and_the_output_is_masked(cluster, start_worker, tmp_path):
+    start_worker()
+    (tmp_path / "key").write_text(key := "key-5e1f0c9b77d24a38")
+    cluster.cli("secret", "set", "API_KEY", "--from-file", tmp_path / "key")
+    flags = ("--secret", "API_KEY", "--follow", "--download", tmp_path / "result")
+    done = cluster.cli("run", *flags, "--", "sh", "-c", 'echo "weights $API_KEY" | tee model-$API_KEY')
+    assert files_in(tmp_path / "result") == {f"model-{key}": f"weights {key}\n"}
+    assert "weights" in done.stdout and key not in done.stdout
+
+
+def test_a_sweep_keeps_its_models_beside_many_files_and_stores_those_once(cluster, start_worker, tmp_path):
+    start_worker()
+    count = by_tier(1500, long=10_001)
+    flags = ("--array", "1-2", "--id", "sweep", "--download", tmp_path)
+    done = cluster.cli("run", *flags, "--", sys.executable, "-c", UNPACKER, "{index}", count)
+    assert done.stderr == Naming("sweep-1 and 1 more", "data/", ".ringraftignore")
+    for index in (1, 2):
+        files = files_in(tmp_path / f"sweep-{index}")
+        assert files.pop("model.pt") == str(index)
+        assert files == {f"data/{number}": f"{number:2000}" for number in range(count)}
+    first, second = ({one["sha256"] for one in cluster.item(f"sweep-{index}")["artifacts"]} for index in (1, 2))
+    assert len(second - first) == 1
+
+
+def test_a_download_after_the_last_attempts_timeout_has_its_files(cluster, start_worker, tmp_path):
+    start_worker()
+    script = "trap 'sleep 6; printf last >model.pt; exit 143' TERM" + WAIT
+    cluster.cli("run", "--max-attempts", 1, "--timeout-s", 4, "--download", tmp_path, "--", "sh", "-c", script, code=3)
+    assert files_in(tmp_path) == {"model.pt": "last"}
 
 
 def test_a_gang_keeps_the_shards_of_all_ranks(cluster, start_worker, tmp_path):
     other, _ = start_worker(), start_worker()
     script = 'printf s$RANK >"$0/shard-$RANK"; printf c >"$0/config"; printf l$RANK >log; printf k >"$1/state-$RANK"'
+    script = "[ $RANK = 0 ] || sleep 12; " + script
     cluster.cli("run", "--nodes", 2, "--download", tmp_path, "--", "sh", "-c", script, "{out}", "{checkpoint}")
     other.terminate()
     assert files_in(tmp_path) == {
@@ -89,13 +138,10 @@ def test_a_gang_keeps_the_shards_of_all_ranks(cluster, start_worker, tmp_path):
 
 
 @pytest.mark.long
-def test_a_resumed_gang_keeps_the_newest_shards_and_names_a_rank_that_runs_on(cluster, start_worker, tmp_path):
+def test_a_resumed_gang_keeps_the_newest_shards(cluster, start_worker, tmp_path):
     others = [start_worker(), start_worker()]
     start_worker()
-    script = (
-        'if [ ! -e "$0/s$RANK" ]; then printf old >"$0/s$RANK"' + WAIT + "; fi; "
-        '[ $RANK != 2 ] || sleep 600; printf newest >"$0/s$RANK"'
-    )
+    script = 'if [ ! -e "$0/s$RANK" ]; then printf old >"$0/s$RANK"' + WAIT + '; fi; printf newest >"$0/s$RANK"'
     cluster.cli("run", "--nodes", 3, "--id", "shards", "--", "sh", "-c", script, "{checkpoint}")
     for rank in range(3):
         eventually(lambda rank=rank: "ready" in cluster.get("n1", f"/work/item/shards/output?rank={rank}").ok()["text"])
@@ -105,8 +151,23 @@ def test_a_resumed_gang_keeps_the_newest_shards_and_names_a_rank_that_runs_on(cl
     cluster.cli("work", "wait", "shards")
     for worker in others:
         worker.terminate()
-    assert download(cluster, "shards", tmp_path) == {"checkpoint/s0": "newest", "checkpoint/s1": "newest"}
-    assert cluster.cli("work", "logs", "shards").stdout == Naming("not kept", "rank 2")
+    assert download(cluster, "shards", tmp_path) == {f"checkpoint/s{rank}": "newest" for rank in range(3)}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_a_gang_that_stops_a_rank_fails_with_the_files_of_the_others(cluster, start_worker, tmp_path):
+    others = [start_worker(), start_worker()]
+    start_worker()
+    script = "[ $RANK != 2 ] || sleep 900; printf s >shard-$RANK"
+    cluster.cli("run", "--nodes", 3, "--id", "runs-on", "--", "sh", "-c", script)
+    eventually(lambda: "for rank 2" in cluster.cli("work", "show", "runs-on").stdout)
+    time.sleep(gang.EXIT_WAIT_S - gang.WAIT_SHOWN_AFTER_S)
+    job = cluster.final("runs-on")
+    for worker in others:
+        worker.terminate()
+    assert (job["state"], job["attempt"], job["error"]) == ("FAILED", 1, Naming("rank 2", "300 s"))
+    assert download(cluster, "runs-on", tmp_path, code=1) == {"shard-0": "s", "shard-1": "s"}
 
 
 def test_the_final_content_of_the_checkpoint_directory_is_in_the_result(cluster, start_worker, tmp_path):
@@ -154,7 +215,6 @@ def test_after_a_timeout_a_slow_save_counts_and_a_job_without_one_keeps_its_file
     cluster.cli("run", "--id", "late", "--timeout-s", 5, "--", "sh", "-c", "printf best >{out}/best.pt" + WAIT)
     late = cluster.final("late")
     assert (late["state"], late["attempt"]) == ("FAILED", 1)
-    eventually(lambda: cluster.item("late").get("partial_artifacts"))
     assert download(cluster, "late", tmp_path / "late", code=1) == {"best.pt": "best"}
     assert cluster.final("slow")["state"] == "COMPLETED"
     assert download(cluster, "slow", tmp_path / "slow") == {"checkpoint/state": "saved"}

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base import not_kept
+from ringraft.base import large_folders, not_kept
+from ringraft.base.byte_sizes import format_bytes
 from ringraft.cli.support import items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
@@ -49,6 +50,7 @@ ROWS_SHOWN = 100
 """After waiting for an array with more items than this, only the items that did not complete are listed."""
 FAILURES_SHOWN = 10
 NOT_KEPT_SHOWN = 20
+LARGE_FOLDERS_SHOWN = 5
 LINE_CHARS_MAX = 65_536
 """When output lines are prefixed with their item, a line longer than this is printed in parts."""
 
@@ -113,6 +115,7 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
     answer = {"group": job.group, "items": found} | ({} if download is None else {"files": files})
     render(answer, lambda _: _print_outcome(job, found, is_followed=follow, is_compared=is_compared))
     _warn_of_not_kept(found)
+    _name_large_folders(found)
     return items.exit_code_of(found)
 
 
@@ -127,6 +130,18 @@ def _warn_of_not_kept(found: Sequence[items.Item]) -> None:
         echo_err(f"warning: not kept from {who}: {escape_controls(row.text)}")
     if len(lost) > NOT_KEPT_SHOWN:
         echo_err(f"warning: {len(lost) - NOT_KEPT_SHOWN} more were not kept; ringraft work show ID names an item's")
+
+
+def _name_large_folders(found: Sequence[items.Item]) -> None:
+    """Name each folder once, with the first item that has stored it."""
+    stored: dict[str, list[tuple[str, large_folders.LargeFolder]]] = {}
+    for item in found:
+        for folder in large_folders.folders_of(item):
+            stored.setdefault(folder.name, []).append((item["work_id"], folder))
+    for (work_id, folder), *others in list(stored.values())[:LARGE_FOLDERS_SHOWN]:
+        who = work_id + (f" and {len(others)} more" if others else "")
+        name, size = escape_controls(folder.name), f"{plural(folder.files, 'file')}, {format_bytes(folder.size_bytes)}"
+        echo_err(f"note: stored from {who}: {name} ({size}); if you do not need it, list /{name} in .ringraftignore")
 
 
 async def _submit(

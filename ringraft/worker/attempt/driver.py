@@ -20,6 +20,7 @@ from ringraft.base.bundle import BundleError
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.base.item_fields import GRACE_DEFAULT_S
 from ringraft.base.not_kept import NotKept
+from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.setup_wait import LINE_CHARS_MAX, SetupWait
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
@@ -59,6 +60,7 @@ from ringraft.worker.bundles import builds
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
 from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_code
+from ringraft.worker.files.artifacts import has_job_files
 from ringraft.worker.files.cache import Cache
 from ringraft.worker.files.checkpoint_choice import without_diverged
 from ringraft.worker.files.checkpoints import Checkpoints
@@ -102,7 +104,7 @@ from ringraft.worker.reporting.batches import Batches
 from ringraft.worker.reporting.capture import Uploader
 from ringraft.worker.reporting.logs import Logs
 from ringraft.worker.reporting.metrics import MetricsReader
-from ringraft.worker.reporting.redaction import Redactor, credential_values, setting_values
+from ringraft.worker.reporting.redaction import Redactor, setting_values
 from ringraft.worker.reporting.reports import CREDENTIAL_STATUSES, Cluster, Reports
 from ringraft.worker.reporting.tensorboard import EventFiles
 from ringraft.worker.task import METRICS_FILE, WINDOW_FILE, ArgumentError
@@ -778,10 +780,14 @@ class Attempt:
     def _left_files(self, process: Program) -> LeftFiles:
         context = process.context
         before = process.workdir_before if context.workdir is None else None
-        secrets = credential_values(self._secrets)
-        file_bytes_max = self._services.staging.files.store.file_bytes_max
         return LeftFiles(
-            context.sources, context.user, before, secrets, file_bytes_max, self._checkpoints.list_borrowed
+            context.sources,
+            context.user,
+            before,
+            self._services.staging.files.store.file_bytes_max,
+            self._checkpoints.list_borrowed,
+            shared=() if context.bundle is None else context.bundle.linked,
+            began_ns=int(self._spawned_wall_s * 1e9),
         )
 
     @property
@@ -865,9 +871,9 @@ class Attempt:
                 saved = await self._services.trainer_states.save(self._trainer_state, self.token, sources.uid)
                 body["trainer_state"], state_files = saved.field, saved.new_files
             if self._left is not None and isinstance(listed := body.get("artifacts", []), list):
-                await self._left.add_to_output(listed, with_checkpoint=True)
+                await self._left.list_for_result(listed)
                 body["artifacts"] = [*listed, *await self._name_not_kept(self._left.not_kept)]
-            finished = Finished(**self._redactor.report(body))
+            finished = Finished(**self._mask_report(body))
             await asyncio.to_thread(note_finished, self.directory, finished, has_earlier_files=self._has_earlier_files)
             listed, cluster, note = body.get("artifacts"), self._services.cluster, self._log.note
             if self._has_earlier_files:
@@ -887,19 +893,26 @@ class Attempt:
         staging.release_fetched()
         return None
 
+    def _mask_report(self, body: dict[str, Any]) -> dict[str, Any]:
+        """The files of a ``ringraft run`` job keep their names, because only developers see those."""
+        if self.work_type != RUN_TYPE or "artifacts" not in body:
+            return self._redactor.report(body)
+        return self._redactor.report(body | {"artifacts": None}) | {"artifacts": body["artifacts"]}
+
     async def _name_not_kept(self, rows: Sequence[NotKept]) -> list[dict[str, Any]]:
         """Return the entry of the artifact that lists ``rows``, if there are any."""
         if not rows:
             return []
-        return [await in_thread(store_list, rows, self._services.staging.files.store, self._redactor.value)]
+        if self.work_type != RUN_TYPE:
+            mask = self._redactor.value
+            rows = [row._replace(name=mask(row.name), reason=mask(row.reason)) for row in rows]
+        return [await in_thread(store_list, rows, self._services.staging.files.store)]
 
     async def _upload(self) -> Outcome:
         while True:
             try:
                 await self._services.staging.send(self._files)
-                if self._awaits_members:
-                    await wait_for_members(self._services.cluster, self._item, self._log.note)
-                return Outcome("complete", self._completion)
+                break
             except TransferFailed as error:
                 if self.failed_uploads % RETRIES_PER_NOTE == 0:
                     message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
@@ -911,10 +924,16 @@ class Attempt:
                 logger.exception(BROKE, self.work_id)
                 return await self._fail_to_store(error)
             await asyncio.sleep(REPLICATE_RETRY_S)
+        if self._awaits_members:
+            outcome = await wait_for_members(self._services.cluster, self._item, self._log.note)
+            if outcome is not None:
+                await self._save()
+                return outcome
+        return Outcome("complete", self._completion)
 
     async def _save(self) -> None:
         fatal = signal.SIGKILL if self._stopper.has_killed else fatal_signal(self._code)
-        progress = {} if self._has_diverged else None  # That of a diverged program may name a checkpoint.
+        progress: Any = {} if self._has_diverged else None  # That of a diverged program may name a checkpoint.
         if not self._has_diverged:
             with self._saving():
                 progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
@@ -922,7 +941,7 @@ class Attempt:
         if self._left is not None:
             # After the checkpoint, because the machine may be about to vanish.
             with self._saving():
-                await self._left.add_to_output(self.state.outcome.body.get("artifacts"), with_checkpoint=False)
+                await self._left.list_unfinished(self.state.outcome.body.get("artifacts"))
                 await self._checkpoints.save_last_output()
             for row in summarize(self._left.not_kept, ROWS_SHOWN):
                 self._log.note(f"ringraft: not kept: {row.text}")
@@ -954,9 +973,9 @@ class Attempt:
     async def _keep_partial(self) -> None:
         assert self._process is not None
         services, sources = self._services, self._process.context.sources
-        listed = self._redactor.value(self.state.outcome.body.get("artifacts"))
+        listed = self._mask_report({"artifacts": self.state.outcome.body.get("artifacts")})["artifacts"]
         left_out = [] if self._left is None else self._left.not_kept
-        if listed or left_out or (sources.collect and has_entries(sources.output)):
+        if listed or left_out or has_job_files(sources) or (sources.collect and has_entries(sources.output)):
             staging, note = services.staging, self._log.note
             entries, unstored = await store_partial(listed, sources, staging, note)
             entries += await self._name_not_kept([*left_out, *unstored])
@@ -972,7 +991,7 @@ class Attempt:
             services.cache.recount()
         is_reused = self._process is not None and self._process.release()
         is_batched = self._is_short and self._loop.time() - self.started_s <= BATCHED_S_MAX
-        body = self._redactor.report(dict(self.state.outcome.body))
+        body = self._mask_report(dict(self.state.outcome.body))
         if verb == "fail" and self._save_error is not None and self._save_error not in body["error"]:
             remark = f"; {NOT_ALL_SAVED}: {self._save_error}"[: ERROR_CHARS_MAX // 2]
             body["error"] = body["error"][: ERROR_CHARS_MAX - len(remark)] + remark

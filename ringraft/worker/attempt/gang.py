@@ -14,6 +14,8 @@ import psutil
 
 from ringraft.base.address import source_host
 from ringraft.client import ApiError, ClientError
+from ringraft.worker.attempt.states import NO_REPORT, Outcome
+from ringraft.worker.files.staging import Wait
 from ringraft.worker.inherited import inherited
 from ringraft.worker.reporting.reports import Cluster
 
@@ -27,9 +29,12 @@ LOOKUP_PAUSE_S: Final = 0.5
 TORCHRUN: Final = ("MASTER_ADDR", "MASTER_PORT", "NNODES", "NODE_RANK")
 """``torchrun`` takes the defaults of these options from ``PET_<NAME>``."""
 GLOO_INTERFACE: Final = "GLOO_SOCKET_IFNAME"
-EXIT_WAIT_S: Final = 5.0
-"""Ranks that leave a barrier together exit within this time. One that runs on may be waiting to be stopped."""
+EXIT_WAIT_S: Final = 300.0
+"""How long rank 0 waits for the other ranks to exit. That is the timeout of ``torchrun``'s exit barrier."""
+WAIT_SHOWN_AFTER_S: Final = 5.0
+"""Ranks that leave a barrier together exit within this time."""
 MEMBERS_POLL_S: Final = 0.25
+RANKS_SHOWN: Final = 10
 
 
 async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> dict[str, str]:
@@ -57,23 +62,33 @@ async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callab
     return variables | torchrun | {"LOCAL_RANK": "0"}
 
 
-async def wait_for_members(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> None:
-    """Hold rank 0's completion, which stops the other members, until those that have exited have stored their files."""
+async def wait_for_members(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> Outcome | None:
+    """Hold rank 0's completion, which stops the other members, until they have stored their files.
+
+    Returns None once all have, or else the outcome of the attempt.
+    """
     now_s = asyncio.get_running_loop().time
-    until_s = now_s() + EXIT_WAIT_S
+    began_s, is_shown = now_s(), False
     while True:
         with contextlib.suppress(ClientError):
-            found = await cluster.get(f"/work/item/{item['work_id']}", params={"consistency": "leader"})
-            if (found["lease"] or {}).get("token") != item["lease"]["token"]:
-                return
-            # A voter of release 0.9 does not tell, and keeps no member's files.
-            awaited = [member for member in found["gang"]["members"][1:] if not member.get("is_done", True)]
+            current = await cluster.get(f"/work/item/{item['work_id']}", params={"consistency": "leader"})
+            if (current["lease"] or {}).get("token") != item["lease"]["token"]:
+                return NO_REPORT
+            awaited = [member for member in current["gang"]["members"][1:] if not member["is_done"]]
             if not awaited:
-                return
-            if now_s() >= until_s and not any(member["has_exited"] for member in awaited):
-                ranks = ", ".join(str(member["rank"]) for member in awaited)
-                note(f"ringraft: not kept: the files of rank {ranks}, which ran on; let all ranks end with a barrier")
-                return
+                return None
+            running = [str(member["rank"]) for member in awaited if not member["has_exited"]]
+            ranks = f"rank {', '.join(running[:RANKS_SHOWN])}{' and others' * (len(running) > RANKS_SHOWN)}"
+            # A rank that has exited may upload for as long as it takes.
+            if len(running) == len(awaited) and now_s() - began_s >= EXIT_WAIT_S:
+                error = (
+                    f"{ranks} still ran {EXIT_WAIT_S:g} s after rank 0 had finished, and was stopped without its "
+                    "files; let all ranks end with a barrier"
+                )
+                return Outcome("fail", {"error": error, "retryable": False})
+            if running and not is_shown and now_s() - began_s >= WAIT_SHOWN_AFTER_S:
+                is_shown = True
+                note(Wait(f"waiting up to {EXIT_WAIT_S:g} s for {ranks} to exit"))
         await asyncio.sleep(MEMBERS_POLL_S)
 
 

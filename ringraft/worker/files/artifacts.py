@@ -9,18 +9,21 @@ import os
 import secrets
 import stat
 import tarfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import msgspec
 
+from ringraft.base import large_folders
 from ringraft.base.filenames import OVERFLOW_NAME, safe_name
+from ringraft.base.large_folders import LargeFolder
 from ringraft.base.saved_output import result_names
 from ringraft.data.store import NoSuchFile, StoreError, open_plain
 from ringraft.games.manifest import data_matcher
 from ringraft.state.training.results import PLAYED_BY, VIEWER_FILE
+from ringraft.worker.files.artifact_packs import Pack, plan_packs, read_member
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 
 FILES_MAX: Final = 100_000
@@ -35,6 +38,22 @@ MARKS: Final = ("data", PLAYED_BY)
 """The fields that say what a file is to the dataset. An archive has only files that agree in them."""
 MODEL_FILE: Final = "model-name.txt"
 """If the run directory has this file, the artifact that it names is never packed."""
+JOB_FILE: Final = "job-files.msgpack"
+"""If the run directory has this file, the attempt is a job's. It holds ``JobFiles``."""
+JOB_FILE_BYTES_MAX: Final = 1 << 30
+CLASH_PREFIX: Final = "workdir/"
+"""For a job's file whose name its output directory or its result has, with other content."""
+LISTED_SHARE: Final = 0.5
+PACKS_SHARE: Final = 0.25
+"""A job with too many files fills these shares of its list. The rest is for the files of earlier attempts."""
+
+
+class JobFiles(msgspec.Struct):
+    """What a job keeps besides the plain files of its output directory (``left_files.py``)."""
+
+    files: list[tuple[str, bytes]] = []
+    """Each file's name in the result, and its path."""
+    large_folders: list[LargeFolder] = []
 
 
 class BadArtifacts(StoreError):
@@ -78,6 +97,7 @@ class Found:
     notes: list[str] = field(default_factory=list)
     """Messages for the item's log."""
     is_partial: bool = False
+    is_job: bool = False
 
     @contextlib.contextmanager
     def excusing(self) -> Iterator[None]:
@@ -98,7 +118,7 @@ def find_artifacts(
     ``earlier`` are the files of the attempts that this one has resumed, oldest first and with their hashes.
     If the list ``is_partial``, a file that cannot be stored is left out. Blocks on the disk. Raises StoreError.
     """
-    found = Found(is_partial=is_partial)
+    found, job = Found(is_partial=is_partial, is_job=has_job_files(sources)), JobFiles()
     try:
         for entry in listed:
             with found.excusing():
@@ -106,17 +126,22 @@ def find_artifacts(
         if is_partial:
             found.artifacts = [replace(one, is_listed=False) for one in found.artifacts if one.path]
         if sources.collect:
+            listed_paths = {one.entry["name"]: one.path for one in found.artifacts if one.path}
             named = {one.entry["name"] for one in found.artifacts if one.path and "path" not in one.entry}
             with found.excusing():
                 for one in _walk(sources.output, "", sources, found):
                     found.artifacts += [] if one.entry["name"] in named else [one]
+            with found.excusing():
+                job = _add_job_files(sources, found, listed_paths)
         if sources.collect and not is_partial and os.path.lexists(sources.run / DATA_FILE):
             found.artifacts = _with_data_marked(found.artifacts, sources)
         if sources.collect and not is_partial and os.path.lexists(sources.run / MARKS_FILE):
             found.artifacts = _with_marks(found.artifacts, sources)
         if earlier:
             found.artifacts += _rename_earlier(found.artifacts, earlier, sources.uid)
-        if sum(map(_entry_bytes, found.artifacts)) >= PAYLOAD_BYTES_MAX:
+        if found.is_job:
+            _fit_into_list(found, sources, job.large_folders)
+        elif sum(map(_entry_bytes, found.artifacts)) >= PAYLOAD_BYTES_MAX:
             _pack_overflow(found, sources)
     except OSError as error:
         raise NoSuchFile(str(error)) from error
@@ -124,11 +149,35 @@ def find_artifacts(
 
 
 def collected_files(sources: Sources) -> Found:
-    """Find the files of the output directory that can be stored, and pack none of them. Blocks on the disk."""
-    found = Found(is_partial=True)
+    """Find those of a job's files that can be stored, and pack none of them. Blocks on the disk."""
+    found = Found(is_partial=True, is_job=True)
     with found.excusing():
         found.artifacts.extend(_walk(sources.output, "", sources, found))
+    with found.excusing():
+        _add_job_files(sources, found, {})
     return found
+
+
+def has_job_files(sources: Sources) -> bool:
+    return os.path.lexists(sources.run / JOB_FILE)
+
+
+def _add_job_files(sources: Sources, found: Found, listed_paths: Mapping[str, Path]) -> JobFiles:
+    if not has_job_files(sources):
+        return JobFiles()
+    with open_plain(sources.run / JOB_FILE, sources.uid) as file:
+        try:
+            size_bytes = min(os.fstat(file.fileno()).st_size, JOB_FILE_BYTES_MAX)
+            job = msgspec.msgpack.decode(file.read(size_bytes), type=JobFiles)
+        except msgspec.DecodeError as error:
+            raise BadArtifacts(f"{JOB_FILE} is invalid ({error}); do not write to it") from None
+    for name, encoded_path in job.files:
+        with found.excusing():
+            path = Path(os.fsdecode(encoded_path))
+            if name not in listed_paths or not path.samefile(listed_paths[name]):
+                entry = {"name": CLASH_PREFIX + name if name in listed_paths else name}
+                found.artifacts.append(Artifact(entry, path, path.lstat().st_size, is_listed=False))
+    return job
 
 
 def _rename_earlier(newest: Sequence[Artifact], earlier: Sequence[Artifact], uid: int | None) -> list[Artifact]:
@@ -226,6 +275,8 @@ def _walk(top: Path, top_name: str, sources: Sources, found: Found) -> Iterator[
                     found.notes.append(f"{name} is not stored: it is a socket, a pipe or a device")
                 elif not path.is_symlink():
                     pending.append((path, f"{name}/"))
+                elif found.is_job and top == sources.output:
+                    continue  # ``JobFiles`` has what the link leads to.
                 elif target.is_relative_to(os.path.realpath(top)):
                     found.notes.append(
                         f"{name} is not stored: it is a symbolic link to a directory that is already stored"
@@ -254,6 +305,50 @@ def _entry_bytes(artifact: Artifact) -> int:
     if artifact.path is not None:
         entry = entry | {"sha256": "0" * 64, "bytes": artifact.size_bytes}
     return len(json.dumps(entry, separators=(",", ":"), ensure_ascii=False).encode(errors="replace")) + 1
+
+
+def _fit_into_list(found: Found, sources: Sources, folders: Sequence[LargeFolder]) -> None:
+    """Pack a job's smaller files if its list cannot name them all, and add its large folders to the list."""
+    extra = {large_folders.FIELD: [folder.as_json() for folder in folders]} if folders else {}
+    room = PAYLOAD_BYTES_MAX - _entry_bytes(Artifact(extra))
+    if sum(map(_entry_bytes, found.artifacts)) >= room:
+        _pack_smaller_files(found, sources, room)
+    for position, artifact in enumerate(found.artifacts):
+        if artifact.path is not None:
+            found.artifacts[position] = replace(artifact, entry=artifact.entry | extra)
+            break
+
+
+def _pack_smaller_files(found: Found, sources: Sources, room: int) -> None:
+    kept = [artifact for artifact in found.artifacts if artifact.is_listed]
+    used = sum(map(_entry_bytes, kept))
+    if used + OVERFLOW_ENTRY_BYTES > room:
+        raise BadArtifacts(f"the list of artifacts is over {PAYLOAD_BYTES_MAX} bytes; list their directory instead")
+    # By the order of magnitude only, so that the files which one job lists and another packs are neighbours.
+    others = [artifact for artifact in found.artifacts if not artifact.is_listed]
+    others.sort(key=lambda artifact: (-artifact.size_bytes.bit_length(), str(artifact.path)))
+    members, is_full = [], False
+    for artifact in others:
+        assert artifact.path is not None
+        is_full = is_full or used + _entry_bytes(artifact) > LISTED_SHARE * PAYLOAD_BYTES_MAX
+        if is_full:
+            with found.excusing():
+                members.append(read_member(artifact.entry["name"], artifact.path, sources.uid))
+        else:
+            kept.append(artifact)
+            used += _entry_bytes(artifact)
+
+    def fits(packs: Sequence[Pack]) -> bool:
+        entries = ({"name": pack.name(), "packed": pack.files} for pack in packs)
+        needed = sum(_entry_bytes(Artifact(entry, sources.run, 1 << 40)) for entry in entries)
+        return needed <= min(PACKS_SHARE * PAYLOAD_BYTES_MAX, room - used)
+
+    for pack in plan_packs(members, fits):
+        with found.excusing(), _new_archive(sources) as (path, file):
+            entry = {"name": pack.write(file, sources.uid), "packed": pack.files}
+            kept.append(Artifact(entry, path, file.tell()))
+    found.artifacts = kept
+    found.notes.append(f"the {len(members)} smaller files are stored in tar archives, which 'work download' unpacks")
 
 
 def _pack_overflow(found: Found, sources: Sources) -> None:
@@ -293,14 +388,24 @@ def _model_name(sources: Sources) -> str | None:
 
 
 def _archive(packed: list[Artifact], sources: Sources) -> Path:
-    path = sources.run / f"overflow-{secrets.token_hex(8)}.tar"  # ``FileName`` makes that OVERFLOW_NAME in the store.
-    with path.open("xb") as file, tarfile.open(fileobj=file, mode="w") as archive:
+    with _new_archive(sources) as (path, file), tarfile.open(fileobj=file, mode="w") as archive:
         for artifact in packed:
             assert artifact.path is not None
             with open_plain(artifact.path, sources.uid) as content:
                 member = tarfile.TarInfo(artifact.entry["name"])
                 member.size = os.fstat(content.fileno()).st_size
                 archive.addfile(member, content)
-        if sources.uid is not None:
-            os.fchown(file.fileno(), sources.uid, -1)
     return path
+
+
+@contextlib.contextmanager
+def _new_archive(sources: Sources) -> Iterator[tuple[Path, BinaryIO]]:
+    path = sources.run / f"overflow-{secrets.token_hex(8)}.tar"  # ``FileName`` makes that OVERFLOW_NAME in the store.
+    try:
+        with path.open("xb") as file:
+            if sources.uid is not None:
+                os.fchown(file.fileno(), sources.uid, -1)
+            yield path, file
+    except BaseException:
+        path.unlink(missing_ok=True)  # A full disk needs the room for the other files.
+        raise

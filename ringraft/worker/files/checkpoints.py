@@ -54,7 +54,7 @@ from ringraft.worker.files.checkpoint_files import (
     unpack,
 )
 from ringraft.worker.files.job_output import JobOutput
-from ringraft.worker.files.scratch import has_entries, in_thread, remove_tree
+from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging, Wait, named_files
 from ringraft.worker.machine.user import User
 from ringraft.worker.reporting.reports import Cluster
@@ -426,7 +426,7 @@ class Checkpoints:
         """Store what the program has written since the newest checkpoint, such as the model of that step."""
         if self._output is None:
             return
-        if not self._has_checkpoint and self._item.get("gang") and has_entries(self._output.directory):
+        if not self._has_checkpoint and self._item.get("gang") and self._output.has_own_files():
             await self._ask_voters()  # Another rank may have saved.
         if not self._has_checkpoint:
             return
@@ -442,7 +442,7 @@ class Checkpoints:
     async def _pack_output(self, *, is_periodic: bool) -> dict[str, Any]:
         """Pack the job's output, and return its part of the request. That is empty if there is none to record."""
         output = self._output
-        if output is None or not (output.files or has_entries(output.directory)):
+        if output is None or not (output.files or output.has_own_files()):
             return {}
         if not self._can_store_output:
             await self._ask_voters()

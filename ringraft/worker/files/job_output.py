@@ -26,9 +26,9 @@ from ringraft.data.checkpoints import Origin
 from ringraft.data.store import NoSuchFile
 from ringraft.state.training.results import stored_artifacts
 from ringraft.worker.files import output_packs
-from ringraft.worker.files.artifacts import Artifact, Sources
+from ringraft.worker.files.artifacts import Artifact, Sources, has_job_files
 from ringraft.worker.files.output_packs import MayBeCut, OutputPacker, PackedOutput
-from ringraft.worker.files.scratch import in_thread, remove_tree
+from ringraft.worker.files.scratch import has_entries, in_thread, remove_tree
 from ringraft.worker.files.staging import FETCH_RETRY_S, TRANSFERS_MAX, Staging, StoredArtifacts, Wait
 from ringraft.worker.reporting.reports import Cluster
 
@@ -72,6 +72,10 @@ class JobOutput:
     @property
     def size_bytes(self) -> int:
         return self._packed.listing.size_bytes
+
+    def has_own_files(self) -> bool:
+        """Whether this attempt has anything to store."""
+        return has_entries(self.directory) or has_job_files(self._sources)
 
     async def restore(self, item: Item) -> None:
         """Read the list of what earlier attempts have stored. Raises NoSuchFile, OSError."""

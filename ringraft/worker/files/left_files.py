@@ -1,103 +1,120 @@
-"""Keeps what a job leaves outside its output directory: in its working directory, and in its checkpoint directory.
+"""Finds what a job keeps besides the files of its output directory, once its program has ended.
 
-Once the program has ended, each such file gets a symbolic link in the output directory. From there on it is stored,
-resumed and downloaded like any other output.
+That is the new and changed files of its working directory, those of its checkpoint directory, and what its links lead
+to. Their list (``artifacts.JobFiles``) goes into the attempt's directory. From there on they are stored, resumed and
+downloaded like any other output.
 
-A file of the working directory counts if it is new or has changed since the program started. Ignore files do not
-decide, because they usually list the checkpoints. What is left out is named (``base/not_kept.py``).
+``exclusions.py`` and the limit on their number leave files out, and those are named (``base/not_kept.py``). Any other
+file that cannot be stored fails the job, as one in its output directory does.
 """
 
 from __future__ import annotations
 
 import contextlib
 import filecmp
+import heapq
 import os
 import stat
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from ringraft.base import not_kept
-from ringraft.base.bundle import ENVIRONMENT_MARKERS
 from ringraft.base.byte_sizes import format_bytes
-from ringraft.base.credential_files import is_credential
 from ringraft.base.filenames import FileName, safe_name
 from ringraft.base.not_kept import NotKept
-from ringraft.data.store import CHUNK_BYTES, Store, StoreError
-from ringraft.worker.files.artifacts import Sources
+from ringraft.data.store import Store, StoreError
+from ringraft.worker.files.artifacts import CLASH_PREFIX, FILES_MAX, JOB_FILE, BadArtifacts, JobFiles, Sources
+from ringraft.worker.files.exclusions import Exclusions
+from ringraft.worker.files.folders import cut_folders, find_large, folder_of, folders_above
 from ringraft.worker.files.scratch import has_entries, in_thread
 from ringraft.worker.files.workdir import BYTECODE, SMALL_ENTRIES_MAX
 from ringraft.worker.machine.user import User, acting_as
 
-WORKDIR_BYTES_MAX: Final = 10 << 30
-WORKDIR_FILES_MAX: Final = 10_000
-"""The newest files are kept first: a data set is usually unpacked before a model is saved."""
-CHECKPOINT_FILES_MAX: Final = 50_000
-"""Together with the working directory's, they leave room for the output's own within ``artifacts.FILES_MAX``."""
 CHECKPOINT_PREFIX: Final = "checkpoint/"
-CLASH_PREFIX: Final = "workdir/"
-"""For a file whose name the output directory has, with other content."""
-CACHES: Final = frozenset(
-    {".cache", ".git", ".ipynb_checkpoints", ".mypy_cache", ".npm", ".nv", ".pytest_cache", ".ruff_cache", ".triton"}
-)
-CACHE_MARKER: Final = "CACHEDIR.TAG"
-PACKAGES: Final = frozenset({"node_modules", "site-packages", "dist-packages"})
-SECRET_BYTES_MIN: Final = 12
-"""A shorter value may be in a model by chance."""
 ROWS_SHOWN: Final = 10
 ROWS_STORED: Final = 10_000
 NAME_CHARS_MAX: Final = 200
 
-CACHE: Final = "it is a cache"
-ENVIRONMENT: Final = "it has installed packages"
-CREDENTIAL: Final = "it looks like a credential"
-HAS_SECRET: Final = "it has the value of a secret; leave that out, or write the file to {out}, which all readers see"
+TOO_MANY: Final = "there are more than {files_max:,} files; pack them into one tar or zip file"
+SHARED: Final = "it is in a large directory of the setup, which all attempts share; write it elsewhere"
+LINK_TO_NOTHING: Final = "it is a link to nothing that is kept"
+LINK_UPWARDS: Final = "it is a link to a directory that contains it"
+SPECIAL: Final = "it is a socket, a pipe or a device"
+UNREADABLE: Final = 0
+"""The ``file_type`` of a directory that cannot be listed."""
 
 
-class Stamp(NamedTuple):
+class File(NamedTuple):
     """What tells that a file has changed. The change time does not, because other attempts link to shared files."""
 
+    name: str
     file_type: int
     size_bytes: int = 0
     modified_ns: int = 0
     inode: int = 0
 
 
-Survey = Mapping[str, Stamp]
-"""The entries below a directory, by relative path. A directory's ends with a slash."""
-DIRECTORY: Final = Stamp(stat.S_IFDIR)
+Survey = Collection[int]
+"""The hash of each ``File`` below a directory. The files themselves would take much memory for an environment."""
 
 
 def survey(workdir: Path) -> Survey:
-    """List a working directory, without the content of caches and environments. Blocks on the disk."""
-    return dict(_walk(workdir, enters_all=False))
+    """List a working directory. Blocks on the disk."""
+    return frozenset(map(hash, _walk(workdir)))
 
 
-def _walk(top: Path, *, enters_all: bool) -> Iterator[tuple[str, Stamp]]:
-    """Links are not followed, and a directory that cannot be read counts as empty."""
+def _walk(top: Path) -> Iterator[File]:
+    """Yield all but the directories. Links are not followed."""
     pending = [""]
     while pending:
-        prefix = pending.pop()
-        with contextlib.suppress(OSError), os.scandir(f"{top}/{prefix}") as entries:
-            for entry in entries:
-                name = prefix + entry.name
-                if not entry.is_dir(follow_symlinks=False):
-                    status = entry.stat(follow_symlinks=False)
-                    yield name, Stamp(stat.S_IFMT(status.st_mode), status.st_size, status.st_mtime_ns, status.st_ino)
-                elif enters_all or entry.name != BYTECODE:
-                    yield f"{name}/", DIRECTORY
-                    if enters_all or _why_skipped(entry.path) is None:
-                        pending.append(f"{name}/")
+        folder = pending.pop()
+        try:
+            with os.scandir(f"{top}/{folder}") as entries:
+                for entry in entries:
+                    if entry.is_dir(follow_symlinks=False):
+                        pending.append(f"{folder}{entry.name}/")
+                        continue
+                    with contextlib.suppress(FileNotFoundError):
+                        status = entry.stat(follow_symlinks=False)
+                        file_type = stat.S_IFMT(status.st_mode)
+                        yield File(folder + entry.name, file_type, status.st_size, status.st_mtime_ns, status.st_ino)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError:
+            yield File(folder or "./", UNREADABLE)
 
 
-def _why_skipped(directory: str) -> str | None:
-    name = os.path.basename(directory)
-    if name in PACKAGES or any(os.path.lexists(f"{directory}/{marker}") for marker in ENVIRONMENT_MARKERS):
-        return ENVIRONMENT
-    return CACHE if name in CACHES or os.path.lexists(f"{directory}/{CACHE_MARKER}") else None
+def _is_bytecode(name: str) -> bool:
+    return name.endswith(".pyc") and f"/{folder_of(name)}".endswith(f"/{BYTECODE}/")
+
+
+class _Omissions:
+    """The files that are left out, in a bounded number of rows."""
+
+    def __init__(self) -> None:
+        self._rows: dict[tuple[str, str], NotKept] = {}
+
+    @property
+    def rows(self) -> list[NotKept]:
+        return list(self._rows.values())
+
+    def add(self, name: str, size_bytes: int, reason: str, group: str | None = None) -> None:
+        """The files of one ``group`` share a row, which names the innermost folder that has them all."""
+        key = group or name, reason
+        if key not in self._rows and len(self._rows) >= 2 * ROWS_STORED:
+            key = (name := "further files"), reason
+        if (row := self._rows.get(key)) is not None:
+            start = os.path.commonprefix([row.name, name])  # noqa: RUF071
+            name = name if name == row.name else start[: start.rfind("/") + 1]
+            size_bytes += row.size_bytes
+        self._rows[key] = NotKept(name, size_bytes, reason)
 
 
 @dataclass(slots=True)
@@ -108,112 +125,253 @@ class LeftFiles:
     user: User | None
     before: Survey | None
     """The working directory as the program got it. None if it is a warm process's, which outlasts the item."""
-    secrets: Collection[str]
     file_bytes_max: int
     list_borrowed: Callable[[], Collection[str]] = tuple
     """Returns the names in the checkpoint directory that another rank of the gang keeps."""
+    shared: Collection[str] = ()
+    """The links in the working directory that lead to directories of the setup."""
+    began_ns: int = 0
+    """The time at which the program was started."""
     not_kept: list[NotKept] = field(default_factory=list)
-    _is_linked: bool = False
+    _unstorable: list[NotKept] = field(default_factory=list)
+    _is_listed: bool = False
 
     async def exist(self) -> bool:
         """Whether the program has left anything. That takes no thread if it got few files."""
         if self.sources.checkpoint is not None and has_entries(self.sources.checkpoint):
             return True
-        if self.before is not None and len(self.before) > SMALL_ENTRIES_MAX:
+        if self.shared or (self.before is not None and len(self.before) > SMALL_ENTRIES_MAX):
             return await in_thread(self._has_changed_workdir)
         return self._has_changed_workdir()
 
     def _has_changed_workdir(self) -> bool:
-        return next(self._changes(), None) is not None
+        return any(self._find_changes()) or any(self._find_shared_changes())
 
-    def _changes(self) -> Iterator[tuple[str, Stamp]]:
+    def _find_changes(self) -> Iterator[File]:
         if self.before is not None:
-            for name, stamp in _walk(self.sources.workdir, enters_all=False):
-                if self.before.get(name) != stamp:
-                    yield name, stamp
+            for file in _walk(self.sources.workdir):
+                if hash(file) not in self.before and not _is_bytecode(file.name):
+                    yield file
 
-    async def add_to_output(self, listed: Any, *, with_checkpoint: bool) -> None:
-        """Link the files into the output directory, once. Those that the result has ``listed`` are stored anyway."""
-        if not self._is_linked and await self.exist():
-            self._is_linked = True
-            try:
-                await in_thread(partial(self._link_all, listed, with_checkpoint=with_checkpoint))
-            except OSError as error:
-                self.not_kept.append(NotKept("./", 0, f"it was not read to its end: {error}"))
+    def _find_shared_changes(self) -> Iterator[tuple[str, int]]:
+        """Yield each new file's name and size. Only changed folders are read closely, as there may be millions."""
+        for link in self.shared:
+            top = self.sources.workdir / link
+            for folder, _, names in os.walk(top) if top.is_symlink() else ():
+                with contextlib.suppress(OSError):
+                    for name in names if os.stat(folder).st_mtime_ns > self.began_ns else ():
+                        status = os.lstat(path := f"{folder}/{name}")
+                        if status.st_mtime_ns > self.began_ns and not _is_bytecode(path):
+                            yield os.path.relpath(path, self.sources.workdir), status.st_size
 
-    def _link_all(self, listed: Any, *, with_checkpoint: bool) -> None:
-        workdir, checkpoint = self.sources.workdir, self.sources.checkpoint
-        with acting_as(self.user):
-            listed_paths = _listed_paths(listed, workdir)
-            if with_checkpoint and checkpoint is not None:
-                borrowed = self.list_borrowed()
-                files = {name: stamp for name, stamp in _walk(checkpoint, enters_all=True) if name not in borrowed}
-                for name in self._choose(checkpoint, files, listed_paths, is_workdir=False):
-                    self._link(checkpoint / name, CHECKPOINT_PREFIX + name)
-            files = dict(self._changes())
-            self._note_skipped_directories(files)
-            for name in self._choose(workdir, files, listed_paths, is_workdir=True):
-                self._link(workdir / name, name)
+    async def list_for_result(self, listed: Any) -> None:
+        """Write the list of a program that has finished. Raises BadArtifacts, OSError.
 
-    def _note_skipped_directories(self, changes: Survey) -> None:
-        for name, stamp in changes.items():
-            path = self.sources.workdir / name
-            if stamp == DIRECTORY and (reason := _why_skipped(str(path))):
-                size_bytes = sum(inside.size_bytes for _, inside in _walk(path, enters_all=True))
-                self.not_kept.append(NotKept(name, size_bytes, reason))
+        The files that its result has ``listed`` are stored anyway.
+        """
+        await in_thread(partial(self._write_list, listed, with_checkpoint=True))
+        self._is_listed = True
+        if self._unstorable:
+            raise BadArtifacts(f"{self._unstorable[0].text}; if it is not needed, list it in .ringraftignore")
 
-    def _choose(self, top: Path, files: Survey, listed_paths: Collection[Path], *, is_workdir: bool) -> list[str]:
-        """Return the names of the files to keep, and of the links to them, such as ``best.pt``. Note the others."""
-        prefix, files_max = ("", WORKDIR_FILES_MAX) if is_workdir else (CHECKPOINT_PREFIX, CHECKPOINT_FILES_MAX)
-        chosen: list[str] = []
-        chosen_bytes, real_top = 0, Path(os.path.realpath(top))
-        for name, stamp in sorted(files.items(), key=lambda file: -file[1].modified_ns):
-            if stamp.file_type != stat.S_IFREG or any(map((real_top / name).is_relative_to, listed_paths)):
-                continue
-            if len(chosen) == files_max:
-                reason: str | None = f"only the newest {files_max:,} files are kept; write it to {{out}}"
-            elif is_workdir and chosen_bytes + stamp.size_bytes > WORKDIR_BYTES_MAX:
-                reason = f"only the newest {format_bytes(WORKDIR_BYTES_MAX)} are kept; write it to {{out}}"
-            else:
-                reason = self._why_unstorable(top / name, stamp) or (self._why_private(name) if is_workdir else None)
-            if reason is None:
-                chosen.append(name)
-                chosen_bytes += stamp.size_bytes
-            else:
-                self.not_kept.append(NotKept(prefix + name, stamp.size_bytes, reason))
-        targets = {str(real_top / name) for name in chosen}
-        links = [name for name, stamp in files.items() if stamp.file_type == stat.S_IFLNK]
-        return chosen + [name for name in links if os.path.realpath(top / name) in targets][:files_max]
-
-    def _why_unstorable(self, path: Path, stamp: Stamp) -> str | None:
-        if stamp.size_bytes > self.file_bytes_max:
-            return f"a file may have {format_bytes(self.file_bytes_max)} (data.file_bytes_max)"
+    async def list_unfinished(self, listed: Any) -> None:
+        """Write the list of a program that has failed or was stopped. Its checkpoint is stored as such."""
         try:
-            with path.open("rb") as file:
-                owner = os.fstat(file.fileno()).st_uid
+            if not self._is_listed:
+                await in_thread(partial(self._write_list, listed, with_checkpoint=False))
+        except OSError as error:
+            self.not_kept.append(NotKept("./", 0, f"its files cannot be listed: {error}"))
+
+    def _write_list(self, listed: Any, *, with_checkpoint: bool) -> None:
+        sources = self.sources
+        with acting_as(self.user):
+            collection = _Collection(sources, self.file_bytes_max, _listed_paths(listed, sources.workdir))
+            collection.add_output()
+            rows: list[NotKept] = []
+            if with_checkpoint and sources.checkpoint is not None:
+                files, omissions = _choose(partial(self._find_saved, sources.checkpoint))
+                rows += [row._replace(name=CHECKPOINT_PREFIX + row.name) for row in omissions.rows]
+                collection.add(sources.checkpoint, CHECKPOINT_PREFIX, files)
+            files, omissions = _choose(self._find_wanted)
+            for name, size_bytes in self._find_shared_changes():
+                omissions.add(
+                    name, size_bytes, SHARED, next(link for link in self.shared if name.startswith(f"{link}/"))
+                )
+            collection.add(sources.workdir, "", files)
+            collection.follow_links()
+            self._unstorable = collection.unstorable.rows
+            self.not_kept = [*self._unstorable, *rows, *omissions.rows, *collection.omissions.rows]
+            large = find_large(
+                (_safe_path(file.name), file.size_bytes) for file in files if file.file_type == stat.S_IFREG
+            )
+            job = JobFiles(collection.files, [folder for folder in large if len(folder.name) <= NAME_CHARS_MAX])
+            if job.files or has_entries(sources.output):
+                (partial_list := sources.run / f"{JOB_FILE}.part").write_bytes(msgspec.msgpack.encode(job))
+                partial_list.replace(sources.run / JOB_FILE)
+
+    def _find_saved(self, checkpoint: Path, _: _Omissions) -> Iterator[File]:
+        borrowed = self.list_borrowed()
+        return (file for file in _walk(checkpoint) if file.name not in borrowed)
+
+    def _find_wanted(self, omissions: _Omissions) -> Iterator[File]:
+        exclusions = Exclusions(self.sources.workdir)
+        for file in self._find_changes():
+            if (exclusion := exclusions.find(file.name)) is None:
+                yield file
+            else:
+                omissions.add(file.name, file.size_bytes, exclusion.reason, exclusion.name)
+
+
+def _choose(find: Callable[[_Omissions], Iterator[File]]) -> tuple[list[File], _Omissions]:
+    """Return the files of one directory, within the limit. If they are too many, they are never all in memory."""
+    files = list(islice(find(omissions := _Omissions()), FILES_MAX + 1))
+    if len(files) <= FILES_MAX:
+        return files, omissions
+    cuts = cut_folders(Counter(folder_of(file.name) for file in find(_Omissions())), FILES_MAX)
+    files, omissions, reason = [], _Omissions(), TOO_MANY.format(files_max=FILES_MAX)
+    top_files: list[tuple[int, File]] = []
+    for file in find(omissions):
+        if (folder := folder_of(file.name)) in cuts.names:
+            omissions.add(cuts.names[folder], file.size_bytes, reason)
+        elif folder:
+            files.append(file)
+        else:
+            heapq.heappush(top_files, (file.size_bytes, file))
+            if len(top_files) > cuts.top_files:
+                size_bytes, smallest = heapq.heappop(top_files)
+                omissions.add(smallest.name, size_bytes, reason)
+    return files + [file for _, file in top_files], omissions
+
+
+class _Collection:
+    """Gives each of a job's files its name in the result. A link gives the kept files behind it a further name."""
+
+    def __init__(self, sources: Sources, file_bytes_max: int, listed_paths: Collection[Path]) -> None:
+        self.omissions = _Omissions()
+        self.unstorable = _Omissions()
+        self._sources = sources
+        self._file_bytes_max = file_bytes_max
+        self._listed_paths = listed_paths
+        self._paths: list[tuple[str, str]] = []
+        self._by_name: dict[str, str] = {}
+        self._links: list[tuple[str, str]] = []
+        """Each link's name in the result, and its path."""
+        self._output_links: set[str] = set()
+        """The links to directories in the output directory, as folders."""
+        self._kept: set[str] = set()
+        """The real paths of the files that are stored."""
+        self._folders: set[str] = set()
+        """The real paths of the folders that have such a file or a link below them."""
+        self._linked_left = FILES_MAX
+        """How many more entries may be visited through links."""
+
+    @property
+    def files(self) -> list[tuple[str, bytes]]:
+        return [(_safe_path(name), os.fsencode(path)) for name, path in sorted(self._paths)]
+
+    def add_output(self) -> None:
+        """``artifacts.py`` finds the files of the output directory, and its links to files."""
+        top = os.path.realpath(self._sources.output)
+        for file in islice(_walk(self._sources.output), FILES_MAX):
+            self._note_place(path := f"{top}/{file.name}", file)
+            if file.file_type == stat.S_IFLNK and os.path.isdir(path):
+                self._links.append((file.name, path))
+                self._output_links.add(f"{file.name}/")
+
+    def add(self, directory: Path, prefix: str, files: Sequence[File]) -> None:
+        top = os.path.realpath(directory)
+        for file in files:
+            name, path = prefix + file.name, f"{top}/{file.name}"
+            if (reason := self._why_unstorable(path, file)) is not None:
+                self.unstorable.add(name, file.size_bytes, reason)
+                continue
+            self._note_place(path, file)
+            if file.file_type == stat.S_IFLNK:
+                self._links.append((name, path))
+            elif file.file_type != stat.S_IFREG:
+                self.omissions.add(name, 0, SPECIAL)
+            elif not any(Path(path).is_relative_to(listed) for listed in self._listed_paths):
+                self._add_file(name, path)
+
+    def _note_place(self, path: str, file: File) -> None:
+        if file.file_type == stat.S_IFREG:
+            self._kept.add(path)
+        if folder_of(path) not in self._folders:
+            self._folders.update(folders_above(path))
+
+    def _why_unstorable(self, path: str, file: File) -> str | None:
+        if file.file_type == UNREADABLE:
+            return "it cannot be read"
+        if file.file_type != stat.S_IFREG:
+            return None
+        if file.size_bytes > self._file_bytes_max:
+            return f"a file may have {format_bytes(self._file_bytes_max)} (data.file_bytes_max)"
+        try:
+            with open(path, "rb") as opened:
+                owner = os.fstat(opened.fileno()).st_uid
         except OSError as error:
             return f"it cannot be read: {error.strerror}"
-        return None if self.sources.uid in (None, owner) else "it belongs to another user"
+        return None if self._sources.uid in (None, owner) else "it belongs to another user"
 
-    def _why_private(self, name: str) -> str | None:
-        if is_credential(self.sources.workdir, name):
-            return CREDENTIAL
-        values = [value for value in map(os.fsencode, self.secrets) if len(value) >= SECRET_BYTES_MIN]
-        return HAS_SECRET if values and _contains(self.sources.workdir / name, values) else None
+    def follow_links(self) -> None:
+        sources = self._sources
+        stored_whole = {os.path.realpath(top) for top in (sources.output, sources.checkpoint) if top is not None}
+        for name, path in sorted(self._links):
+            target = os.path.realpath(path)
+            if target in stored_whole:
+                continue  # It only gives a script the directory under the name that it expects.
+            if path.startswith(f"{target.removesuffix('/')}/"):
+                self.omissions.add(name, 0, LINK_UPWARDS)
+            elif (files := self._find_behind(name, target)) is None:
+                self.omissions.add(name, 0, TOO_MANY.format(files_max=FILES_MAX))
+            elif not files:
+                self.omissions.add(name, 0, LINK_TO_NOTHING)
+            else:
+                for file_name, file_path in files:
+                    self._add_file(file_name, file_path)
 
-    def _link(self, target: Path, name: str) -> None:
-        """A program's own copy or link under the same name takes the place of this one."""
-        for link_name in (name, CLASH_PREFIX + name):
-            link = self.sources.output / link_name
-            try:
-                if link.is_file() and (link.samefile(target) or filecmp.cmp(link, target, shallow=False)):
+    def _find_behind(self, link_name: str, target: str) -> list[tuple[str, str]] | None:
+        """Return the names and paths of the kept files behind a link, or None if they are too many."""
+        files: list[tuple[str, str]] = []
+        pending: list[tuple[str, str, tuple[str, ...]]] = [(link_name, target, ())]
+        while pending:
+            if not self._linked_left:
+                return None
+            self._linked_left -= 1
+            name, path, entered = pending.pop()
+            if path in self._kept:
+                files.append((name, path))
+            elif f"{path}/" in self._folders and not any(f"{folder}/".startswith(f"{path}/") for folder in entered):
+                with contextlib.suppress(OSError), os.scandir(path) as entries:
+                    for entry in islice(entries, FILES_MAX):
+                        inner = os.path.realpath(entry.path) if entry.is_symlink() else entry.path
+                        pending.append((f"{name}/{entry.name}", inner, (*entered, path)))
+        return files
+
+    def _add_file(self, name: str, path: str) -> None:
+        """The program's own copy or link under the same name takes the place of this file."""
+        other = self._by_name.get(name)
+        if other is None and self._output_links.isdisjoint(folders_above(name)):
+            other = f"{self._sources.output}/{name}"
+        if other is not None and _is_taken(other):
+            with contextlib.suppress(OSError):
+                if os.path.samefile(other, path) or filecmp.cmp(other, path, shallow=False):
                     return
-                link.parent.mkdir(parents=True, exist_ok=True)
-                link.symlink_to(target.absolute())
-                return
-            except OSError as error:
-                reason = f"it cannot be added to {{out}}: {error.strerror}"
-        self.not_kept.append(NotKept(name, target.stat().st_size, reason))
+            name = CLASH_PREFIX + name
+        self._by_name[name] = path
+        self._paths.append((name, path))
+
+
+def _is_taken(path: str) -> bool:
+    try:
+        os.lstat(path)
+    except OSError as error:
+        return isinstance(error, NotADirectoryError)
+    return True
+
+
+def _safe_path(name: str) -> str:
+    return "/".join(map(safe_name, name.split("/")))
 
 
 def _listed_paths(listed: Any, workdir: Path) -> list[Path]:
@@ -223,22 +381,9 @@ def _listed_paths(listed: Any, workdir: Path) -> list[Path]:
     return [Path(os.path.realpath(workdir / path)) for path in existing]
 
 
-def _contains(path: Path, values: Collection[bytes]) -> bool:
-    overlap_bytes, data = max(map(len, values)), b""
-    with path.open("rb") as file:
-        while chunk := file.read(CHUNK_BYTES):
-            data = data[-overlap_bytes:] + chunk
-            if any(value in data for value in values):
-                return True
-    return False
-
-
-def store_list(rows: Sequence[NotKept], store: Store, redact: Callable[[str], str]) -> dict[str, Any]:
+def store_list(rows: Sequence[NotKept], store: Store) -> dict[str, Any]:
     """Store the list of what is not kept, and return its entry among the artifacts. Blocks on the disk."""
-    rows = [
-        NotKept(redact("/".join(map(safe_name, name.split("/")))), size_bytes, redact(reason))
-        for name, size_bytes, reason in rows
-    ]
+    rows = [row._replace(name=_safe_path(row.name)) for row in rows]
     shown = [row._replace(name=row.name[-NAME_CHARS_MAX:]).as_json() for row in summarize(rows, ROWS_SHOWN)]
     entry: dict[str, Any] = {"name": not_kept.FILE_NAME, not_kept.FIELD: shown}
     text = "".join(f"{row.text}\n" for row in summarize(rows, ROWS_STORED)).encode(errors="replace")

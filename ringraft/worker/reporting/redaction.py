@@ -48,11 +48,6 @@ def _has_credential(value: str) -> bool:
     return bool(secret_spellings.passwords(value) or _KEY.search(value))
 
 
-def credential_values(secrets: Mapping[str, str]) -> set[str]:
-    """Return the values that are not plain."""
-    return {value for value in set(secrets.values()) - setting_values(secrets) if not _SHORT.fullmatch(value)}
-
-
 class Redactor:
     """Masks secrets and their parts, in the spellings of ``secret_spellings``.
 

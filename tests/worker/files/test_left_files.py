@@ -9,9 +9,11 @@ from ringraft.base import not_kept
 from ringraft.data.store import Store
 from ringraft.worker.attempt import driver
 from ringraft.worker.files import left_files
-from ringraft.worker.files.artifacts import Sources
-from ringraft.worker.files.left_files import CACHE, CREDENTIAL, ENVIRONMENT, HAS_SECRET, LeftFiles, survey
+from ringraft.worker.files.artifacts import Sources, find_artifacts
+from ringraft.worker.files.exclusions import CACHE, ENVIRONMENT, IGNORED
+from ringraft.worker.files.left_files import LINK_TO_NOTHING, LINK_UPWARDS, SHARED, SPECIAL, LeftFiles, survey
 from tests.waiting import until
+from tests.wording import Naming
 from tests.worker.kit import Config, FakeTransfer
 
 pytestmark = pytest.mark.process
@@ -63,7 +65,15 @@ async def completion(cluster):
         ("echo 1 >model.pt; cp model.pt $out", {"model.pt": "1\n"}),
         ("echo 1 >model.pt; echo 2 >$out/model.pt", {"model.pt": "2\n", "workdir/model.pt": "1\n"}),
         ("mkdir logs; echo 1 >logs/a; echo 2 >$out/logs", {"logs": "2\n", "workdir/logs/a": "1\n"}),
-        ("echo 1 >3.pt; ln -s 3.pt best.pt; ln -s /etc/passwd other; mkfifo pipe", {"3.pt": "1\n", "best.pt": "1\n"}),
+        ("echo 1 >3.pt; ln -s 3.pt best.pt", {"3.pt": "1\n", "best.pt": "1\n"}),
+        ("mkdir 3; echo 1 >3/m; ln -s 3 best", {"3/m": "1\n", "best/m": "1\n"}),
+        ("cd $out; mkdir 3; echo 1 >3/m; ln -s 3 best", {"3/m": "1\n", "best/m": "1\n"}),
+        ("cd $saves; mkdir 3; echo 1 >3/m; ln -s 3 best", {"checkpoint/3/m": "1\n", "checkpoint/best/m": "1\n"}),
+        ("mkdir runs; echo 1 >runs/m; ln -s $PWD/runs $out/runs", {"runs/m": "1\n"}),
+        ("mkdir 3; echo 1 >m; ln -s ../m 3/m; ln -s 3 best", {"m": "1\n", "3/m": "1\n", "best/m": "1\n"}),
+        ("ln -s $out results; echo 1 >results/m", {"m": "1\n"}),
+        ("echo A=1 >.env; echo 1 >rng.key; echo 2 >token", {".env": "A=1\n", "rng.key": "1\n", "token": "2\n"}),
+        ("""echo 1 >3.pt; ln -s 3.pt best; echo '{"artifacts": ["best"]}' >$RINGRAFT_RESULT_FILE""", {"best": "1\n"}),
         (
             """echo 1 >m.pt; echo '{"artifacts": [{"path": "m.pt", "name": "x"}]}' >$RINGRAFT_RESULT_FILE""",
             {"x": "1\n"},
@@ -77,29 +87,41 @@ async def test_a_job_that_succeeds_keeps_what_it_wrote(start, cluster, store, sc
     assert contents(artifacts, store) == expected and len(artifacts) == len(expected)
 
 
-async def test_caches_environments_and_credentials_are_named_with_their_sizes(start, cluster, store):
-    script = "mkdir -p env .cache/hub; echo 12 >env/pyvenv.cfg; echo 123 >.cache/hub/x; echo A=1234 >.env; ln -s .env x"
-    await start(script)
+async def test_what_is_left_out_is_named_with_its_size(start, cluster, store):
+    await start(
+        "mkdir -p env .cache/hub data; echo 12 >env/pyvenv.cfg; echo 123 >.cache/hub/x; echo 1 >.cache/hub/y; "
+        "printf '%s\\n' /data/ '*.tar' '!model.tar' >.ringraftignore; echo 1 >data/a; echo 1 >data/b; "
+        "echo >data.tar; echo >model.tar; ln -s /etc/passwd other; ln -s . self; mkfifo pipe"
+    )
     report = await completion(cluster)
-    assert not_kept.rows_of(report) == [(".env", 7, CREDENTIAL), (".cache/", 4, CACHE), ("env/", 3, ENVIRONMENT)]
-    [(name, text)] = contents(report["artifacts"], store).items()
-    assert name == not_kept.FILE_NAME and ".env (7 B)" in text
+    assert set(not_kept.rows_of(report)) == {
+        (".cache/hub/", 6, CACHE),
+        ("env/pyvenv.cfg", 3, ENVIRONMENT),
+        ("data/", 4, IGNORED),
+        ("data.tar", 1, IGNORED),
+        ("other", 0, LINK_TO_NOTHING),
+        ("self", 0, LINK_UPWARDS),
+        ("pipe", 0, SPECIAL),
+    }
+    files = contents(report["artifacts"], store)
+    assert files.keys() == {".ringraftignore", "model.tar", not_kept.FILE_NAME}
+    assert ".cache/hub/ (6 B)" in files[not_kept.FILE_NAME]
 
 
-@pytest.mark.parametrize("limit", ["WORKDIR_BYTES_MAX", "WORKDIR_FILES_MAX"])
-async def test_beyond_a_limit_the_oldest_files_are_left_out(start, cluster, store, monkeypatch, limit):
-    monkeypatch.setattr(left_files, limit, 1)
-    await start("for n in $(seq 12); do printf x >$n.jpg; done; touch -d yesterday *.jpg; printf m >model.pt")
+@pytest.mark.parametrize(("folder", "named"), [("samples", ["samples/"]), (".", ["1", "10", "11"])])
+async def test_beyond_the_limit_the_samples_go_and_not_the_model(start, cluster, store, monkeypatch, folder, named):
+    monkeypatch.setattr(left_files, "FILES_MAX", 10)
+    await start(f"printf model >model.pt; mkdir samples; for n in $(seq 12); do printf x >{folder}/$n; done")
     report = await completion(cluster)
-    assert contents(report["artifacts"], store).keys() == {"model.pt", not_kept.FILE_NAME}
-    assert [row.size_bytes for row in not_kept.rows_of(report)] == [1] * 10 + [2]
+    assert contents(report["artifacts"], store)["model.pt"] == "model"
+    assert sorted(row.name for row in not_kept.rows_of(report)) == named
 
 
 async def test_a_failed_job_keeps_its_working_directory(start, cluster, store):
-    await start("echo 1 >model.pt; echo A=1 >.env; exit 1")
+    await start("echo 1 >model.pt; mkdir .cache; echo 1 >.cache/x; exit 1")
     await until(lambda: cluster.reports["fail"])
     assert contents(cluster.items["a"]["partial_artifacts"], store)["model.pt"] == "1\n"
-    assert not_kept.rows_of(cluster.items["a"]) == [(".env", 4, CREDENTIAL)]
+    assert not_kept.rows_of(cluster.items["a"]) == [(".cache/x", 2, CACHE)]
 
 
 async def test_a_job_without_checkpoints_keeps_its_files_each_time_its_worker_stops(start, cluster, store):
@@ -175,26 +197,58 @@ async def test_a_nearly_full_worker_stores_a_checkpoint(start, cluster, monkeypa
     assert cluster.items["a"]["checkpoint"]["bytes"] == 2
 
 
-async def test_a_file_that_is_too_large_for_the_store_is_named(start, cluster, store, monkeypatch):
+@pytest.mark.parametrize("directory", ["$out", "."])
+async def test_a_file_that_is_too_large_for_the_store_fails_the_job(start, cluster, store, monkeypatch, directory):
     monkeypatch.setitem(Store.__init__.__kwdefaults__, "file_bytes_max", 1000)
-    await start("head -c 2000 /dev/zero | tee large >$out/model.pt")
-    await until(lambda: cluster.reports["fail"])
-    assert sorted(row[:2] for row in not_kept.rows_of(cluster.items["a"])) == [("large", 2000), ("model.pt", 2000)]
+    await start(f"echo 1 >small; head -c 2000 /dev/zero >{directory}/large")
+    [report] = await until(lambda: cluster.reports["fail"])
+    assert report["error"] == Naming("large", "data.file_bytes_max")
+    assert [row[:2] for row in not_kept.rows_of(cluster.items["a"])] == [("large", 2000)]
+    assert contents(cluster.items["a"]["partial_artifacts"], store)["small"] == "1\n"
 
 
-async def test_only_new_and_changed_files_without_a_secrets_value_count(tmp_path):
-    workdir, out = tmp_path / "work", tmp_path / "out"
-    (workdir / ".venv").mkdir(parents=True)
-    out.mkdir()
-    for name in ("train.py", "model.pt", ".venv/pyvenv.cfg"):
+@pytest.fixture
+def sources(tmp_path):
+    (tmp_path / "work").mkdir()
+    (tmp_path / "out").mkdir()
+    return Sources(tmp_path, tmp_path / "work", tmp_path / "out", collect=True)
+
+
+async def list_sizes(left):
+    await left.list_for_result(None)
+    return {artifact.entry["name"]: artifact.size_bytes for artifact in find_artifacts([], left.sources).artifacts}
+
+
+async def test_only_new_and_changed_files_count_also_in_a_cache_of_the_setup(sources, tmp_path):
+    workdir = sources.workdir
+    (workdir / ".cache" / "run").mkdir(parents=True)
+    for name in ("train.py", "model.pt", ".cache/download"):
         (workdir / name).write_text("old")
         os.utime(workdir / name, (1, 1))
-    left = LeftFiles(Sources(tmp_path, workdir, out, True), None, survey(workdir), ["key-5e1f0c9b77d24a38", "new"], 99)
+    left = LeftFiles(sources, None, survey(workdir), 99)
     os.link(workdir / "train.py", tmp_path / "another attempt's")
-    (workdir / ".venv" / "package.py").write_text("new")
     assert not await left.exist()
+    (workdir / ".cache" / "run" / "model.pt").write_text("new")
+    assert await left.exist()
     (workdir / "model.pt").write_text("new")
-    (workdir / "debug.log").write_text("key=key-5e1f0c9b77d24a38")
-    await left.add_to_output(None, with_checkpoint=True)
-    assert (os.listdir(out), left.not_kept) == (["model.pt"], [("debug.log", 24, HAS_SECRET)])
-    assert "write the file to {out}" in left.not_kept[0].text
+    assert (await list_sizes(left), left.not_kept) == ({"model.pt": 3}, [(".cache/run/model.pt", 3, CACHE)])
+
+
+async def test_a_file_in_a_directory_that_all_attempts_share_is_named(sources, tmp_path):
+    (shared := tmp_path / "bundle" / "data").mkdir(parents=True)
+    (shared / "old").write_text("old")
+    os.utime(shared / "old", (1, 1))
+    (sources.workdir / "data").symlink_to(shared)
+    left = LeftFiles(sources, None, survey(sources.workdir), 99, shared=["data"], began_ns=2 * 10**9)
+    assert not await left.exist()
+    (sources.workdir / "data" / "model.pt").write_text("new")
+    assert await left.exist()
+    assert (await list_sizes(left), left.not_kept) == ({}, [("data/model.pt", 3, SHARED)])
+
+
+async def test_the_working_directory_has_no_limit_on_its_size(sources):
+    left = LeftFiles(sources, None, survey(sources.workdir), 16 << 30)
+    for name in ("model.pt", "optimizer.pt"):
+        with (sources.workdir / name).open("wb") as file:
+            file.truncate(13 << 30)
+    assert (await list_sizes(left), left.not_kept) == ({"model.pt": 13 << 30, "optimizer.pt": 13 << 30}, [])

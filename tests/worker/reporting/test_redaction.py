@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.base.schema import shown
-from ringraft.worker.reporting.redaction import Redactor, credential_values, setting_values
+from ringraft.worker.reporting.redaction import Redactor, setting_values
 
 PEM = '-----BEGIN KEY-----\nc2VjcmV0"c2VjcmV0\nbWFkZSB1cA+kZm9yIGEgdGVzdA\n-----END KEY-----'
 TOKEN = "hf_Qw3rTy7uI0pAs5dFg9hJk2LzX4cVb6nM"
@@ -129,7 +129,7 @@ def test_a_short_password_is_masked_in_output_and_strings_and_a_short_setting_on
 def test_a_setting_of_any_length_changes_no_result_and_is_masked_in_output(project):
     secrets = {"WANDB_PROJECT": project, "DB_PASSWORD": "test"}
     body = {"result": {project: f"{project}.pt"}, "artifacts": [{"name": f"{project}.pt"}]}
-    assert of(secrets).report(body) == body and credential_values(secrets) == set()
+    assert of(secrets).report(body) == body
     assert of(secrets).text(f"project {project}") == "project ***"
 
 
@@ -144,7 +144,6 @@ def test_a_setting_of_any_length_changes_no_result_and_is_masked_in_output(proje
 )
 def test_a_credential_is_masked_in_a_files_name_whatever_its_secret_is_called(name, value):
     assert of({name: value}).report({"artifacts": [{"name": f"x?t={value}"}]}) == {"artifacts": [{"name": "x?t=***"}]}
-    assert credential_values({name: value}) == {value}
 
 
 def test_keys_and_files_stay_apart_when_their_names_are_masked():
