@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 from rich.console import Console
 from rich.progress import track
 
+from ringraft.state.model import ATTEMPTS_DEFAULT
 from ringraft.training.planners import streams
 from ringraft.training.planners.planning import PLANNERS
 from ringraft.training.planners.standing import Standing, Stream
@@ -35,8 +36,8 @@ LOPSIDED: Final = 0.6
 LOSS_S, GAME_S = 1.0, 20.0
 """A game that the candidate loses is far shorter than others, so that early results are misleading."""
 
-Play = Callable[[Mapping[str, Any]], tuple[dict[str, Any], float]]
-"""Returns the result of an item with this config, and its seconds on a worker of normal speed."""
+Play = Callable[[Mapping[str, Any]], tuple[dict[str, Any] | None, float]]
+"""Returns the result of an attempt with this config, or None for a crash, and its seconds at normal speed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,12 +50,17 @@ class Case:
     slots: int = 1
     slowdown: float = 1.0
     """Every third slot needs this many times as long."""
+    crash_share: float = 0.0
+    """The share of the candidate's losses in which it takes the match down, which is then tried again."""
+    games_per_item: int | None = None
 
 
 CASES: Final = (
     *(Case("default", elo) for elo in (0, 25, 50)),
     *(Case("pairs", elo, has_pairs=True, slots=12) for elo in (0, BOUND)),
     *(Case("late", elo, has_pairs=True, slots=120, slowdown=10) for elo in (0, BOUND)),
+    *(Case("retried", 0, True, 12, crash_share=share, games_per_item=2) for share in (0.0, 0.1, 0.3)),
+    Case("retried", BOUND, True, 12, crash_share=0.003),
 )
 
 
@@ -87,13 +93,25 @@ def run_plan(config: Mapping[str, Any], play: Play, slowdowns: Sequence[float], 
             continue
         while idle and waiting:
             match, slot = waiting.popleft(), idle.popleft()
-            result, seconds = play(match["config"])
-            finished = FinishedItem("COMPLETED", result, config=match["config"])
+            finished, seconds = _attempt(match["config"], play)
             heapq.heappush(running, (now_s + seconds * slowdowns[slot], slot, match["work_id"], finished))
         busy_s += (running[0][0] - now_s) * len(running)
         now_s, slot, work_id, finished = heapq.heappop(running)
         has_ended[work_id], results[work_id] = True, finished
         idle.append(slot)
+
+
+def _attempt(config: Mapping[str, Any], play: Play) -> tuple[FinishedItem, float]:
+    """Play an item until an attempt has a result. Also return the seconds of all attempts."""
+    crashes: tuple[str, ...] = ()
+    total_s = 0.0
+    while len(crashes) < ATTEMPTS_DEFAULT:
+        result, seconds = play(config)
+        total_s += seconds
+        if result is not None:
+            return FinishedItem("COMPLETED", result, config=config, crashes=crashes), total_s
+        crashes += ("the engine crashed",)
+    return FinishedItem("FAILED", error=crashes[-1], config=config, crashes=crashes), total_s
 
 
 def result_of(scores: Sequence[float], *, has_pairs: bool) -> dict[str, Any]:
@@ -115,20 +133,25 @@ def lopsided_pairs(games: int, normalized_elo: float, rng: random.Random) -> lis
 def simulate(case: Case, rng: random.Random) -> Simulated:
     """Run one gauntlet to its end."""
 
-    def play(config: Mapping[str, Any]) -> tuple[dict[str, Any], float]:
+    def play(config: Mapping[str, Any]) -> tuple[dict[str, Any] | None, float]:
         if case.has_pairs:
             scores = lopsided_pairs(config["num_games"], case.elo, rng)
         else:
             scores = [float(rng.random() < expected_score(case.elo)) for _ in range(config["num_games"])]
-        return result_of(scores, has_pairs=case.has_pairs), sum(GAME_S if score else LOSS_S for score in scores)
+        seconds = sum(GAME_S if score else LOSS_S for score in scores)
+        if case.crash_share and any(rng.random() < case.crash_share for _ in range(scores.count(0))):
+            return None, seconds
+        return result_of(scores, has_pairs=case.has_pairs), seconds
 
     config = {"planner": "gauntlet", "board_type": "hex5", "candidate": "mcts-8", "opponents": ["mcts-4"]}
     test = {"elo1": BOUND, "elo_model": "normalized"} if case.has_pairs else {}
+    if case.games_per_item:
+        test["games_per_item"] = case.games_per_item
     return run_plan(config | test, play, [1 if slot % 3 else case.slowdown for slot in range(case.slots)])
 
 
 def measure(case: Case, runs: int) -> dict[str, Any]:
-    rng = random.Random(str(case))
+    rng = random.Random(f"{case.name} {case.elo} {case.crash_share}")
     results = [simulate(case, rng).result for _ in range(runs)]
     return asdict(case) | {
         "passed": sum(result["passed"] for result in results) / runs,
@@ -151,9 +174,10 @@ def main() -> int:
     if options.json:
         print(json.dumps(rows, indent=2))
         return 0
-    print("| Case | True gain | Passed | Undecided | Mean games |\n|---|--:|--:|--:|--:|")
+    print("| Case | True gain | Crashes in losses | Passed | Undecided | Mean games |\n|---|--:|--:|--:|--:|--:|")
     for row in rows:
-        print(f"| {row['name']} | {row['elo']} | {row['passed']:.1%} | {row['undecided']:.1%} | {row['mean_games']} |")
+        case = f"{row['name']} | {row['elo']} | {row['crash_share']:.1%}"
+        print(f"| {case} | {row['passed']:.1%} | {row['undecided']:.1%} | {row['mean_games']} |")
     return 0
 
 

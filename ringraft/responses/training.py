@@ -446,6 +446,8 @@ class Opponent(Score):
     """The openings that were played from every seat, if the test counts those."""
     pentanomial: NotRequired[list[int]]
     """With two players: the pairs in which the candidate scored 0, ½, 1, 1½ and 2."""
+    llr_range: NotRequired[list[float]]
+    """``llr`` if the void games were lost, and if they were won. A decision needs both beyond one bound."""
     games_left: NotRequired[int]
     """An estimate of the games until the decision, at the trend so far."""
     trace: NotRequired[list[list[float]]]
@@ -491,6 +493,8 @@ class Gauntlet(PlanStatus, GauntletFigures, total=False):
     builds: dict[str, Build]
     signatures: dict[str, str]
     """By build: the signature that most workers have reported."""
+    faults: dict[str, dict[str, int]]
+    """By agent: the games that it lost by a ``crash``, a ``hang``, an ``illegal`` move or on ``time``."""
     set_aside: dict[str, int]
     """By worker: its games that do not count."""
     void: dict[str, int]
@@ -556,6 +560,8 @@ class Tuning(PlanStatus, TuningFigures, total=False):
     estimate: dict[str, float]
     """The values by their names, as a build takes them for its options."""
     parameters: list[TunedParameter]
+    faults: dict[str, dict[str, int]]
+    """By agent: the games that it lost by a ``crash``, a ``hang``, an ``illegal`` move or on ``time``."""
     trace: list[list[float]]
     """Each entry has a number of games, and then the values of the ``parameters`` at that time."""
 

@@ -1,4 +1,4 @@
-"""Which items seem to hang, and when a loop's item is ended as a timeout.
+"""Which items seem to hang, and when the item of a loop or a test is ended as a timeout.
 
 An item that seems to hang gets a copy (``copies.py``), which cures a fault of its machine. But a copy has the same
 seed, so a hang that depends on the data repeats. Only the timeout ends that.
@@ -24,6 +24,7 @@ from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.datasets import key_of
 from ringraft.state.training.declaration import STAGES_WITH_GAMES
 from ringraft.state.training.games import game_of
+from ringraft.state.training.plans import is_of_test
 from ringraft.state.training.timings import STAGES, Size, size_of
 
 HUNG: Final = 5
@@ -31,7 +32,7 @@ HUNG_MS_MIN: Final = 60_000
 """An item seems to hang when it has run ``HUNG`` times the usual time, and at least this long."""
 TIMEOUT: Final = 20
 TIMEOUT_MS_MIN: Final = 1_800_000
-"""A loop's item is ended after ``TIMEOUT`` times the usual time. The minimum lets an engine compile or tune itself."""
+"""An item is ended after ``TIMEOUT`` times the usual time. The minimum lets an engine compile or tune itself."""
 PREDECESSORS_MIN: Final = 2
 """For a timeout, fewer predecessors count as none. A first training may only write a random network."""
 NEW_KIND_FACTOR: Final = 5
@@ -62,16 +63,18 @@ def _batches_of(tables: Tables, item: Item) -> float:
 def timeout_ms(tables: Tables, item: Item, worker: str) -> float:
     """Return the run time after which the item is ended on a worker.
 
-    Nothing tells how long the very first item of a stage should take, so only its own time limit ends it.
+    Nothing tells how long the very first item of a stage should take, so only its own time limit ends it. A test's
+    ends in any case, because it may well be a patch that hangs in every game.
     """
     if item.spec.new.timeout_ms is not None:
         return item.spec.new.timeout_ms
-    if not is_of_loop(item.spec):
+    if not is_of_loop(item.spec) and not is_of_test(item):
         return math.inf
     usual_ms = _usual_on(tables, item, worker)
     times_ms = speeds.times_ms(tables, speeds.predecessors(tables, item), item)
     if usual_ms is None or len(times_ms) < PREDECESSORS_MIN or _follows_failed_training(tables, item):
-        return max(NEW_KIND_TIMEOUT_MS_MIN, TIMEOUT * (_usual_for_new_kind(tables, item) or math.inf))
+        unknown_ms = 0 if is_of_test(item) else math.inf
+        return max(NEW_KIND_TIMEOUT_MS_MIN, TIMEOUT * (_usual_for_new_kind(tables, item) or unknown_ms))
     return max(TIMEOUT_MS_MIN, TIMEOUT * usual_ms, HUNG * max(times_ms))
 
 
@@ -136,11 +139,18 @@ def _earliest_hung_ms(tables: Tables, item: Item) -> float:
 
 
 def hung_items(tables: Tables, log_ms: int) -> list[Item]:
-    """Return the running items of loops and campaigns that seem to hang, the most urgent first."""
-    lists = (*tables.indexes.loop_leases.values(), *tables.indexes.campaign_items.values())
+    """Return the running items of loops, campaigns and tests that seem to hang, the most urgent first."""
+    lists = (*tables.indexes.loop_leases.values(), *tables.indexes.campaign_items.values(), _test_leases(tables))
     items = [tables.items[work_id] for work_id in set().union(*lists)]
     running = [item for item in items if item.is_leased and item.spec.new.work_type in STAGES]
     return sorted(hung_among(tables, running, log_ms), key=urgency)
+
+
+def _test_leases(tables: Tables) -> list[str]:
+    """Return the ids of the leased matches that gauntlets and tunings outside loops wait for."""
+    steps = (tables.items[work_id] for of_run in tables.indexes.steps.values() for work_id in of_run)
+    items = (item for step in steps if not loops.loop_id_of(tables, step) for item in loops.awaited_by(tables, step))
+    return [item.spec.id for item in items if item.is_leased and is_of_test(item)]
 
 
 def urgency(item: Item) -> tuple[int, int]:
@@ -154,8 +164,8 @@ def has_healthy_copy(tables: Tables, item: Item, log_ms: int) -> bool:
 
 
 def time_out(tables: Tables, log_ms: int) -> Iterator[TimeOut]:
-    """End the loops' items that have run too long, also in a paused loop. The state ends those with a time limit."""
-    for work_ids in tables.indexes.loop_leases.values():
+    """End the overdue items of loops and tests, also of paused ones. The state ends those with a time limit."""
+    for work_ids in (*tables.indexes.loop_leases.values(), _test_leases(tables)):
         items = (tables.items[work_id] for work_id in work_ids)
         unlimited = (item for item in items if item.spec.new.timeout_ms is None and not item.has_exited)
         for item in hung_among(tables, unlimited, log_ms):

@@ -6,6 +6,7 @@ A campaign's tally is counted by these rules, so a change to them needs a comman
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
@@ -33,6 +34,13 @@ A rotation is one opening that the candidate has played from every seat. Users c
 """
 ROUNDING: Final = 0.01
 """A program may write a third of a point as 0.33."""
+CRASHES_SINCE: Final = 15
+"""The command version since which a campaign counts crashed attempts, and the items of tests are timed."""
+_NOT_IN_A_GAME: Final = re.compile(
+    r"(a copy: )?(the bundle's setup failed|the build \S+ failed|bench |(match: )?cannot start "
+    r"|FileMissing|an artifact cannot be stored)"
+)
+"""How a worker's errors begin if the match had not started, or had ended well."""
 
 
 def sum_shared(parts: Iterable[Sequence[int]]) -> Shared:
@@ -116,6 +124,16 @@ def void_games(result: Mapping[str, Any], finished: int, asked: object) -> int:
         if type(count) is int and count >= 0:
             return min(count, most)
     return max(0, most - finished) if type(asked) is int else 0
+
+
+def is_crash(outcome: str, reason: str | None) -> bool:
+    """Return whether an attempt at a match may have been ended by one of its games.
+
+    The next attempt plays in its place, so the finished games lack those in which a side crashes or hangs. Each such
+    attempt therefore adds one void game for each seat. That is enough if openings are independent, as all tests assume:
+    the attempt's earlier games are like the finished ones, so leaving them out only raises the share of void games.
+    """
+    return outcome in ("failed", "timeout") and not _NOT_IN_A_GAME.match(reason or "")
 
 
 def count_places(places: Sequence[float | None], players: int) -> dict[str, Any]:

@@ -49,6 +49,12 @@ def versions_in_use(tables: TrainingTables, name: str) -> set[int]:
     return {version for variant, version in uses if version and registered_name(tables, variant) == name}
 
 
+def is_of_test(item: Item) -> bool:
+    """Return whether this is a match that the leader has added for a gauntlet or a tuning outside loops."""
+    new = item.spec.new
+    return new.work_type == "evaluation" and new.origin is not None and not new.origin.loop
+
+
 def live_step(tables: TrainingTables, plan: str) -> Item | None:
     """Return the unfinished step of a plan that the leader takes, outside loops."""
     for step in (tables.items[work_id] for own in tables.indexes.steps.values() for work_id in own):

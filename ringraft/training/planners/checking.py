@@ -3,7 +3,8 @@
 The games of a worker that is set aside, doubted (``ratings.agreement``) or alone in losing them all do not count, and
 as many are played on other workers. If two workers disagree, or one alone reports a rout, another worker plays too.
 
-The games of an item that failed or was cancelled are void, like those that its program reports as such.
+The games of an item that failed or was cancelled are void, like those that its program reports as such. An item
+that completed after a crash adds void games too.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ class Ledger:
             # No worker is blamed, or the games would leave the count with those of that worker.
             self.totals[opponent] += Tally(void=void_games({}, 0, (item.config or {}).get("num_games")))
             return
-        self.totals[opponent] += tally
+        self.totals[opponent] += tally + Tally(void=item.games_lost_in_retries)
         shares = self._shares[opponent]
         if item.node in shares or (item.node and sum(map(len, self._shares.values())) < SHARES_MAX):
             before = shares.get(item.node, Share(Tally(), 0))

@@ -19,6 +19,7 @@ VOID_GAMES_MAX: Final = 64
 CHECK_ROTATIONS: Final = 8
 """A model plays itself this often in each seat to show whether it can play, so that some games may be void."""
 REPLACED: Final = "the best model {best} cannot play, so the candidate replaced it: {error}"
+SCORE_FAULTS: Final = "make the match count a game as lost by the side that crashes or hangs"
 TOO_SMALL: Final = "the gate was too small to tell"
 GAINS_COMPARED: Final = 5
 """A run's usual gain is the median lead in so many of its last promotions."""

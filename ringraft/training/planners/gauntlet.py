@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
-from ringraft.games import repeats
+from ringraft.games import faults, repeats
 from ringraft.games.arguments import (
     ALPHA,
     BETA,
@@ -150,6 +150,7 @@ class Progress(streams.Streaming):
     traces: Mapping[str, streams.Trace] = {}
     """By opponent: the log-likelihood ratio over the games."""
     signatures: Mapping[str, Mapping[str, Sequence[str]]] = {}
+    agent_faults: Mapping[str, Mapping[str, int]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -448,11 +449,15 @@ def _record_round(gauntlet: Gauntlet, done: Finished) -> checking.Ledger:
     for match in played:
         ledger.add(match.config["opponent"], match)
         if (tally := match.tally) is not None:
-            errors = tally.void
+            errors = tally.void + match.games_lost_in_retries
             error = str(match.reported.get("first_error") or "the match left a game without a result")
+            if match.crashes:
+                error = match.retry_fault
         else:
             errors = match.config["num_games"]
             error = match.fault(TALLY)
+        by_agent = ((match.config[side], counts) for side, counts in match.side_faults.items())
+        progress.agent_faults = faults.added(progress.agent_faults, by_agent)
         progress.errors += errors
         if errors and progress.first_error is None:
             progress.first_error = error[:ERROR_CHARS_MAX]
@@ -478,6 +483,8 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
     warning = repeats.warning(repeated.games, repeated.distinct)
     if warning:
         warning = f"against {_agent_text(most_repeated, gauntlet.generations)}: {warning}"
+    if overall is Decision.UNDECIDED:
+        warning = next(filter(None, (_held_warning(gauntlet, tally) for tally in tallies.values())), warning)
     warning = agreement.warning([*matches.values()]) or warning
     warning = min(signatures.odd_workers(gauntlet.progress.signatures).values(), default=warning)
     set_aside = agreement.set_aside_games(matches.values())
@@ -496,8 +503,24 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
         **({"set_aside": set_aside} if set_aside else {}),
         **({"void": void} if void else {}),
         **({"signatures": usual} if usual else {}),
+        **faults.as_field(gauntlet.progress.agent_faults),
         "opponents": [_opponent_row(gauntlet, opponent, tally) for opponent, tally in tallies.items()],
     }
+
+
+def _held_warning(gauntlet: Gauntlet, tally: Tally) -> str | None:
+    """Explain a test whose ratio has passed a bound, but which its void games keep undecided."""
+    test, tally = gauntlet.test, tally.by_points
+    if gauntlet.judge.gate.test is not test or test.decide(tally) is not Decision.UNDECIDED:
+        return None
+    low, high = test.bounds
+    if low < test.ratio(tally) < high:
+        return None
+    return (
+        f"undecided although the LLR has passed a bound: {tally.void:,} games have no result, and it is "
+        f"{test.ratio(tally, 0.0):.2f} if they were lost, and {test.ratio(tally, 1.0):.2f} if they were won; "
+        f"{gate.SCORE_FAULTS}"
+    )
 
 
 def _opponent_row(gauntlet: Gauntlet, opponent: str, tally: Tally) -> dict[str, Any]:
@@ -518,6 +541,8 @@ def _opponent_row(gauntlet: Gauntlet, opponent: str, tally: Tally) -> dict[str, 
         "games_left": test.games_left(tally.by_points),
         "trace": trace,
     }
+    if tally.void:
+        row["llr_range"] = [round(test.ratio(tally.by_points, score), SHOWN_DIGITS) for score in (0.0, 1.0)]
     if means := points.match_view(tally):
         row["points"] = means
     return row | pairs_view(tally, players)

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, INTEGER_MAX, Field, Integer, Number, Object
-from ringraft.games import builds
+from ringraft.games import builds, faults
 from ringraft.games.arguments import (
     GAMES_MAX,
     NAMED_AGENT,
@@ -27,7 +27,7 @@ from ringraft.games.arguments import (
     TUNING_FIELD,
 )
 from ringraft.training.plan_item import plan_item
-from ringraft.training.planners import streams
+from ringraft.training.planners import gate, streams
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.parameters import PARAMETERS, Parameter, estimate, parameters_of
 from ringraft.training.planners.standing import NO_STANDING, Standing, Stream
@@ -90,6 +90,7 @@ class Progress(streams.Streaming):
     first_error: str | None = None
     values: Sequence[float] = ()
     trace: streams.Trace = ()
+    agent_faults: Mapping[str, Mapping[str, int]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,10 +183,13 @@ def _record(tuning: Tuning, done: Finished) -> None:
     """Add the results of these items to the progress."""
     progress, players = tuning.progress, tuning.game.players
     for work_id, item in done.items() if progress.step else ():
-        tally = item.tally
+        # The games that were played in place of a crashed attempt are no fair sample of these values.
+        tally = None if item.crashes else item.tally
         progress.errors += item.config["num_games"] if tally is None else tally.void
         if progress.errors and progress.first_error is None:
-            progress.first_error = item.fault(TALLY)
+            progress.first_error = item.retry_fault if item.crashes and item.tally else item.fault(TALLY)
+        of_both_sides = ((tuning.settings.candidate, counts) for counts in item.side_faults.values())
+        progress.agent_faults = faults.added(progress.agent_faults, of_both_sides)
         if tally is None:
             continue
         progress.games += tally.games
@@ -201,8 +205,11 @@ def _record(tuning: Tuning, done: Finished) -> None:
 
 def _report(tuning: Tuning) -> dict[str, Any]:
     progress, values = tuning.progress, estimate(tuning.parameters, tuning.progress.values)
+    warning = f"{progress.errors:,} games have no result, which can favour values that crash; {gate.SCORE_FAULTS}"
     return {
         **tuning.game.report_fields,
+        **faults.as_field(progress.agent_faults),
+        **({"warning": warning} if progress.errors else {}),
         "candidate": tuning.settings.candidate,
         "games": progress.games,
         "num_games": tuning.settings.num_games,

@@ -20,10 +20,10 @@ import msgspec
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.run_name import PLAYERS_DEFAULT
-from ringraft.games import points
+from ringraft.games import faults, points
 from ringraft.state.model import Purpose
 from ringraft.state.times import wall_ms_of
-from ringraft.state.training.match_counts import COUNTS, distinct_of, read_rotations, read_shared, void_games
+from ringraft.state.training.match_counts import COUNTS, distinct_of, is_crash, read_rotations, read_shared, void_games
 from ringraft.training.planners.standing import Standing
 from ringraft.training.ratings.statistics import Tally
 
@@ -81,6 +81,21 @@ class FinishedItem:
     """That of its origin, if it has one."""
     has_timed_out: bool = False
     """Whether one of its attempts ran out of time."""
+    crashes: tuple[str, ...] = ()
+    """The errors of its attempts that one of their games may have ended."""
+
+    @property
+    def games_lost_in_retries(self) -> int:
+        """The void games that stand for the crashed attempts of a completed match; see ``is_crash``."""
+        return self._players * len(self.crashes)
+
+    @property
+    def retry_fault(self) -> str:
+        return f"an attempt was played again: {self.crashes[0]}"[:ERROR_CHARS_MAX]
+
+    @property
+    def side_faults(self) -> faults.Faults:
+        return faults.read(self.reported.get(faults.FIELD)) or {}
 
     @property
     def tally(self) -> Tally | None:
@@ -120,8 +135,10 @@ class FinishedItem:
         node, at = history[-1]["node_id"].lower() if history else "", item.get("finished_at")
         purpose = Purpose(item["origin"]["purpose"]) if item.get("origin") else None
         has_timed_out = any(entry["outcome"] == "timeout" for entry in history or ())
+        crashes = tuple(entry["reason"] or "" for entry in history or () if is_crash(entry["outcome"], entry["reason"]))
+        state, finished_wall_ms = item["state"], wall_ms_of(at)
         return cls(
-            item["state"], result, error, artifacts, config, window, node, wall_ms_of(at), purpose, has_timed_out
+            state, result, error, artifacts, config, window, node, finished_wall_ms, purpose, has_timed_out, crashes
         )
 
 

@@ -384,8 +384,18 @@ class Sprt:
         """Estimate the games until the decision, with the ratio as a Brownian motion that keeps its trend so far.
 
         Before the first game, the true gain is taken to lie midway between the hypotheses, where a test takes longest.
+        With void games, the ratio must reach a bound both if they were lost and if they were won.
         """
-        (low, high), ratio, variance = self.bounds, self.ratio(tally), self._variance(tally)
+        if not tally.void:
+            return self._games_to_bound(tally, self.ratio(tally))
+        if self.decide(tally) is not Decision.UNDECIDED:
+            return 0
+        worst, best = self.ratio(tally, 0.0), self.ratio(tally, 1.0)
+        until_hopeless = self.games_needed - tally.games - tally.void if worst < 0 < best else 0
+        return max(self._games_to_bound(tally, worst), self._games_to_bound(tally, best), until_hopeless)
+
+    def _games_to_bound(self, tally: Tally, ratio: float) -> int:
+        (low, high), variance = self.bounds, self._variance(tally)
         if not low < ratio < high:
             return 0
         drift = ratio / tally.distinct if tally.games else 0.0

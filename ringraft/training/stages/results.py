@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from ringraft.games import points
 from ringraft.games.arguments import TUNING_FIELD
 from ringraft.state.legacy import ids
 from ringraft.state.model import Purpose
-from ringraft.state.training.match_counts import COUNTS, void_games
+from ringraft.state.training.match_counts import COUNTS, is_crash, void_games
 from ringraft.state.training.milestones import MILESTONE_PURPOSES
 from ringraft.training import catalog
 from ringraft.training.ratings import imports
@@ -17,12 +18,21 @@ from ringraft.training.ratings.results import RECORDED, WORK_TYPES, GameResult, 
 
 
 def results_of(item: Mapping[str, Any], finished_wall_ms: int, node_id: str | None = None) -> list[GameResult]:
-    """Like ``result_of``, but also for a batch of an import, which has many."""
+    """Like ``result_of``, but also for a batch of an import, which has many, and with a match's crashed attempts."""
     config = item.get("config")
     if item.get("work_type") == RECORDED and isinstance(config, Mapping) and "results" in config:
         return imports.unpack(config, str(item["work_id"]).lower(), finished_wall_ms)
     result = result_of(item, finished_wall_ms, node_id)
-    return [] if result is None else [result]
+    return [] if result is None else [result, *_crashed_attempts(item, result)]
+
+
+def _crashed_attempts(item: Mapping[str, Any], result: GameResult) -> list[GameResult]:
+    """Return the void games of each attempt that crashed before a match's result, as those of its own worker."""
+    if result.source != "evaluation":
+        return []
+    crashes = [entry for entry in item.get("history") or () if is_crash(entry["outcome"], entry["reason"])]
+    void = replace(result, counts=(0, 0, 0), distinct=None, shared=(), point_sums=points.NO_POINTS, void=result.players)
+    return [replace(void, key=f"{result.key}.{number}", node=entry["node_id"]) for number, entry in enumerate(crashes)]
 
 
 def result_of(item: Mapping[str, Any], finished_wall_ms: int, node_id: str | None = None) -> GameResult | None:

@@ -22,7 +22,7 @@ from ringraft.base.filenames import safe_name
 from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.base.schema import shown
 from ringraft.data.store import StoreError
-from ringraft.games import points, repeats
+from ringraft.games import faults, points, repeats
 from ringraft.games.builds import SIGNATURES
 from ringraft.games.manifest import data_matcher
 from ringraft.state.training.match_counts import COUNTS, distinct_of, read_rotations, read_shared
@@ -39,7 +39,7 @@ NAMES_SHOWN: Final = 5
 CONTRACT_KEYS: Final = frozenset({
     "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
     *COUNTS, "shared", "void", "distinct", "errors", "seats", "match", "points", "fitness", "rows", "model_files",
-    "pairs", "window_share", SIGNATURES, points.FIELD, UNREAD_INPUTS, PLAYED_BY, UNPLAYED_GAMES,
+    "pairs", "window_share", SIGNATURES, faults.FIELD, points.FIELD, UNREAD_INPUTS, PLAYED_BY, UNPLAYED_GAMES,
 })  # fmt: skip
 """The keys of an item's result that planners and ratings read."""
 
@@ -203,6 +203,8 @@ class Run:
                 f"pairs = {shown(result['pairs'])} is ignored; report the candidate's points from each opening whose "
                 f"{players} games have all ended, such as [1.5, 1]"
             )
+        if faults.read(result.get(faults.FIELD)) is None:
+            warning = _faults_warning(result, '{"candidate": {"crash": 1}, "opponent": {"time": 2}}')
         if not void and result.get("void"):
             warning = f"void = {shown(result['void'])} is ignored; report the games that are in no other count"
         return ({"warning": warning} if warning else {}) | result | counts | {"games": games, "errors": void}
@@ -211,6 +213,17 @@ class Run:
         """Return whether a run of one game reports that this has no result."""
         result = self.optional()
         return result.get("points") is None and result.get("void") == 1
+
+    def side_faults(self) -> faults.Faults:
+        """Return the faults of the candidate and of the opponent in a run of several games."""
+        return faults.read(self.optional().get(faults.FIELD)) or {}
+
+    def seat_faults(self, seats: int, note: Note) -> list[Mapping[str, int]]:
+        """Return the faults of each seat in a run of one game."""
+        result = self.optional()
+        if (by_seat := faults.read_seats(result.get(faults.FIELD), seats)) is None:
+            note(f"warning: {_faults_warning(result, json.dumps(['crash'] + [None] * (seats - 1)))}")
+        return by_seat or [{}] * seats
 
     def points(self, seats: int) -> dict[str, Any]:
         """Validate one game's ``points``, and normalise them: the best seat gets 1, and tied seats share it."""
@@ -331,6 +344,11 @@ def stored(result: Mapping[str, Any], note: Note) -> dict[str, Any]:
             "write such data to a file in {out}"
         )
     return {key: value for key, value in values.items() if key in kept}
+
+
+def _faults_warning(result: Mapping[str, Any], example: str) -> str:
+    kinds = ", ".join(faults.KINDS)
+    return f"faults = {shown(result[faults.FIELD])} is ignored; report them as in {example}, with the kinds {kinds}"
 
 
 def winners_share(scores: list[float]) -> list[float]:

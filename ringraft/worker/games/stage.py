@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from ringraft.base import as_typed, packed_directory, schema
 from ringraft.base.filenames import OVERFLOW_NAME
 from ringraft.data.store import NoSuchFile
-from ringraft.games import builds, command, manifest, points
+from ringraft.games import builds, command, faults, manifest, points
 from ringraft.games.description import why_fixed
 from ringraft.games.manifest import (
     CLOCK_SCALE,
@@ -186,6 +186,8 @@ class _Item:
     """What the command should open: the paths of each model by its SHA-256, or those of a training's games."""
     opened: dict[str, bool | None] = field(default_factory=dict)
     clock_scale: float = 1.0
+    side_faults: list[tuple[str, Mapping[str, int]]] = field(default_factory=list)
+    """What the runs of a match that takes several have reported, each with its side."""
 
     @property
     def run_dir(self) -> Path:
@@ -482,7 +484,7 @@ def _evaluation(item: _Item) -> Result:
         result = yield from _rotate_seats(item, candidate, opponent)
     else:
         result = yield from item.match(candidate, opponent, item.num_games)
-    return result | names
+    return result | names | faults.as_field(faults.added({}, item.side_faults))
 
 
 def _rotate_seats(item: _Item, candidate: str, opponent: str) -> Result:
@@ -494,13 +496,15 @@ def _rotate_seats(item: _Item, candidate: str, opponent: str) -> Result:
         seats = [candidate if seat == own_seat else opponent for seat in range(item.players)]
         with item.own_out(f"game-{number}") as out:
             run = yield from item.game_of(seats, number, out)
+            for seat, counts in enumerate(run.seat_faults(item.players, item.note)):
+                item.side_faults.append((faults.SIDES[seat != own_seat], counts))
             if run.is_void():
                 shares.append(None)
             else:
                 result = run.points(item.players)
                 shares.append(result.pop("points")[own_seat])
         item.task.progress({"games": len(shares), "of": item.num_games})
-    others = {key: value for key, value in result.items() if key not in ("shared", "void", "pairs")}
+    others = {key: value for key, value in result.items() if key not in ("shared", "void", "pairs", faults.FIELD)}
     if "first_game" in item.stage.placeholders:
         others |= pairs_field(shares, item.first_game, item.players)
     return others | count_places(shares, item.players) | {"errors": shares.count(None)}
@@ -531,6 +535,8 @@ def _play_sides(item: _Item, sides: Sequence[str], games: range, seed: int) -> S
         with item.own_out(f"{role}-{games.start}") as out:
             run = yield from item.call(item.match_players(sides[side], sides[1 - side]) | numbers, out)
             scores.append(run.scores("scores", len(games), "games"))
+            for reported_as, counts in run.side_faults().items():
+                item.side_faults.append((role if reported_as == "candidate" else faults.SIDES[1 - side], counts))
     return scores
 
 
@@ -545,6 +551,8 @@ def _play_deal(item: _Item, sides: Sequence[str], games: range, seed: int) -> St
             numbers = {"num_games": "1", "first_game": str(number), "seed": str(seed)}
             with item.own_out(f"{('candidate', 'opponent')[side]}-{number}") as out:
                 run = yield from item.call(players | numbers, out)
+                for each, counts in zip(seating, run.seat_faults(item.seats, item.note), strict=True):
+                    item.side_faults.append((faults.SIDES[each], counts))
                 void: points.Scores = [None] * item.seats
                 by_seating[seating] = void if run.is_void() else run.scores("points", item.seats, "seats")
         scores[side].append(by_seating[seating][own_seat])

@@ -6,11 +6,15 @@ import msgpack
 import pytest
 
 from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.base.endings import SETUP_FAILED
+from ringraft.games.builds import BUILD_FAILED
+from ringraft.scheduling import hangs
 from ringraft.state import invariants
 from ringraft.state.commands import Claim, Complete, Tick
 from ringraft.state.model import Command
 from ringraft.state.training.decide.game import VERSIONS_KEPT
-from ringraft.training.stages.results import result_of
+from ringraft.training.campaign_view import counted_games
+from ringraft.training.stages.results import result_of, results_of
 from tests.api.fake_node import SECRET, ApiClient, one_node
 from tests.api.finishing import archive, control, ok
 from tests.api.training.test_games import upload
@@ -68,6 +72,16 @@ class Fleet:
         wins = int(points) * pairs
         result = {"wins": wins, "draws": 0, "losses": 2 * pairs - wins, "pairs": [points] * pairs, **more}
         await self.post("/work/complete", work_id=item["work_id"], token=item["lease"]["token"], result=result)
+
+    async def retry(self, item, error):
+        """Fail an attempt, and return the item's next one."""
+        await self.post("/work/fail", work_id=item["work_id"], token=item["lease"]["token"], error=error)
+        self.advance(10_000)
+        return next(again for again in await self.claim() if again["work_id"] == item["work_id"])
+
+    def advance(self, ms):
+        self.api.node.clock.advance_ms(ms)
+        self.api.node.cluster.append(Command(Tick()))
 
     async def status(self, started, kind="gauntlet"):
         return await ok(self.api.get(f"/{kind}/status?id={started['id']}"))
@@ -210,6 +224,66 @@ async def test_a_plan_that_is_paused_and_then_cancelled_keeps_its_figures(fleet,
     assert not fleet.tables.items
     assert (await fleet.status(started, kind)).items() >= (figures | {"state": "cancelled"}).items()
     assert (await ok(fleet.api.get(f"/{kind}/list")))["items"][0]["games"] == paused["games"]
+
+
+CRASH = "match was ended by signal 11 (Segmentation fault), without output"
+
+
+@pytest.mark.parametrize(
+    ("error", "void"),
+    [(CRASH, 2), (f"{SETUP_FAILED}: no pip", 0), (f"{BUILD_FAILED.format('new')} its bench", 0)],
+)
+async def test_an_attempt_that_crashed_leaves_a_void_pair_in_a_test_and_in_the_ratings(fleet, error, void):
+    started = await fleet.post("/gauntlet/start", **TEST)
+    item = await fleet.retry((await fleet.claim(1))[0], error)
+    await fleet.finish(item)
+    status = await fleet.status(started)
+    assert (status["games"], status["errors"]) == (item["config"]["num_games"], void)
+    assert status["first_error"] == (Naming("played again", CRASH) if void else None)
+    assert ("llr_range" in status["opponents"][0]) == bool(void)
+    results = results_of(await ok(fleet.api.get(f"/work/item/{item['work_id']}")), 1)
+    assert sum(result.void for result in results) == void
+    assert all(result.of_body(result.body()) == result for result in results)
+
+
+async def test_an_attempt_that_crashed_leaves_a_void_pair_in_a_campaigns_test(fleet):
+    config = DUEL | {"candidate": "patch", "opponent": "base"}
+    created = await fleet.post("/campaigns", work_type="evaluation", config=config, stop={"sprt": {}})
+    await fleet.finish(await fleet.retry((await fleet.claim(1))[0], CRASH))
+    assert counted_games(fleet.tables, fleet.tables.tallies[created["campaign_id"]]).tally.void == 2
+
+
+async def test_the_retry_of_a_crash_does_not_move_a_tuning(fleet):
+    started = await fleet.post("/spsa/start", **DUEL, **MARGIN, candidate="base", rate=1)
+    await fleet.finish(await fleet.retry((await fleet.claim(1))[0], CRASH), 2)
+    status = await fleet.status(started, "spsa")
+    assert (status["games"], status["estimate"]) == (0, {"Margin": 5})
+    assert (status["warning"], status["first_error"]) == (Naming("8 games have no result"), Naming(CRASH))
+
+
+async def test_the_status_adds_up_the_faults_of_each_side(fleet):
+    started = await fleet.post("/gauntlet/start", **TEST, games_per_round=4, num_games=12)
+    for faults in ({"candidate": {"crash": 1}}, {"candidate": {"crash": 1}, "opponent": {"time": 2}}, {"who": 1}):
+        await fleet.finish((await fleet.claim(1))[0], faults=faults)
+    status = await fleet.status(started)
+    assert (status["state"], status["faults"]) == ("done", {"patch": {"crash": 2}, "base": {"time": 2}})
+
+
+@pytest.mark.parametrize(("predecessors", "limit_ms"), [(2, 1_800_000), (0, 86_400_000)])
+async def test_a_match_that_hangs_is_shown_and_then_ended(fleet, predecessors, limit_ms):
+    node = fleet.api.node
+    await fleet.post("/gauntlet/start", **TEST, elo1=5)
+    *healthy, hung = await fleet.claim(predecessors + 1)
+    for item in (*healthy, hung):
+        await fleet.post("/work/start", work_id=item["work_id"], token=item["lease"]["token"])
+    for item in healthy:
+        await fleet.finish(item)
+    now_ms = node.replica.log_now_ms()
+    assert [item.spec.work_id for item in hangs.hung_items(fleet.tables, now_ms + limit_ms // 2)] == [hung["work_id"]]
+    assert not list(hangs.time_out(fleet.tables, now_ms + limit_ms - 1000))
+    (ending,) = hangs.time_out(fleet.tables, now_ms + limit_ms + 1000)
+    node.cluster.append(Command(ending))
+    assert [entry.outcome for entry in fleet.tables.item(hung["work_id"]).history] == ["timeout"]
 
 
 async def test_another_priority_holds_for_waiting_and_later_games(fleet):

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from bench.gauntlet import CASES, lopsided_pairs, result_of, run_plan, simulate
+from bench.gauntlet import BOUND, Case, lopsided_pairs, result_of, run_plan, simulate
 from ringraft.base.endings import ArgumentError
 from ringraft.training.planners import gauntlet, spsa, streams
 from ringraft.training.planners.steps import FinishedItem
@@ -51,7 +51,7 @@ def test_results_count_in_the_order_of_their_items(monkeypatch):
 
 
 def test_losses_that_arrive_first_do_not_fail_a_good_patch(monkeypatch):
-    late, runs = CASES[-1], by_tier(15, long=200)
+    late, runs = Case("late", BOUND, has_pairs=True, slots=120, slowdown=10), by_tier(15, long=200)
 
     def failures():
         rng = random.Random(2)
@@ -60,6 +60,30 @@ def test_losses_that_arrive_first_do_not_fail_a_good_patch(monkeypatch):
     assert failures() < by_tier(0.14, long=0.08)
     monkeypatch.setattr(streams, "BACKLOG_MAX", 0)
     assert failures() > 0.2, "counted as they arrive, the same games mislead"
+
+
+@pytest.mark.parametrize("crash_share", [0.1, 0.3])
+def test_an_equal_patch_that_crashes_in_its_losses_does_not_pass_by_its_retries(crash_share):
+    rng, runs = random.Random(4), by_tier(4, long=100)
+    case = Case("retried", 0, has_pairs=True, slots=12, crash_share=crash_share, games_per_item=4)
+    results = [simulate(case, rng).result for _ in range(runs)]
+    assert sum(result["passed"] for result in results) <= 0.05 * runs
+    assert all(result["errors"] and "the engine crashed" in result["first_error"] for result in results)
+
+
+def test_a_rare_crash_does_not_keep_a_gain_from_passing():
+    result = simulate(Case("retried", 2 * BOUND, has_pairs=True, slots=12, crash_share=0.02), random.Random(1)).result
+    assert result["passed"] and 0 < result["errors"] < 20
+
+
+def test_a_test_that_void_games_hold_says_so_and_expects_more_games():
+    first = gauntlet.plan("t", TEST | {"games_per_round": 400, "games_per_item": 400}, {})
+    (item,) = first.spawn
+    played = FinishedItem("COMPLETED", {"wins": 220, "draws": 0, "losses": 140, "void": 40}, config=item["config"])
+    report = gauntlet.report("t.1", first.then["config"], {item["work_id"]: played})
+    (row,) = report["opponents"]
+    assert row["llr_range"][0] < row["bounds"][1] < row["llr"] < row["llr_range"][1] and row["games_left"] > 100
+    assert report["warning"] == Naming("40 games have no result", f"{row['llr_range'][0]:.2f} if they were lost")
 
 
 def test_a_limit_that_is_too_low_is_named_at_the_start_and_at_the_end():

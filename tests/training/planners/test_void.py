@@ -20,7 +20,7 @@ def judged(config, results, **cluster):
         items.append(item)
         if isinstance(result, str):
             return FinishedItem(result, None, "the engine crashed", node="w1")
-        return FinishedItem("COMPLETED", {"draws": 0} | result, node="w1")
+        return FinishedItem("COMPLETED", {"draws": 0} | result, node="w1", crashes=result.get("crashes", ()))
 
     return run(config, workers, play, **cluster), items
 
@@ -37,6 +37,12 @@ def test_a_void_game_that_cannot_change_the_outcome_costs_nothing(config, wins, 
 def test_an_equal_model_that_leaves_half_of_its_losses_unfinished_is_not_promoted(config, lost):
     queue, items = judged(config, [{"wins": 10, "losses": 5} | lost])
     assert (queue.best, len(items)) == (BEST, 8) and "40 of 160 games have no result" in queue.last()["warning"]
+
+
+@GATES
+def test_an_equal_model_whose_losses_crash_the_match_is_not_promoted_by_the_retries(config):
+    queue, _ = judged(config, [{"wins": 12, "losses": 8, "crashes": ("signal 11", "signal 11")}])
+    assert queue.best == BEST and "have no result" in queue.last()["warning"]
 
 
 @GATES

@@ -54,6 +54,18 @@ def test_with_agents_each_game_keeps_its_share_or_is_void(task):
     assert counts == [4, 0, 3, 1, 1, {"2": 1, "3": 1}]
 
 
+@pytest.mark.parametrize("faults", [{"candidate": {"crash": 1}}, {"white": {"crash": 1}}, {"opponent": {"oops": 1}}, 2])
+def test_faults_are_kept_or_named_as_ignored(task, faults):
+    result = reported(task, {"wins": 1, "draws": 2, "losses": 1, "faults": faults}).result
+    assert result["faults"] == faults and ("warning" in result) == (faults != {"candidate": {"crash": 1}})
+
+
+def test_with_agents_the_faults_of_seats_are_added_up_by_side(task):
+    script = """echo '{"points": [0, 1, 1], "faults": ["hang", null, null]}'"""
+    result = run(task("evaluation", script, "{agents}", config=PAIR | {"num_games": 3}, players=3)).result
+    assert result["faults"] == {"candidate": {"hang": 1}, "opponent": {"hang": 2}}
+
+
 @pytest.mark.parametrize("arguments", [["{agents}"], ["{candidate}", "{opponent}"]])
 def test_a_void_game_of_a_tournament_is_no_draw(task, arguments):
     script = """echo '{"wins": 0, "draws": 0, "losses": 0, "void": 1}'"""

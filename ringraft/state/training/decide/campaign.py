@@ -30,8 +30,10 @@ from ringraft.state.training.games import GAMES_SINCE, game_of
 from ringraft.state.training.loops import LOOPS_SINCE, TRAINER_PLAYS_SINCE
 from ringraft.state.training.match_counts import (
     COUNTS,
+    CRASHES_SINCE,
     MATCH_DETAILS_SINCE,
     distinct_of,
+    is_crash,
     players_in,
     read_rotations,
     read_shared,
@@ -466,7 +468,11 @@ def _outcome_of(tables: TrainingTables, item: Item, units: int) -> MatchOutcome:
     )
     if tables.version < TESTS_SINCE:
         return outcome
-    rotations = read_rotations(result, players_in(item.spec.new.class_key)) or ()
+    players = players_in(item.spec.new.class_key)
+    if tables.version >= CRASHES_SINCE:
+        crashes = sum(is_crash(entry.outcome, entry.reason) for entry in item.history)
+        outcome = replace(outcome, void=outcome.void + players * crashes)
+    rotations = read_rotations(result, players) or ()
     return replace(outcome, rotations=rotations, distinct=distinct_of(result, wins + draws + losses) or 0)
 
 

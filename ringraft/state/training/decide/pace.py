@@ -12,6 +12,8 @@ from ringraft.state.queue.decision import Change, Decision, EntryContext, Pendin
 from ringraft.state.queue.records import Item, is_of_loop
 from ringraft.state.training import timings
 from ringraft.state.training.continuous import games_counted
+from ringraft.state.training.match_counts import CRASHES_SINCE
+from ringraft.state.training.plans import is_of_test
 from ringraft.state.training.records import PaceRecord, TrainingTables
 from ringraft.state.training.results import wants_more_games
 
@@ -70,12 +72,13 @@ def _with_pace(tables: TrainingTables, record: PaceRecord, item: Item, took_us: 
 
 
 def whole_runs(tables: TrainingTables, changes: list[Change], _: Sequence[PendingEvent]) -> list[Item]:
-    """The items of campaigns and loops that have just completed, if their last run did all of their work."""
+    """The items of campaigns, loops and tests that have just completed, if their last run did all of their work."""
     items = []
     for old, new in changes if tables.version >= timings.TIMINGS_SINCE else ():
         if new.state is not COMPLETED or new.end is None or old is None or old.end is not None:
             continue
-        if new.spec.minted is None and not is_of_loop(new.spec):
+        is_timed_test = tables.version >= CRASHES_SINCE and is_of_test(new)
+        if new.spec.minted is None and not is_of_loop(new.spec) and not is_timed_test:
             continue
         may_have_resumed = old.checkpoint is not None and (old.history or old.checkpoint.token != new.end.token)
         if not may_have_resumed and not wants_more_games(unpacked(new.end.result)) and timings.shows_speed(tables, new):
