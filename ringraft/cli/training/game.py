@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import codecs
 import sys
+from copy import deepcopy
 from dataclasses import asdict
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
 from ringraft.cli.support.debugging import START_AGAIN, cache_directory
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.game_options import checked_boards, checked_params, games_option, param_option
-from ringraft.cli.support.output import echo_err, log_text, plural, render, with_output_options
+from ringraft.cli.support.output import echo_err, log_text, plural, render, wants_document, with_output_options
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.training import game_init, game_registry
+
+if TYPE_CHECKING:
+    from ringraft.worker.games.check import Report
 
 
 @click.group(commands=[game_init.init, *game_registry.COMMANDS])
@@ -42,7 +47,8 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
 
     No cluster is needed. The programs' output goes to stderr. Exit 1 if a stage fails or its output is invalid.
     Then its files stay until the game's next check, and its command is printed for a debugger.
-    Self-play that takes seconds is also timed at several sizes, and a warning says if larger items would save time.
+    After the table, self-play that takes seconds is timed at several sizes, for a minute at most.
+    A warning says if larger items would save time.
 
     \b
     Examples:
@@ -57,6 +63,13 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
     def show(data: bytes) -> None:
         print(log_text(decoder.decode(data)), end="", file=sys.stderr, flush=True)
 
+    printed: list[Report] = []
+
+    def print_before_timing(report: Report) -> None:
+        if not wants_document():
+            render(report, _print_report)
+            printed.append(deepcopy(report))
+
     options = checking.Options(
         lambda name: echo_err(f"== {name}"),
         show,
@@ -64,31 +77,42 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
         checked_params(directory, pairs),
         boards=checked_boards(directory, boards),
         times_sizes=True,
+        before_timing=print_before_timing,
         check_seats=check_seats,
         keep_in=cache_directory("check"),
     )
     report = checking.check(directory, options)
-
-    def for_people(_: object) -> None:
-        rows = [
-            (s.name, s.state, f"{s.seconds:.1f}", "see below" if s.state != "ok" else s.detail) for s in report.steps
-        ]
-        print_table(("^STEP", "STATE", "SECONDS#", "DETAIL~"), dict.fromkeys(rows))
-        explained = set()
-        for step in report.steps:
-            if step.state != "ok":
-                echo_err(f"{step.state}: {step.name}: {step.detail}")
-            # One fault usually fails the same step of every variant.
-            if (launch := report.commands.get(step.name)) and step.detail not in explained:
-                explained.add(step.detail)
-                seed = "" if launch.seed is None else f"Its seed was {launch.seed}. "
-                echo_err(f"  {seed}{START_AGAIN}", f"  {launch.shell}", wrap=False)
-        if report.directory:
-            echo_err(f"the files stay in {report.directory} until the next check of {report.game}")
-        for warning in report.warnings:
-            echo_err(f"warning: {warning}")
-
-    render({"ok": report.ok, **asdict(report)}, for_people)
+    if printed:
+        _print_timing(report, printed[0])
+    else:
+        render({"ok": report.ok, **asdict(report)}, lambda _: _print_report(report))
     if not report.ok:
         failed = sum(step.state == "failed" for step in report.steps)
         raise CommandFailed(ExitCode.ERROR, f"{plural(failed, 'problem')} in {directory}")
+
+
+def _print_report(report: Report) -> None:
+    rows = [(s.name, s.state, f"{s.seconds:.1f}", "see below" if s.state != "ok" else s.detail) for s in report.steps]
+    print_table(("^STEP", "STATE", "SECONDS#", "DETAIL~"), dict.fromkeys(rows))
+    explained = set()
+    for step in report.steps:
+        if step.state != "ok":
+            echo_err(f"{step.state}: {step.name}: {step.detail}")
+        # One fault usually fails the same step of every variant.
+        if (launch := report.commands.get(step.name)) and step.detail not in explained:
+            explained.add(step.detail)
+            seed = "" if launch.seed is None else f"Its seed was {launch.seed}. "
+            echo_err(f"  {seed}{START_AGAIN}", f"  {launch.shell}", wrap=False)
+    if report.directory:
+        echo_err(f"the files stay in {report.directory} until the next check of {report.game}")
+    for warning in dict.fromkeys(report.warnings):
+        echo_err(f"warning: {warning}")
+
+
+def _print_timing(report: Report, before: Report) -> None:
+    """Print what the timing has added to a report."""
+    for step in report.steps[len(before.steps) :]:
+        echo_err(f"{step.name}: {step.detail}")
+    for warning in report.warnings:
+        if warning not in before.warnings:
+            echo_err(f"warning: {warning}")

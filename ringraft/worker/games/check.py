@@ -64,10 +64,6 @@ RECORD_BYTES_MIN: Final = 128
 """A smaller file of a match may be a summary, which different games can share."""
 FULL_LOAD: Final = "selfplay at full load"
 TIMING: Final = "selfplay at several sizes"
-OWN_PYTHON: Final = (
-    ". The check finds Python on this terminal's PATH: activate the workers' environment here, "
-    "or install the package in setup"
-)
 UNEVEN: Final = (
     "so every gate and rating would be wrong; give the candidate one seat, each in turn, and the opponent all other "
     'seats, and report first places that not all seats share as "shared"'
@@ -141,6 +137,8 @@ class Options:
     """To measure self-play: the GPUs of each program that plays at the same time, and for about how long."""
     times_sizes: bool = False
     """Whether to time self-play at several sizes, if that may lead to advice. ``full_load`` always does."""
+    before_timing: Callable[[Report], None] | None = None
+    """Called with the report of all other steps, if self-play is then timed."""
     check_seats: Callable[[Play, int, int], Seating | None] | None = None
     """``training.ratings.seating.check_seats``, for a check that also plays an agent against itself."""
     boards: Sequence[str] = ()
@@ -181,6 +179,10 @@ def check(source: Path, options: Options) -> Report:
         if trial.setup():
             for number, (board, players) in enumerate(itertools.product(boards, game.players)):
                 trial.stages(board, players, is_first=number == 0)
+        if report.ok and trial.to_time is not None:
+            if options.before_timing is not None:
+                options.before_timing(report)
+            asyncio.run(trial.time_selfplay(trial.to_time))
         if not report.ok and keeps_files:
             report.directory = str(root)
             failed = {step.name for step in report.steps if step.state == "failed"}
@@ -323,6 +325,15 @@ class _Match:
         return bool(per_seat) and not rest and any(count % per_seat for count in self.counts)
 
 
+class _Timed(NamedTuple):
+    """The self-play that is timed after all other steps, and how long it took as a step."""
+
+    game: Manifest
+    players: int
+    config: Mapping[str, Any]
+    selfplay_s: float
+
+
 class _Trial:
     """Runs the commands of an unpacked game. The files in a run's ``{out}`` are inputs of later runs."""
 
@@ -349,6 +360,7 @@ class _Trial:
         """The time of the last run of ``_selfplay``. It has a model if the game trains one."""
         self._selfplay_row = 0
         """The place of that run among the report's steps."""
+        self.to_time: _Timed | None = None
 
     def setup(self) -> bool:
         """Run the setup command, if there is one. Return False if it failed."""
@@ -410,24 +422,32 @@ class _Trial:
         if "tune" in stages:
             self._run("tune", "cmaes", {"weights": list(stages["tune"].weights or GUESSED_WEIGHTS)})
         if "selfplay" in stages and self._report.ok and is_first:
-            asyncio.run(self._time_selfplay({"model": model} if model else {}))
+            self._plan_timing({"model": model} if model else {})
 
-    async def _time_selfplay(self, config: Mapping[str, Any]) -> None:
-        """Time self-play at several sizes, add the step to the report, and warn if larger items would save time."""
+    def _plan_timing(self, config: Mapping[str, Any]) -> None:
+        """Keep this variant for ``time_selfplay``, or say in the row of its self-play why it is not timed."""
         declared, options = self._game.stages["selfplay"], self._options
-        takes_size = "num_games" in declared.placeholders
-        may_advise = takes_size and declared.parallel_games is None
-        if not options.full_load and not (options.times_sizes and may_advise):
-            return
-        if not options.full_load and self._selfplay_s < timing.FIXED_S_MIN:
-            row = self._report.steps[self._selfplay_row]
-            note = f"under {timing.FIXED_S_MIN:g} s, so not timed at several sizes: raise --games for that"
-            self._report.steps[self._selfplay_row] = replace(row, detail=f"{row.detail}; {note}")
-            return
+        if not options.full_load:
+            if not (options.times_sizes and timing.may_advise(declared)):
+                return
+            if why := timing.why_not_timed(declared, self._selfplay_s):
+                row = self._report.steps[self._selfplay_row]
+                self._report.steps[self._selfplay_row] = replace(row, detail=f"{row.detail}; {why}")
+                return
+        self.to_time = _Timed(self._game, self._players, config, self._selfplay_s)
+
+    async def time_selfplay(self, timed: _Timed) -> None:
+        """Time self-play at several sizes, add the step to the report, and warn if larger items would save time."""
+        self._game, self._players, config = timed.game, timed.players, timed.config
+        declared, options = self._game.stages["selfplay"], self._options
         name = self._named(FULL_LOAD if options.full_load else TIMING)
         loop_games = timing.loop_item_games(self._game)
-        sizes = timing.sizes_to_time(loop_games, with_larger=may_advise) if takes_size else [loop_games]
-        limit_s = max(options.full_load_s or timing.LIMIT_S, timing.LIMIT_RUNS * self._selfplay_s)
+        sizes = [loop_games]
+        if "num_games" in declared.placeholders:
+            sizes = timing.sizes_to_time(loop_games, with_larger=timing.may_advise(declared))
+        limit_s = timing.LIMIT_S
+        if options.full_load:
+            limit_s = max(options.full_load_s or timing.LIMIT_S, timing.LIMIT_RUNS * timed.selfplay_s)
         slots = [Slot("selfplay", gpus) for gpus in options.full_load] or [Slot("selfplay", self._gpus_of("selfplay"))]
         errors: dict[int, str] = {}
 
@@ -448,7 +468,8 @@ class _Trial:
                 by_size = await timing.time_engine(play, loop_games, limit_s)
             # A worker starts a warm command only once, so its first item is not timed.
             elif not declared.warm or await play(sizes[0], math.inf if options.full_load else limit_s):
-                by_size = await timing.time_sizes(play, sizes, loop_games, limit_s, needs_rate=bool(options.full_load))
+                left_s = limit_s if options.full_load else limit_s - (time.monotonic() - started)
+                by_size = await timing.time_sizes(play, sizes, loop_games, left_s, needs_rate=bool(options.full_load))
             if options.full_load and loop_games in by_size and not declared.continuous:
                 by_size[loop_games] = await timing.repeat(play, loop_games, by_size[loop_games], options.full_load_s)
         finally:
@@ -577,19 +598,26 @@ class _Trial:
             self._report.warnings.append("train left {state} empty, so the next training cannot continue from it")
         return result
 
+    @property
+    def _match_games(self) -> int:
+        """As in a loop, a program that assigns the seats gets whole rotations. It may be unable to play others."""
+        games = self._options.num_games
+        if self._game.rounds or "agents" in self._game.stages["match"].placeholders:
+            return games
+        return self._players * math.ceil(games / self._players)
+
     def _matches(self, candidate: str) -> None:
         """Play ``candidate`` against every agent, and warn if the match seems to ignore its seed."""
-        agents, played = self._game.agents, []
-        for agent in agents:
+        played = []
+        for agent in self._game.agents:
             pair, name = {"candidate": candidate, "opponent": agent}, f"match against {agent}"
             if result := self._run(name, "evaluation", pair):
                 played.append(_Match.of(pair, result, self._latest))
                 if result.get("warning"):
                     self._report.warnings.append(f"{self._named(name)}: {result['warning']}")
-        constant: list[str] = []
-        if self._players == 2 or "agents" in self._game.stages["match"].placeholders:
-            seats = [agents[0]] * (self._players - 1) + [candidate]
-            constant = self._latest if self._run("match of one game", "tournament", {"seats": seats}) else []
+        games = 2 * self._players if self._match_games == self._players else self._players
+        short = {"candidate": candidate, "opponent": candidate, "num_games": games}
+        constant = self._latest if self._run("match of another size", "evaluation", short) else []
         telling = max(played, key=lambda each: each.varies(self._players), default=None)
         if telling and (sign := self._sign_of_fixed_games(telling, constant)):
             self._report.warnings.append(
@@ -709,7 +737,7 @@ class _Trial:
         common = {
             "board_type": self._game.board_type,
             "num_players": self._players,
-            "num_games": self._options.num_games,
+            "num_games": self._match_games if stage_name == "match" else self._options.num_games,
             "params": self._overrides(declared),
         }
         item = {"work_id": name, "work_type": work_type, "config": {**common, **config}}
@@ -832,7 +860,7 @@ class _Trial:
             n for n in sorted(names) if os.path.exists(self._source / n) and not os.path.exists(self._bundle / n)
         ]
         if not left_out:
-            return text + (OWN_PYTHON if "No module named" in text else "")
+            return text
         return (
             f"{text}. The bundle leaves out {', '.join(left_out)}: "
             "add a line !NAME to .ringraftignore to include an ignored file, or create the file in setup"
@@ -868,10 +896,8 @@ def _sums_of(result: Mapping[str, Any]) -> points.PointSums:
 
 
 def _summary(work_type: str, result: Mapping[str, Any]) -> str:
-    if work_type in ("evaluation", "tournament") and "games" in result and (sums := _sums_of(result)).rounds:
+    if work_type == "evaluation" and (sums := _sums_of(result)).rounds:
         own, other = sums.candidate.total / sums.rounds, sums.opponent.total / sums.rounds
-        if work_type == "tournament":  # The candidate has the last seat.
-            return f"one round: {other:g} points a game against {own:g}"
         counts = _summary(work_type, {**result, points.FIELD: None})
         return f"rounds: {counts}; {own:g} points a game against {other:g}"
     if work_type == "training" and result["model"] is None:
@@ -884,6 +910,5 @@ def _summary(work_type: str, result: Mapping[str, Any]) -> str:
         "selfplay": "{games} games",
         "training": "the model is {model_name}",
         "evaluation": "{wins} won, {draws} drawn, {losses} lost",
-        "tournament": "points {points}",
         "cmaes": "fitness {fitness:g}",
     }[work_type].format_map(result)

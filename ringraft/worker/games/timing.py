@@ -14,11 +14,12 @@ from typing import Final, NamedTuple
 
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.item_sizes import BATCHES_PER_ITEM, item_games
-from ringraft.games.manifest import FILE_NAME, Manifest
+from ringraft.games.manifest import FILE_NAME, Manifest, Stage
 
 LIMIT_S: Final = 60.0
+"""The timing of ``game check`` ends after this time."""
 LIMIT_RUNS: Final = 10
-"""The timing ends after ``LIMIT_S``, or after this many times the check's own self-play if that is longer."""
+"""That of ``pool try`` must give a rate, so it may take this many times as long as the check's own self-play."""
 GROWTH: Final = 8
 """Each size is this many times the last."""
 GAMES_MIN: Final = 4
@@ -66,6 +67,21 @@ def loop_item_games(game: Manifest) -> int:
     if defaults.get("num_games") and not defaults.get("endless"):
         games = min(games, defaults["num_games"])
     return games
+
+
+def may_advise(selfplay: Stage) -> bool:
+    """Return whether times could show that the stage needs larger items."""
+    return "num_games" in selfplay.placeholders and selfplay.parallel_games is None and not selfplay.continuous
+
+
+def why_not_timed(selfplay: Stage, seconds: float) -> str | None:
+    """Return why ``game check`` does not time a stage whose small item took so long. Advice needs two more items."""
+    if seconds < FIXED_S_MIN:
+        return f"under {FIXED_S_MIN:g} s, so not timed at several sizes: raise --games for that"
+    # Most of a warm stage's time may have been its start, which is paid only once.
+    if seconds * (1 if selfplay.warm else 2) > LIMIT_S:
+        return f"too slow to time at several sizes in {LIMIT_S:g} s: if it plays many at once, set parallel_games"
+    return None
 
 
 def sizes_to_time(loop_games: int, *, with_larger: bool) -> list[int]:
@@ -148,7 +164,7 @@ def at_size(by_size: dict[int, Timing], size: int) -> Timing:
 def advice(game: Manifest, by_size: dict[int, Timing]) -> str | None:
     """Return the line to add to game.yaml and what it saves, or None if more games cost their share of time."""
     stage, loop_games = game.stages["selfplay"], loop_item_games(game)
-    if stage.parallel_games is not None or stage.continuous or len(by_size) < 2:
+    if not may_advise(stage) or len(by_size) < 2:
         return None
     timings = list(by_size.values())
     line, largest = fit(timings), timings[-1]

@@ -20,6 +20,7 @@ from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.scratch import make_short_link
 from ringraft.worker.plan import Command
+from ringraft.worker.process import missing_module
 from ringraft.worker.process.answers import Answers
 from ringraft.worker.process.cgroups import Group
 from ringraft.worker.process.launcher import Child, PipeReader, PipeWriter
@@ -60,6 +61,7 @@ class Session:
 
     child: Child
     variables: Mapping[str, str]
+    _program: str
 
     def __init__(self, context: RunContext, log: Log, listener: Listener | None = None, *, is_warm: bool) -> None:
         self.log: Log | None = log
@@ -105,6 +107,7 @@ class Session:
             arguments = (sys.executable, *flags, "-m", f"{__package__}.{module}", str(context.run), user or "")
             user = None
         session = cls(context, log, listener, is_warm=stdin is None)
+        session._program = arguments[0]
         try:
             with contextlib.ExitStack() as theirs:
                 streams = session._open_streams(stdin, theirs, has_answers=stdin is None or command is not None)
@@ -235,9 +238,14 @@ class Session:
             self._group.kill()
 
     def explain(self, found: Finished | AttemptFailure) -> Finished | AttemptFailure:
-        """If one of the processes was killed for lack of memory, add that to a failure's message."""
-        if self.child.oom_message is not None and isinstance(found, AttemptFailure):
+        """Add to a failure's message that a process was killed for lack of memory, or which Python lacks a module."""
+        if not isinstance(found, AttemptFailure):
+            return found
+        if self.child.oom_message is not None:
             return replace(found, error=f"{self.child.oom_message}: {found.error}"[:ERROR_CHARS_MAX])
+        if missing_module.MISSING_MODULE in found.error:
+            advice = missing_module.advice(self._program, self.variables["PATH"])
+            return replace(found, error=f"{found.error.removesuffix('.')}. {advice}"[:ERROR_CHARS_MAX])
         return found
 
     def _open_streams(self, stdin: bytes | None, theirs: contextlib.ExitStack, *, has_answers: bool) -> list[int]:

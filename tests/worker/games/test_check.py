@@ -5,6 +5,7 @@ import math
 import re
 import runpy
 import subprocess
+import sys
 from argparse import Namespace
 
 import pytest
@@ -38,7 +39,7 @@ def test_template_game_passes_the_check_and_is_left_unchanged(cli, tmp_path):
     steps = {step["name"]: step for step in report["steps"]}
     assert list(steps) == [
         "game.yaml", "bundle", "selfplay", "train", "selfplay with a model", "train from a model",
-        "match against random", "match against greedy", "match against perfect", "match of one game",
+        "match against random", "match against greedy", "match against perfect", "match of another size",
         "match against itself", "tune",
     ]  # fmt: skip
     assert {step["state"] for step in steps.values()} == {"ok"}
@@ -200,7 +201,6 @@ def test_each_generation_of_the_template_game_beats_the_previous_one(cli, tmp_pa
             },
             "failed: train: the training diverged: loss is NaN",
         ),
-        ({"game.yaml": "name: g\nmatch: {command: python3 -c 'import absent'}"}, "this terminal's PATH"),
         ({"game.yaml": "name: g\ntune: {command: echo 1}"}, '{"fitness": 0.5}'),
         (
             {
@@ -220,6 +220,27 @@ def test_check_reports_contract_violations(cli, tmp_path, files, words):
     assert code == 1 and words in err
     code, out, _ = cli("check", tmp_path, "--json")
     assert (code, json.loads(out)["ok"]) == (1, False)
+
+
+@pytest.mark.parametrize(
+    ("stage", "words"),
+    [
+        ({"command": "python3 -c 'import absent'"}, "It ran {python}, from the PATH"),
+        ({"command": "python3 -c 'import absent'", "warm": True}, "It ran {python}, from the PATH"),
+        ({"command": "python3 -c 'import absent'  {out}", "continuous": True}, "It ran {python}, from the PATH"),
+        ({"command": ["sh", "-c", "python3 -c 'import absent'"]}, "Unless sh chooses another Python, it ran {python}"),
+        ({"command": [sys.executable, "-c", "import absent"]}, f"It ran {sys.executable}: name another"),
+    ],
+    ids=["plain", "warm", "continuous", "script", "path"],
+)
+def test_a_missing_module_names_the_python_that_ran(cli, tmp_path, monkeypatch, stage, words):
+    (tmp_path / "bin").mkdir()
+    (python := tmp_path / "bin" / "python3").symlink_to(sys.executable)
+    monkeypatch.setenv("PATH", str(python.parent), prepend=":")
+    (tmp_path / "toy").mkdir()
+    write_stages(tmp_path / "toy", selfplay=stage)
+    detail = json.loads(cli("check", tmp_path / "toy", "--json")[1])["steps"][-1]["detail"]
+    assert f"No module named 'absent'. {words.format(python=python)}" in detail
 
 
 SCORE = 'echo "{\\"wins\\": $wins, \\"draws\\": 0, \\"losses\\": $(($1 - wins))$more}"'
@@ -249,11 +270,34 @@ def test_check_warns_of_a_match_that_repeats_its_games(cli, tmp_path, script, se
     report = json.loads(cli("check", tmp_path, "--json")[1])
     assert report["ok"] and [step["name"] for step in report["steps"][2:]] == [
         "match against random",
-        "match of one game",
+        "match of another size",
         "match against itself",
     ]
     warnings = [warning for warning in report["warnings"] if not warning.startswith("match against itself")]
     assert [words in warning for warning in warnings] == ([True] if words else [])
+
+
+@pytest.mark.parametrize(("players", "games"), [(2, 4), (2, 1), (3, 4)])
+def test_a_match_that_plays_only_whole_rotations_passes(cli, tmp_path, players, games):
+    (tmp_path / "match.sh").write_text(f"[ $(($1 % {players})) = 0 ] || exit 1\nwins=$(($1 / {players}))\n{SCORE}")
+    command = "sh match.sh {num_games} {seed} {candidate} {opponent}"
+    write_stages(tmp_path, players=players, match={"command": command})
+    code, _, err = cli("check", tmp_path, "--games", games)
+    assert (code, "failed" in err) == (0, False)
+
+
+def test_the_table_comes_before_the_timing_which_ends_at_its_limit(cli, tmp_path, monkeypatch):
+    monkeypatch.setattr(timing, "FIXED_S_MIN", 0)
+    monkeypatch.setattr(timing, "LIMIT_S", 1)
+    monkeypatch.setattr(timing, "why_not_timed", lambda *_: None)
+    monkeypatch.setattr(timing, "LIMIT_RUNS", 1e6)
+    script = '[ $1 = 2 ] || exec sleep 3000; echo a > "$0/games"'
+    write_stages(tmp_path, players=[2, 3], selfplay={"command": ["sh", "-c", script, "{out}", "{num_games}"]})
+    monkeypatch.setattr("sys.stderr", sys.stdout)
+    code, out, _ = cli("check", tmp_path, "--games", 2)
+    table, timed = out.split(f"== {check.TIMING} (2 players), 4 games")
+    assert code == 0 and re.search(r"selfplay \(3 players\)\s+ok", table) and "warning: " in table
+    assert "no item was completed in time" in timed and "STEP" not in timed and "warning: " not in timed
 
 
 def test_a_warm_stage_without_files_passes_the_check(cli, tmp_path):

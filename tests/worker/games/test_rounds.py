@@ -154,10 +154,10 @@ def test_the_check_notices_luck_that_the_seed_does_not_give(tmp_path):
     assert "other scores with the same seed" in warning
 
 
-def test_the_check_shows_the_points_of_a_single_round(tmp_path):
+def test_the_check_shows_the_points_of_each_side(tmp_path):
     program = SOLO.replace("luck.random()", '7 if item["candidate"] == "greedy" else 3') % 1
     steps, _ = checked(tmp_path, program, players=1, match=True, agents=["random", "greedy"])
-    assert steps["match of one game"].detail == "one round: 7 points a game against 3"
+    assert steps["match against random"].detail == "rounds: 4 won, 0 drawn, 0 lost; 7 points a game against 3"
 
 
 ROLES = """

@@ -4,6 +4,7 @@ import heapq
 import random
 import re
 import sys
+from dataclasses import replace
 
 import pytest
 
@@ -38,9 +39,10 @@ class Engine:
         self.spent_s += min(seconds, limit_s)
         return Timing(games, seconds) if seconds <= limit_s else None
 
-    async def timed(self, declared):
+    async def timed(self, declared, limit_s=None):
+        """The default is the limit of ``pool try``."""
         loop_games = timing.loop_item_games(declared)
-        limit_s = max(timing.LIMIT_S, timing.LIMIT_RUNS * self.seconds(check.GAMES))
+        limit_s = limit_s or max(timing.LIMIT_S, timing.LIMIT_RUNS * self.seconds(check.GAMES))
         sizes = timing.sizes_to_time(loop_games, with_larger=True)
         by_size = await timing.time_sizes(self.play, sizes, loop_games, limit_s)
         assert self.spent_s <= limit_s + 1e-6
@@ -49,7 +51,11 @@ class Engine:
 
 @pytest.mark.parametrize(
     "engine",
-    [{"at_once": 256}, {"at_once": 256, "start_s": 3, "pass_s": 1, "move_s": 0.01}, {"at_once": 1, "start_s": 300}],
+    [
+        {"at_once": 256},
+        {"at_once": 256, "start_s": 3, "pass_s": 1, "move_s": 0.01},
+        {"at_once": 1, "start_s": 300},
+    ],
     ids=["large network", "small network", "slow start"],
 )
 async def test_the_advised_items_save_what_was_promised(engine):
@@ -71,6 +77,12 @@ async def test_the_advised_items_save_what_was_promised(engine):
 async def test_an_engine_that_plays_one_game_at_a_time_gets_no_advice(engine):
     for seed in SEEDS:
         assert timing.advice(game(), await Engine(seed, 1, **engine).timed(game())) is None
+
+
+async def test_a_minute_is_enough_for_advice_on_items_of_seconds():
+    for seed in SEEDS:
+        engine = Engine(seed, 256, start_s=3, pass_s=1, move_s=0.01)
+        assert "parallel_games" in timing.advice(game(), await engine.timed(game(), timing.LIMIT_S))
 
 
 async def test_the_advice_names_what_else_is_in_the_way_and_ends_once_items_are_large():
@@ -123,6 +135,14 @@ def test_a_quick_or_declared_game_is_not_timed(tmp_path, monkeypatch):
         report, items = checked(tmp_path, fields=fields, times_sizes=True)
         assert report.ok and len(items) == 1
         assert ("not timed at several sizes: raise --games" in report.steps[-1].detail) == (not fields)
+
+
+@pytest.mark.parametrize(
+    ("is_warm", "seconds", "is_timed"), [(False, 29, True), (False, 40, False), (True, 40, True), (True, 70, False)]
+)
+def test_a_game_whose_items_would_not_fit_the_minute_is_not_timed(is_warm, seconds, is_timed):
+    stage = replace(game().stages["selfplay"], warm=is_warm)
+    assert (timing.why_not_timed(stage, seconds) is None) == is_timed
 
 
 def test_a_warm_stage_is_timed_without_its_start(tmp_path, monkeypatch):
