@@ -10,6 +10,7 @@ import signal
 import sys
 import time
 import traceback
+import warnings
 from collections.abc import Callable
 from pathlib import Path
 
@@ -41,7 +42,10 @@ class WalProcess:
         self.output = bytearray()
         sys.stdout.flush()
         sys.stderr.flush()
-        self.pid = os.fork()
+        with warnings.catch_warnings():
+            # A test's process has other threads. The child only writes a WAL of its own, and takes none of their locks.
+            warnings.filterwarnings("ignore", r"This process .* is multi-threaded", DeprecationWarning)
+            self.pid = os.fork()
         if self.pid == 0:
             os.close(self._reads)
             self._run_child(directory, seed, steps, writes, disk, prepare)

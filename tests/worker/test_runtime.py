@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from ringraft.base import extras
 from ringraft.base.clock import ManualClock
 from ringraft.client import Unreachable
 from ringraft.config import load_settings
@@ -600,5 +601,6 @@ async def test_a_worker_without_the_extra_says_what_to_install(
     body: dict[str, Any] = next(body for path, body in cluster.calls if path == "/nodes/register")
     assert "selfplay" not in body["work_types"]
     assert body["games"] == {"cmaes_steps": []}
-    assert "ringraft[selfplay]" in caplog.text and "open-spiel" in caplog.text
+    advice = "open-spiel" if sys.version_info[:2] <= extras.OPENSPIEL_PYTHON_MAX else "Python 3.14 or older"
+    assert "ringraft[selfplay]" in caplog.text and advice in caplog.text
     assert "ringraft[selfplay]" in worker.status()["missing"]["selfplay"]
