@@ -90,7 +90,7 @@ def test_tests_find_no_host_list_context_or_variable_of_the_user(user, tmp_path)
 
 
 async def test_the_nodes_of_demos_get_nothing_of_the_user(user, tmp_path):
-    cluster = LocalCluster(tmp_path / "cluster", voters=1, workers=0)
+    cluster = LocalCluster(tmp_path / "cluster", voters=1)
     await cluster.start()
     try:
         assert_is_isolated(cluster.nodes["n1"].pid)

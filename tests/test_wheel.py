@@ -162,7 +162,6 @@ def test_every_command_shows_its_help(loaded):
 @pytest.mark.parametrize(
     ("words", "extra"),
     [
-        (["demo"], "selfplay"),
         (["fleet", "status"], "fleet"),
         (["fleet", "build", "--source", str(ROOT)], "fleet"),
         (["node", "--bind", "127.0.0.1:0", "--set", "tracing.export=true"], "otel"),

@@ -32,7 +32,7 @@ SECTIONS = {
         "work": ("work.commands:work", "Add, inspect and cancel work items."),
         "data": ("files.data:data", "Upload, download and manage files."),
         "doctor": ("doctor.command:doctor", "Check this machine and the cluster for problems."),
-        "demo": ("demo.selfplay:demo", "Run self-play on a local cluster and kill its leader."),
+        "demo": ("demo.command:demo", "Train a game on a local cluster and kill its leader."),
         "manual": ("manual:manual", "Print a page of the manual, search it, or list the pages."),
     },
     "Training": {

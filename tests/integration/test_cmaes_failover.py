@@ -11,7 +11,7 @@ import pytest
 
 from chaos.live.processes import Nodes
 from chaos.live.starters import Interpreters
-from ringraft.cli.demo.selfplay import leader
+from ringraft.cli.demo.leader import leader
 from ringraft.client import Client
 from ringraft.training.builtin import linear
 from ringraft.training.plan_item import plan_item

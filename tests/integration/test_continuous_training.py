@@ -10,7 +10,7 @@ import pytest
 
 from chaos.live.processes import Nodes
 from chaos.live.starters import Interpreters
-from ringraft.cli.demo.selfplay import leader
+from ringraft.cli.demo.leader import leader
 from ringraft.client import Client
 from tests.waiting import until
 

@@ -21,10 +21,10 @@ TUTORIAL = "docs/tutorials/sweep.md"
 
 
 class Dev:
-    def __init__(self, directory):
+    def __init__(self, directory, *options, **variables):
         self.directory = directory
         self.printed = ""
-        self.environment = clean_environment() | {"PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
+        self.environment = clean_environment() | {"PYTHONPATH": str(ROOT), "TMPDIR": str(directory)} | variables
         self.environment["XDG_DATA_HOME"] = str(directory)
         command = [
             sys.executable,
@@ -37,6 +37,7 @@ class Dev:
             "--port",
             str(free_ports(1)[0]),
             *STEADY,
+            *options,
         ]
         with (directory / "dev.err").open("w") as errors:
             self.process = subprocess.Popen(
@@ -54,6 +55,10 @@ class Dev:
         self.printed += done.stdout + done.stderr
         return done
 
+    def stop(self):
+        self.process.send_signal(signal.SIGTERM)
+        self.process.communicate(timeout=END_S)
+
     def check_output(self, name, command=None):
         """Compare a how-to page with what was printed since the last check."""
         assert_output_is_true(f"docs/how-to/{name}.md", self.printed, command)
@@ -67,8 +72,7 @@ def dev(tmp_path_factory):
         found.type(*how_to("run-a-program", "game init"))
         yield found
     finally:
-        found.process.send_signal(signal.SIGTERM)
-        found.process.communicate(timeout=END_S)
+        found.stop()
 
 
 @pytest.fixture

@@ -21,9 +21,10 @@ import click
 
 from ringraft.base.approval import adopt_restored
 from ringraft.base.extras import missing_for_built_in_games
+from ringraft.cli.demo.leader import LEADER_S, first_leader, leader
 from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, PortTaken, usable_cpus
+from ringraft.cli.demo.machine import divide_machine
 from ringraft.cli.demo.rundir import private_directory
-from ringraft.cli.demo.selfplay import LEADER_S, first_leader, leader
 from ringraft.cli.support.connect import DEFAULT_ADDRESS
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, format_duration, plural, render, with_output_options
@@ -139,7 +140,7 @@ def _reserve(port: int, directory: Path) -> Path:
                 message = f"a dev cluster is already running {where} (pid {other.pid}); give this one another {flag}"
                 raise CommandFailed(ExitCode.USAGE, message)
         path = base / (f"dev-{os.getpid()}.json" if (base / STATE_FILE).exists() else STATE_FILE)
-        _write_state(path, LocalCluster(directory, 0, 0, port))
+        _write_state(path, LocalCluster(directory, 0, first_port=port))
     return path
 
 
@@ -186,6 +187,8 @@ def dev(context: click.Context, /, **options: Any) -> int:
     directory that it prints. It listens on loopback, and serves only your user and root. Run the subcommands in another
     terminal. A second cluster needs its own --port.
 
+    The workers divide the machine's GPUs, CPUs and memory. With --workers 1, one job can have them all.
+
     Workers that join with a token run code only in a cluster with a secret. Give it one with --set
     auth.secret_file=FILE, and give the other commands --token-file FILE.
 
@@ -212,6 +215,7 @@ async def _run(
     settings = dict(_assignment(word) for word in assignments)
     secret_file = _secret_file(settings)
     secret = _secret(secret_file)
+    shares = await asyncio.to_thread(divide_machine, workers, settings)
     directory = (data_dir or _default_directory(port, voters)).resolve()
     path = _reserve(port, directory)
     slots = str(max(1, usable_cpus() // max(workers, 1) // 2))
@@ -224,11 +228,16 @@ async def _run(
         raise CommandFailed(ExitCode.USAGE, f"--data-dir {directory} cannot be used: {error.strerror}") from None
     settings = {"auth.approved_bundles_dir": str(directory / APPROVED), **settings}
     of_workers = {"worker.slots": slots, "worker.allow_code": "true", "worker.allow_secrets": '["*"]', **settings}
-    cluster = LocalCluster(directory, voters, workers, port, settings, of_workers, is_isolated=False)
+    local_workers = [share.as_worker(of_workers) for share in shares]
+    cluster = LocalCluster(directory, voters, local_workers, port, settings, is_isolated=False)
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     echo_err(f"starting {plural(voters, 'voter')} and {plural(workers, 'worker')}")
+    if workers > 1:
+        for number, share in enumerate(shares, start=1):
+            echo_err(f"  w{number} has {share}")
+        echo_err("  a job that needs the whole machine needs --workers 1")
     # `game add` looks for the state file as soon as a voter answers, which is before the workers are up.
     record = partial(_write_state, path, cluster, secret_file)
     await cluster.start(record)

@@ -9,7 +9,7 @@ import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -48,6 +48,8 @@ class LocalNode:
     directory: Path
     is_isolated: bool = True
     """False gives the node the user's home directory and credentials, for the user's own programs and store."""
+    variables: Mapping[str, str] = field(default_factory=dict)
+    """Set in its environment."""
     process: asyncio.subprocess.Process | None = None
     url: str = ""
     pid: int = 0
@@ -68,6 +70,7 @@ class LocalNode:
 
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         home = self.directory.parent / "home"
+        environment = isolated_environment(home) if self.is_isolated else inherited_environment()
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
                 *_interpreter(),
@@ -78,7 +81,7 @@ class LocalNode:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
-                env=isolated_environment(home) if self.is_isolated else inherited_environment(),
+                env={**environment, **self.variables},
                 # In its own session the node does not receive Ctrl-C. This process then stops the nodes in order.
                 start_new_session=True,
                 limit=READY_LINE_BYTES_MAX,
@@ -143,18 +146,26 @@ class LocalNode:
             self.drain = None
 
 
+@dataclass(frozen=True, slots=True)
+class LocalWorker:
+    """What one worker of a local cluster is started with."""
+
+    assignments: Mapping[str, str]
+    """Its setting overrides, over those of every node."""
+    variables: Mapping[str, str]
+
+
 @dataclass(slots=True)
 class LocalCluster:
     """Voters n1, n2, … and workers w1, w2, … under one directory."""
 
     directory: Path
     voters: int
-    workers: int
+    workers: Sequence[LocalWorker] = ()
     first_port: int | None = None
     """The first voter's port, if it and the following ports are free. Otherwise any free ports are used."""
     assignments: Mapping[str, str] = field(default_factory=dict)
     """Setting overrides for every node."""
-    worker_assignments: Mapping[str, str] = field(default_factory=dict)
     flags: tuple[str, ...] = ()
     """Further command-line flags for every node."""
     is_isolated: bool = True
@@ -231,15 +242,20 @@ class LocalCluster:
 
     def _voters(self, addresses: Mapping[str, str]) -> list[LocalNode]:
         peers = ",".join(f"{name}={address}" for name, address in addresses.items())
+        # The machine's GPUs belong to its workers. A voter would list them once more.
+        settings = {**self.assignments, "worker.capabilities": "{gpus: []}"}
         return [
-            self._node(name, "voter", self.assignments, "--bind", address, "--peers", peers)
+            self._node(name, "voter", settings, "--bind", address, "--peers", peers)
             for name, address in addresses.items()
         ]
 
     def _workers(self, addresses: Mapping[str, str]) -> list[LocalNode]:
-        settings = {**self.assignments, **self.worker_assignments}
         join = ",".join(addresses.values())
-        return [self._node(f"w{i}", "worker", settings, "--join", join) for i in range(1, self.workers + 1)]
+        nodes = []
+        for number, worker in enumerate(self.workers, start=1):
+            node = self._node(f"w{number}", "worker", {**self.assignments, **worker.assignments}, "--join", join)
+            nodes.append(replace(node, variables=worker.variables))
+        return nodes
 
     def _node(self, node_id: str, kind: str, settings: Mapping[str, str], *more: str) -> LocalNode:
         directory = self.directory / node_id

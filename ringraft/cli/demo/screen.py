@@ -1,11 +1,9 @@
-"""Shows the demo's progress: a live display on a terminal, and occasional lines in a log."""
+"""Shows the demo's progress: a live display on a terminal, and a line for each generation in a log."""
 
 from __future__ import annotations
 
 import sys
-import time
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -15,25 +13,19 @@ from ringraft.cli.support.tables import Table
 if TYPE_CHECKING:
     from rich.live import Live
 
-LINE_EVERY_S = 3.0
-RATE_WINDOW_S = 5.0
-STATES = ("PENDING", "ASSIGNED", "RUNNING", "COMPLETED", "FAILED")
-
 
 class Screen:
     """A context manager that shows the demo's progress on stderr."""
 
-    def __init__(self, games: int) -> None:
+    def __init__(self, generations: int, generation_games: int) -> None:
         from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 
-        self.games = games
+        self._generations = generations
+        self._logged_generation = 0
         self._live: Live | None = None
-        self._progress = Progress(
-            TextColumn("games"), BarColumn(40), MofNCompleteColumn(), TextColumn("{task.fields[rate]}")
-        )
-        self._task = self._progress.add_task("games", total=games, rate="")
-        self._seen: list[tuple[float, int]] = []
-        self._line_s = 0.0
+        label = TextColumn(f"generation {{task.fields[generation]}} of {generations}")
+        self._progress = Progress(label, BarColumn(40), MofNCompleteColumn(), TextColumn("games"))
+        self._task = self._progress.add_task("games", total=generations * generation_games, generation=1)
 
     def __enter__(self) -> Screen:
         from rich.live import Live
@@ -56,29 +48,17 @@ class Screen:
         else:
             echo_err(message)
 
-    def show(
-        self, status: Mapping[str, Any], items: Sequence[Mapping[str, Any]], done: int, killed: str | None
-    ) -> None:
-        """Update the display with the current state of the cluster and the games."""
+    def show(self, cluster: Mapping[str, Any], loop: Mapping[str, Any], killed: str | None) -> None:
+        """Update the display with the status of the cluster and of the loop."""
         from rich.console import Group
 
-        states = Counter(str(item["state"]) for item in items)
-        rate = f"{self._rate(done):.1f} games/s"
-        self._progress.update(self._task, completed=done, rate=rate)
+        generation = min(loop.get("generation", 0) + 1, self._generations)
+        self._progress.update(self._task, completed=loop.get("games", 0), generation=generation)
         if self._live is not None:
-            self._live.update(Group(self._progress, cluster_table(status, killed), states_table(states)))
-        elif time.monotonic() - self._line_s >= LINE_EVERY_S or done >= self.games:
-            self._line_s = time.monotonic()
-            counts = ", ".join(f"{states[state]} {state.lower()}" for state in STATES if states[state])
-            echo_err(f"{done}/{self.games} games, {rate}; items: {counts}; leader {status['leader_id'] or 'none'}")
-
-    def _rate(self, done: int) -> float:
-        now_s = time.monotonic()
-        self._seen.append((now_s, done))
-        while len(self._seen) > 2 and now_s - self._seen[0][0] > RATE_WINDOW_S:
-            self._seen.pop(0)
-        first_s, first = self._seen[0]
-        return (done - first) / (now_s - first_s) if now_s > first_s else 0.0
+            self._live.update(Group(self._progress, cluster_table(cluster, killed)))
+        elif generation != self._logged_generation:
+            self._logged_generation = generation
+            echo_err(f"generation {generation} of {self._generations}; leader {cluster['leader_id'] or 'none'}")
 
 
 def cluster_table(status: Mapping[str, Any], killed: str | None) -> Table:
@@ -91,9 +71,3 @@ def cluster_table(status: Mapping[str, Any], killed: str | None) -> Table:
             role = "leader" if voter["node_id"] == status["leader_id"] else "follower"
             rows.append((voter["node_id"], role, voter["applied_index"], voter["behind"], voter["url"]))
     return Table(("VOTER", "STATE", "APPLIED#", "BEHIND#", "URL"), rows)
-
-
-def states_table(states: Mapping[str, int]) -> Table:
-    """The number of work items in each state."""
-    shown = [state for state in STATES if state != "FAILED" or states.get(state)]
-    return Table([f"{state}#" for state in shown], [[states.get(state, 0) for state in shown]])

@@ -13,13 +13,15 @@ from types import SimpleNamespace
 import click
 import pytest
 
+from ringraft.cli.demo.command import demo
 from ringraft.cli.demo.dev import _stop, _Supervisor, dev, read_running
 from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, PortTaken
 from ringraft.cli.demo.ports import free_ports, ports_if_free
 from ringraft.cli.demo.prober import longest_gap_s
+from ringraft.cli.demo.report import Failover, Kill, Report
 from ringraft.cli.demo.rundir import KEEP, RunDirectory, private_directory
-from ringraft.cli.demo.selfplay import Kill, Plan, Report, games_done
-from ringraft.cli.demo.verify import audit
+from ringraft.cli.demo.training import Plan
+from ringraft.cli.demo.verify import FileAudit, audit
 from ringraft.cli.support.connect import DEFAULT_ADDRESS, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.client.dev_cluster import APPROVED, DIRECTORY_NAME, STATE_FILE, approval_directory
@@ -35,27 +37,31 @@ def test_gap_is_the_longest_that_overlaps_the_interval() -> None:
     assert longest_gap_s([], 0, 1) is None
 
 
-@pytest.mark.parametrize(("games", "sizes"), [(200, [10] * 20), (45, [10] * 4 + [5]), (20, [5] * 4), (3, [1] * 3)])
-def test_demo_items_add_up_to_the_requested_games(
-    games: int, sizes: list[int], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ringraft.cli.demo.selfplay.usable_cpus", lambda: 2)
-    work = Plan(3, 2, games, True).work()
-    assert [one["config"]["num_games"] for one in work] == sizes
-    assert len({one["config"]["seed"] for one in work}) == len(work)
+@pytest.mark.parametrize(
+    ("words", "plan"),
+    [
+        ("", Plan(3, 2, 4, 200, kill=True)),
+        ("--games 20 --workers 3", Plan(3, 3, 4, 5, kill=True)),
+        ("--games 1 --voters 1 --no-kill", Plan(1, 2, 4, 1, kill=False)),
+        ("--loop --games 60 --generations 3", Plan(3, 2, 3, 60, kill=True)),
+    ],
+)
+def test_the_options_of_the_demo_size_its_loop(words: str, plan: Plan, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def train(asked: Plan, directory: Path) -> None:
+        assert asked == plan
+        raise CommandFailed(ExitCode.ERROR, "not started")
+
+    monkeypatch.setattr("ringraft.cli.demo.command.train", train)
+    with pytest.raises(CommandFailed, match="not started"):
+        demo(words.split(), standalone_mode=False)
 
 
-def test_games_done_counts_running_progress() -> None:
-    running = {"state": "RUNNING", "progress": {"games": 3}, "config": {"num_games": 10}}
-    ended = {"state": "COMPLETED", "progress": {"games": 9}, "config": {"num_games": 10}}
-    waiting = {"state": "PENDING", "progress": {"games": 4}, "config": {"num_games": 10}}
-    assert games_done([running, ended, waiting, {**running, "progress": None}]) == 13
-
-
-def test_report_shows_a_missing_gap_as_not_measured(tmp_path: Path) -> None:
-    report = Report(audit(tmp_path, []), Kill("n1", 7, 1.0, 10), True, None, None, 0, 1.0, "data")
+def test_report_shows_a_missing_gap_as_not_measured_and_why_the_loop_failed(tmp_path: Path) -> None:
+    status, failover = {"state": "failed", "error": "no disk"}, Failover(Kill("n1", 7, 10), "n2", None, None, 0)
+    report = Report(status, audit(tmp_path, 0, [], []), FileAudit(0, 0, 0), [], None, failover, None, 1.0, tmp_path)
     assert dict(report.rows())["longest time without a write"] == "not measured"
     assert "None" not in str(report.rows())
+    assert "no disk" in report.conclusion() and not report.is_correct
 
 
 def test_run_directory_deletes_earlier_ones_unless_locked_or_kept(tmp_path: Path) -> None:
@@ -153,7 +159,7 @@ async def test_a_slow_worker_is_waited_for_until_a_second_signal(tmp_path, monke
     monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", handlers.__setitem__)
     monkeypatch.setattr("ringraft.cli.demo.dev.SLOW_STOP_S", 0)
     process = SimpleNamespace(returncode=None, wait=exited.wait, send_signal=signals.append)
-    cluster = LocalCluster(tmp_path, 0, 1, nodes={"w1": LocalNode("w1", (), tmp_path, process=process)})
+    cluster = LocalCluster(tmp_path, 0, nodes={"w1": LocalNode("w1", (), tmp_path, process=process)})
     stopping = asyncio.create_task(_stop(cluster))
     await until(lambda: handlers and signals)
     assert signals == [signal.SIGTERM] and "180 s" in capsys.readouterr().err

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import subprocess
 import tempfile
@@ -24,19 +25,21 @@ from tests.wording import Naming
 
 
 @pytest.mark.long
-def test_demo_kills_the_leader_and_records_every_game_once(tmp_path: Path) -> None:
-    pytest.importorskip("pyspiel", reason="the games need the extra [selfplay]")
+def test_demo_trains_a_game_through_a_killed_leader_and_counts_every_game_once(tmp_path: Path) -> None:
     forking.server()  # It outlives the test, so it must not count as a process of the demo.
     before = set(psutil.Process().children(recursive=True))
-    played = run(tmp_path, "demo", "--games", "20", "--json")
+    played = run(tmp_path, "demo", "--json")
     assert played.returncode == 0, played.stderr
     report = json.loads(played.stdout)
     games = report["games"]
-    assert (games["asked"], games["played"], games["lost"], games["twice"]) == (20, 20, 0, 0)
-    assert 10 <= report["killed"]["games_done"] < 20
+    assert (games["asked"], games["played"], games["lost"], games["twice"]) == (800, 800, 0, 0)
+    assert report["models"] == {"made": 4, "lost": 0, "twice": 0}
+    assert report["killed"]["games_done"] >= 200
     assert report["killed"]["successor"] not in (None, report["killed"]["node_id"])
     assert report["write_gap_ms"] > 0
-    assert len(list(Path(report["data"]).rglob("*.npz"))) == games["files"] >= 4
+    assert report["verdict"]["stronger"]["answer"] == "Yes"
+    page = Path(report["report"]).read_text("utf-8")
+    assert page.count("<svg") == 2 and not re.search(r"(src|href)=", page), "the page loads no external resource"
     assert set(psutil.Process().children(recursive=True)) <= before
 
 
