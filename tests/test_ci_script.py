@@ -22,7 +22,7 @@ def run(tmp_path):
     for directory in (".ci", "bin", "tools"):
         (tmp_path / directory).mkdir()
     shutil.copy(ROOT / ".ci" / "run", tmp_path / ".ci")
-    for name in ("lint-js", "test", "test-versions", "docs", "ringraft-sim", "ringraft-chaos", "python"):
+    for name in ("lint-js", "demo", "test", "test-versions", "docs", "ringraft-sim", "ringraft-chaos", "python"):
         (tmp_path / "bin" / name).write_text(SCRIPT)
         (tmp_path / "bin" / name).chmod(0o755)
     (tmp_path / "bin" / "environment.sh").write_text("python=bin/python\n")
@@ -32,7 +32,8 @@ def run(tmp_path):
 
     def run(*words):
         command = [shutil.which("bash"), str(tmp_path / ".ci" / "run"), *words]
-        environment = {"PATH": str(tmp_path / "tools"), "HOME": str(tmp_path), "FRAMEWORKS_PYTHON": "python3"}
+        environment = {"PATH": str(tmp_path / "tools"), "HOME": str(tmp_path)}
+        environment |= dict.fromkeys(("FRAMEWORKS_PYTHON", "TORCH_PYTHON", "JAX_PYTHON"), "python3")
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=HANG_S, check=False)
 
     return run
@@ -52,6 +53,29 @@ def test_a_stage_runs_alone_with_the_arguments_for_pytest(run):
     done = run("rest", "--", "-k", "lease")
     assert done.returncode == 0
     assert [line for line in done.stdout.splitlines() if "called" in line] == ["called test --host --rest -k lease"]
+
+
+def add_tool(tmp_path, name, line):
+    (tmp_path / "tools" / name).write_text(f"#!/bin/sh\n{line}\n")
+    (tmp_path / "tools" / name).chmod(0o755)
+
+
+def test_the_demo_and_the_tests_run_on_the_newest_python_or_are_skipped_by_name(run, tmp_path):
+    assert run("newest").stdout.endswith("newest: skipped\n")
+    add_tool(tmp_path, "python3.15", "echo /prefix")
+    for name in ("demo", "test"):
+        (tmp_path / "bin" / name).write_text('#!/bin/sh\necho "called ${0##*/} ${RINGRAFT_PYTHON##*/} ${PATH%%:*}"\n')
+    called = [line for line in run("newest").stdout.splitlines() if "called" in line]
+    assert called == ["called demo python3.15 /prefix/bin", "called test python3.15 /prefix/bin"]
+
+
+def test_the_stage_gpu_runs_only_where_a_gpu_is_listed(run, tmp_path):
+    add_tool(tmp_path, "nvidia-smi", "echo No devices were found; exit 6")
+    done = run("gpu")
+    assert (done.returncode, done.stdout.splitlines()[-1]) == (0, "gpu: skipped")
+    add_tool(tmp_path, "nvidia-smi", "echo 'GPU 0: NVIDIA L4 (UUID: GPU-1)'")
+    done = run("gpu")
+    assert done.returncode == 0 and "tests/gpu -k real" in done.stdout
 
 
 def test_an_unknown_stage_is_refused(run):

@@ -59,14 +59,14 @@ TIERS = {
     ),
     "long": (
         # Whole trainings and deployments. The tier before keeps a loop through a killed leader.
-        "docs/test_training_pages.py", "cli/demo/test_loop.py", "fleet/test_rolling.py", "fleet/test_release.py",
+        "docs/test_training_pages.py", "fleet/test_rolling.py", "fleet/test_release.py",
         # Real clusters for rules that are also tested in one process.
         "integration/test_boards.py", "integration/test_branches.py", "integration/test_folding.py",
         "integration/test_hung_training.py", "integration/test_outliers.py", "integration/test_rollback.py",
         "integration/test_training_problems.py",
         # Rare surroundings: an engine at its limits, bad links, missing libraries, and users' frameworks.
         "integration/test_engine_limits.py", "relay/test_nat.py", "relay/test_thin_link.py", "node/test_libraries.py",
-        "worker/test_frameworks.py",
+        "worker/test_frameworks.py", "gpu",
         # Searches that the stages sim and chaos of .ci/run repeat, and tests of the tools that those stages run.
         "properties", "chaos/test_sim_property.py", "chaos/test_sim_modes.py", "chaos/test_sim_commands.py",
         "chaos/test_live_run.py", "chaos/live/test_loopback.py", "chaos/live/test_netns.py", "test_sandbox.py",
@@ -103,7 +103,7 @@ PARTS = {
     "jobs": ("games", "run", "training", "worker"),
     "machines": ("node", "pools", "relay", "release", "integration/test_pool_providers.py"),
     "kubernetes": ("pools/kubernetes",),
-    "gpus": ("integration/test_rented_gpus.py",),
+    "gpus": ("integration/test_rented_gpus.py", "gpu"),
     "schedules": ("properties",),
     "simulator": ("chaos/test_sim_long.py",),
 }

@@ -31,6 +31,20 @@ jobs:
           init-shell: none
       - run: .ci/run
 
+  newest:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    container:
+      image: python:3.15-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run newest # The job above skips it, as its image has only Python 3.14.
+
   macos:
     runs-on: macos-15
     timeout-minutes: 15

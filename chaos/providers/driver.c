@@ -132,8 +132,11 @@ int cuDevicePrimaryCtxRetain(void **context, int device) {
 int cuCtxSetCurrent(void *context) { return context == &own ? 0 : UNKNOWN; }
 
 int cuMemAlloc_v2(void **address, size_t size) {
+    static size_t taken;
+    if (taken + size > card_at(own).mib << 20) return CUDA_NO_MEMORY;
     if (has(own, "filled") && size > 1 << 24) return CUDA_NO_MEMORY;
     if (is_shared && size > (card_at(own).mib << 20) / 4) return CUDA_NO_MEMORY;
+    taken += size;
     /* Programs write only the start of a large piece, which the host may not have room for. */
     return (*address = malloc(size < 1 << 25 ? size : 1 << 25)) ? 0 : CUDA_NO_MEMORY;
 }
