@@ -3,7 +3,6 @@
 import itertools
 import shutil
 import sys
-import time
 
 import pytest
 
@@ -53,8 +52,8 @@ def cluster(tmp_path_factory):
 def start_worker(cluster):
     started = []
 
-    def start(*flags):
-        cluster.start_worker(name := next(WORKER_NAMES), *flags, allow_code=True, drain_s=0.1)
+    def start(*flags, **settings):
+        cluster.start_worker(name := next(WORKER_NAMES), *flags, allow_code=True, drain_s=0.1, **settings)
         started.append(cluster.nodes[name])
         return started[-1]
 
@@ -95,9 +94,9 @@ def test_an_unchanged_script_gets_its_model_back_and_hears_what_is_left_out(clus
 
 
 def test_a_model_with_a_secret_in_it_is_kept_and_the_output_is_masked(cluster, start_worker, tmp_path):
-    start_worker()
-    (tmp_path / "key").write_text(key := "key-5e1f0c9b77d24a38")
-    cluster.cli("secret", "set", "API_KEY", "--from-file", tmp_path / "key")
+    start_worker(trusted=True, allow_secrets=["API_KEY"])
+    key = "key-5e1f0c9b77d24a38"
+    cluster.post("n1", "/secrets/set", {"name": "API_KEY", "secret": key}).ok()
     flags = ("--secret", "API_KEY", "--follow", "--download", tmp_path / "result")
     done = cluster.cli("run", *flags, "--", "sh", "-c", 'echo "weights $API_KEY" | tee model-$API_KEY')
     assert files_in(tmp_path / "result") == {f"model-{key}": f"weights {key}\n"}
@@ -162,7 +161,7 @@ def test_a_gang_that_stops_a_rank_fails_with_the_files_of_the_others(cluster, st
     script = "[ $RANK != 2 ] || sleep 900; printf s >shard-$RANK"
     cluster.cli("run", "--nodes", 3, "--id", "runs-on", "--", "sh", "-c", script)
     eventually(lambda: "for rank 2" in cluster.cli("work", "show", "runs-on").stdout)
-    time.sleep(gang.EXIT_WAIT_S - gang.WAIT_SHOWN_AFTER_S)
+    eventually(lambda: cluster.item("runs-on")["finished_at"], 2 * gang.EXIT_WAIT_S, poll_s=2)
     job = cluster.final("runs-on")
     for worker in others:
         worker.terminate()

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.base.filenames import PACK_NAME
 from ringraft.base.not_kept import FIELD, NotKept
 from ringraft.base.saved_output import EARLIER
 from ringraft.client import ApiError, ClientError
@@ -104,14 +105,16 @@ def merged(entries: list[Entry], earlier: list[Entry], *, keeps_versions: bool) 
     """Add the largest files of earlier attempts that fit, because this attempt may have failed sooner than they did.
 
     A job ``keeps_versions``, because a model of five hours is no larger than one of five minutes. Otherwise a file
-    replaces one of the same name that is not larger.
+    replaces one of the same name that is not larger. The names in a job's packs are not known, so they count as taken.
     """
     by_name = {entry["name"]: entry for entry in entries}
     earlier_names = {entry["name"] for entry in earlier}
+    has_packs = any(PACK_NAME.search(name) for name in (*by_name, *earlier_names))
     room = PAYLOAD_BYTES_MAX - len(json.dumps(entries))
     for entry in sorted((entry for entry in earlier if "sha256" in entry), key=lambda entry: -entry["bytes"]):
         name = entry["name"]
-        if (same := by_name.get(name)) is not None:
+        same = by_name.get(name, {})
+        if same or (has_packs and not name.startswith(EARLIER)):
             if same.get("sha256") == entry["sha256"] or (not keeps_versions and same.get("bytes", 0) >= entry["bytes"]):
                 continue
             name = EARLIER + name

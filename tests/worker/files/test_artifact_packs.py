@@ -14,6 +14,7 @@ from ringraft.state.queue.decide import gang_files
 from ringraft.state.records import Member
 from ringraft.worker.files.artifacts import Sources
 from ringraft.worker.files.left_files import LeftFiles
+from ringraft.worker.files.partial_artifacts import merged
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 from tests.breadth import sampled
@@ -95,3 +96,10 @@ async def test_the_packed_files_of_a_gang_get_their_ranks_as_the_listed_ones_do(
     clashing = {f"rank-1/{name}": content for name, content in by_rank[1].items() if name.startswith("samples/")}
     entries = msgpack.unpackb(gang_files.merged(first, members, gang_files.ALL_RANKS_SINCE))
     assert await jobs.download(entries) == by_rank[1] | by_rank[0] | clashing
+
+
+async def test_a_failed_attempts_packed_file_has_its_name_before_an_earlier_attempts(jobs):
+    earlier = await jobs.finish({"log": b"first"})
+    files = make_files("samples/", 600, 0) | {"log": b"second"}
+    entries = merged(await jobs.finish(files), earlier, keeps_versions=True)
+    assert await jobs.download(entries) == files | {"earlier/log": b"first"}
