@@ -114,7 +114,7 @@ def _word(text: str) -> str:
 
 def _is_comment(line: str) -> bool:
     # The continuation of a wrapped token can look like a separator, or start with "--".
-    return bool(COMMENT.match(line)) and (" " in line or not re.fullmatch(r"[\w-]*[^\W_][\w-]*|[_-]{1,4}", line))
+    return bool(COMMENT.match(line)) and (" " in line or not re.fullmatch(r"[_-]*[^\W_][\w-]*|[_-]{1,4}", line))
 
 
 def _payload(word: str) -> bytes:

@@ -16,12 +16,13 @@ PEM_END: Final = "-----END "
 QUOTES: Final = ('""', "''", "``", "\u201c\u201d", "\u2018\u2019")
 
 _ASSIGNMENT: Final = re.compile(
-    r"(?:export +|set +|\$env:)?(?P<name>\w[\w &]*?)(?P<sign>\s*=\s*|:\s+)(?P<value>[^=].*)"
+    r"(?:export +|set +|\$env:)?(?P<name>\w(?: *+[\w&])*+)(?P<sign>\s*=\s*| *:\s+)(?P<value>[^=].*)"
 )
 _VARIABLE: Final = re.compile(r"[A-Z][A-Z0-9_]+|(?i:(.*[_ ])?(api_?key|key|token|secret|password))")
 """A name that is unlikely to be a part of the value, as ``host`` is in ``host=db password=x``."""
 _EMPTY_VARIABLE: Final = re.compile(r"(export +)?(?P<name>\w+)\s*[=:]")
-_PLAIN_VALUE: Final = re.compile(r"""(?:\s*"([^"\\$]*)"|\s*'([^']*)'|([^"'`\u2018\u201c\\$]*?))(?:\s+#.*)?""")
+_QUOTED_VALUE: Final = re.compile(r"""\s*(?:"([^"\\$]*)"|'([^']*)')(?:\s+#.*)?""")
+_SHELL_SIGN: Final = re.compile(r"""["'`\u2018\u201c\\$]""")
 _TRAILING_COMMENT: Final = re.compile(r"^(\S+|\".*\"|'.*')\s+#\s.*")
 
 
@@ -35,9 +36,10 @@ def is_unfinished_pem(text: str) -> bool:
 
 def assigned_value(rest: str) -> str | None:
     """Return the value that follows ``NAME=`` on a line, or None if shells and ``.env`` libraries differ about it."""
-    if (found := _PLAIN_VALUE.fullmatch(rest)) is None:
-        return None
-    return found[1] or found[2] or (found[3] or "").strip()
+    if (quoted := _QUOTED_VALUE.fullmatch(rest)) is not None:
+        return quoted[1] or quoted[2] or ""
+    value = re.split(r"\s#", rest, maxsplit=1)[0]
+    return None if _SHELL_SIGN.search(value) else value.strip()
 
 
 def value_in(text: str, name: str) -> str:
@@ -62,7 +64,7 @@ def value_in(text: str, name: str) -> str:
     if content[-1].startswith(PEM_END):
         return text  # OpenSSL writes attributes above a key, and skips them.
     *titles, last = content
-    if re.fullmatch(r"[^\s=]+=*", last) and all(re.fullmatch(r"[^=:]* [^=:]*|[^=]*:", title) for title in titles):
+    if re.fullmatch(r"[^\s=]+=*", last) and all(re.fullmatch(r"[^=: ]* [^=:]*|[^=]*:", title) for title in titles):
         raise AmbiguousText("seems to have a title above the value; remove it, or start it with #")
     return text
 
