@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 from ringraft.auth.problems import Problem
 from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
 from ringraft.client.tokens import digest_of, id_of
+from ringraft.state.cluster.decide.enrolment import SUSPENDED
 from ringraft.state.records import JOIN, TokenRecord
 
 """A longer ``Authorization`` value is rejected without being hashed."""
@@ -123,7 +124,10 @@ class Credentials:
         return not self._known if self._is_open is None else self._is_open
 
     def principal(self, authorization: str | None) -> Principal | None:
-        """The principal of an ``Authorization`` header; None if the credential is unknown."""
+        """The principal of an ``Authorization`` header; None if the credential is unknown.
+
+        Raises Problem (401) for a suspended token.
+        """
         if self.is_open:
             return ANYBODY
         if authorization is None:
@@ -146,6 +150,8 @@ class Credentials:
         assert self._logged is not None
         if record.role == JOIN or not record.is_valid(self._logged.wall_ms()):
             return None
+        if record.is_suspended:
+            raise Problem("unauthenticated", f"the token {record.token_id} {SUSPENDED}")
         return Principal(principal_name(record), Role(record.role), record.node_id or None)
 
 

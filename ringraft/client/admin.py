@@ -33,6 +33,10 @@ class Admin(Subject):
     async def revoke_token(self, token_id: str, *, workers: bool = False) -> admin.TokenRevoked:
         return await self._write("/admin/tokens/revoke", given(token_id=token_id, workers=workers or None), None)
 
+    async def confirm_tokens(self) -> admin.TokensConfirmed:
+        """Accept the tokens again that a restore has suspended."""
+        return await self._write("/admin/tokens/confirm", {}, None)
+
     async def audit(self, *, limit: int, role: str | None = None) -> parts.Page[admin.AuditEntry]:
         return await self._get("/admin/audit", limit=limit, role=role)
 

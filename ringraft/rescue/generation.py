@@ -60,7 +60,8 @@ def start_generation(
             f"log index {machine.index} plus the gap of {gap} must be below {INDEX_MAX}: choose a smaller --index-gap"
         )
     epoch = Epoch(machine.epoch.generation + 1, 0)
-    entry = Entry(machine.log_ms, machine.wall_ms, epoch, (Command(Refound(tuple(voters), formation_id, is_copy)),))
+    refound = Refound(tuple(voters), formation_id, is_copy, suspends_tokens=is_copy)
+    entry = Entry(machine.log_ms, machine.wall_ms, epoch, (Command(refound),))
     (outcome,) = machine.apply(index, entry).outcomes
     if not isinstance(outcome, Done):
         raise RescueRefused(outcome.detail)

@@ -62,6 +62,8 @@ class Token(TokenFacts):
     uses: NotRequired[int | None]
     used: NotRequired[int]
     trusted: NotRequired[bool]
+    is_suspended: NotRequired[bool]
+    """It is refused since a restore, until `POST /admin/tokens/confirm`."""
 
 
 class JoinFacts(TypedDict):
@@ -81,6 +83,11 @@ class TokenRevoked(TypedDict):
     status: Literal["revoked"]
     token_id: str
     workers: NotRequired[int]
+
+
+class TokensConfirmed(TypedDict):
+    status: Literal["confirmed"]
+    count: int
 
 
 class Receiver(TypedDict):

@@ -300,4 +300,5 @@ def test_a_cluster_is_restored_from_the_backup(cluster, expected, tmp_path):
     # A restored cluster refuses the machines that its original has rented.
     tokens = expected["/admin/tokens"]
     tokens["items"] = [token for token in tokens["items"] if not str(token["by"]).startswith("pool:")]
-    assert_answers_as_recorded(cluster.start(), expected)
+    cluster.start().post("n1", "/admin/tokens/confirm", {}).ok()
+    assert_answers_as_recorded(cluster, expected)

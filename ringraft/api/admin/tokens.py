@@ -1,4 +1,4 @@
-"""Routes that create, list and revoke API tokens."""
+"""Routes that create, list, revoke and confirm API tokens."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from ringraft.auth.problems import Problem
 from ringraft.base.join_token import JoinToken
 from ringraft.base.schema import NODE_ID, Boolean, Checker, Choice, Field, Integer, Number, Object, String
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
-from ringraft.responses.admin import JoinFacts, Token, TokenCreated, TokenRevoked, TokenRole
+from ringraft.responses.admin import JoinFacts, Token, TokenCreated, TokenRevoked, TokenRole, TokensConfirmed
 from ringraft.responses.parts import Page
 from ringraft.state.cluster.decide.credential import ROLES
 from ringraft.state.cluster.decide.enrolment import has_ended
-from ringraft.state.commands import CreateToken, Op, RevokeToken
+from ringraft.state.commands import ConfirmTokens, CreateToken, Op, RevokeToken
 from ringraft.state.records import JOIN, TokenRecord
 from ringraft.state.view import rfc3339
 
@@ -100,6 +100,7 @@ def _revoke(body: Body, principal: Principal) -> Op:
 
 CREATED = Verb("tokens", Role.ADMIN, True, False, Checker(CREATE), _create)
 REVOKED = Verb("tokens/revoke", Role.ADMIN, True, False, Checker(REVOKE), _revoke)
+CONFIRMED = Verb("tokens/confirm", Role.ADMIN, True, False, Checker(Object({})), lambda *_: ConfirmTokens())
 
 
 async def create(call: Call) -> Reply:
@@ -179,6 +180,8 @@ def _view(call: Call, one: TokenRecord) -> Token:
     }
     if one.is_trusted:
         shown["trusted"] = True
+    if one.is_suspended:
+        shown["is_suspended"] = True
     return {**shown, "uses": one.uses_max, "used": one.used} if one.role == JOIN else shown
 
 
@@ -197,4 +200,10 @@ def routes() -> list[Route]:
               "admin", writes=True, body=REVOKE,
               answers=[Answer(200, "The token is revoked.", TokenRevoked)],
               problems=("not_found", "idempotency_mismatch", "queue_full"), body_example={"token_id": "4c1f09ab77"}),
+        Route("POST", "/admin/tokens/confirm", partial(commit_verb, verb=CONFIRMED), (Role.ADMIN,),
+              "Confirm the tokens that a restore has suspended", "admin", writes=True, body=Object({}),
+              body_required=False, body_example={},
+              doc="First revoke those that were revoked after the backup was made.",
+              answers=[Answer(200, "The tokens are accepted again.", TokensConfirmed)],
+              problems=("idempotency_mismatch", "queue_full", "upgrading")),
     ]  # fmt: skip

@@ -11,7 +11,7 @@ from typing import Any, Final
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.item_fields import TRUST_LABEL, TRUSTED
 from ringraft.pools.document import Pool, pool_of
-from ringraft.state.cluster.decide.enrolment import token_of, tokens_naming
+from ringraft.state.cluster.decide.enrolment import trust_of
 from ringraft.state.cluster.decide.secret import allowed_of
 from ringraft.state.matching import unpack_map
 from ringraft.state.tables import Tables
@@ -34,14 +34,6 @@ def is_banned(tables: Tables | None, principal: Principal) -> bool:
     if tables is None or not tables.distrusts or principal.role is not Role.WORKER:
         return False
     return (principal.node_id or "").lower() in tables.distrusts
-
-
-def trust_of(tables: Tables, node_id: str) -> bool | None:
-    """Whether all tokens of a node are trusted; None if it has none, and so has the cluster secret."""
-    if (enrolled := token_of(tables, node_id)) is not None and not enrolled.is_trusted:
-        return False
-    own = [one.is_trusted for one in tokens_naming(tables, node_id) if one.role == Role.WORKER]
-    return all(own) if own else None
 
 
 def is_stranger(tables: Tables | None, principal: Principal) -> bool:

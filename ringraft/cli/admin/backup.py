@@ -345,8 +345,8 @@ def restore(
     """Create a data directory from a backup.
 
     With --peers, run this on every voter before starting any, changing only --node-id and --data-dir. The restored
-    cluster gets a higher generation number, and ignores the nodes of the cluster that made the backup. Review the
-    tokens that the command lists, because those that were revoked after the backup are valid again.
+    cluster gets a higher generation number, and ignores the nodes of the cluster that made the backup. Its tokens
+    are suspended until you run 'ringraft token confirm', because some may have been revoked after the backup.
 
     FILE may be s3://bucket/prefix, for the newest backup in that object store. Start the voters with the same
     data.store, and they find all files there. If several clusters or copies have backups there, the command lists

@@ -21,7 +21,7 @@ class RestoredToken(TypedDict):
 
 
 def valid_tokens(tables: Tables) -> list[RestoredToken]:
-    """Return the tokens that a cluster with this state accepts now. Those of single machines come last."""
+    """Return the tokens of a backup that have not ended. Those of single machines come last."""
     wall_ms = max(tables.wall_ms, time.time_ns() // 1_000_000)
     valid = [token for token in tables.tokens.values() if token.is_valid(wall_ms) and not token.is_used_up]
     valid.sort(key=lambda token: (token.node_id, token.role, token.name, token.token_id))
@@ -36,10 +36,10 @@ def ask_for_review(tokens: Sequence[RestoredToken], tables: Tables) -> None:
     if not tokens:
         return
     since = rfc3339(tables.wall_ms)
-    echo_err(f"review {plural(len(tokens), 'token')}: any that was revoked after {since} is valid again")
+    echo_err(f"suspended {plural(len(tokens), 'token')}, because the backup knows of no revocation after {since}")
     for token in tokens[:TOKENS_SHOWN]:
         owner = token["name"] or token["node_id"] or ""
         echo_err(f"  {token['token_id']}  {token['role']}  {owner}".rstrip(), wrap=False)
     if len(tokens) > TOKENS_SHOWN:
         echo_err(f"  and {len(tokens) - TOKENS_SHOWN} more, which 'ringraft token list' shows")
-    echo_err("  as soon as the cluster runs, revoke those again: ringraft token revoke ID")
+    echo_err("  once the cluster runs, revoke any that must stay out, and then run: ringraft token confirm")

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.cli.support import losses
-from ringraft.cli.support.confirmation import announce
+from ringraft.cli.support.confirmation import Loss, announce, confirm, read_loss
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
-from ringraft.cli.support.output import ago, echo_err, printed, render
+from ringraft.cli.support.output import ago, echo_err, plural, printed, render
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
 from ringraft.client.admin import Admin
 
@@ -29,7 +29,7 @@ UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": DAY_S, "w": 7 * DAY_S}
 
 @click.group()
 def token() -> None:
-    """Create, list and revoke API tokens.
+    """Create, list, revoke and confirm API tokens.
 
     \b
     Examples:
@@ -192,6 +192,11 @@ def _write_token(path: Path, new_token: str, token_id: str) -> None:
         ) from None
 
 
+def _role(row: Answer) -> str:
+    notes = [word for word, field in (("trusted", "trusted"), ("suspended", "is_suspended")) if row.get(field)]
+    return ", ".join((row["role"], *notes))
+
+
 def _uses(row: Answer) -> str | None:
     """How many workers a join token has enrolled."""
     return None if "used" not in row else str(row["used"]) + (f" of {row['uses']}" if row["uses"] else "")
@@ -199,13 +204,38 @@ def _uses(row: Answer) -> str | None:
 
 Commands(Admin, token).read(
     "list", listed(Admin.tokens), "List the tokens by id; their secrets are not stored.",
-    Rows("items", {"TOKEN ID": "token_id", "ROLE": lambda row: row["role"] + ", trusted" * row.get("trusted", False),
+    Rows("items", {"TOKEN ID": "token_id", "ROLE": _role,
                    "NODE": "node_id", "NAME": "name",
                    "?CREATED": lambda row: ago(row["created_at"]), "?BY": "by",
                    "EXPIRES": lambda row: "expired" if row["is_expired"] else row["expires_at"] or "never",
                    "USED": _uses}, "no tokens"),
     example="token list",
 )  # fmt: skip
+
+
+@token.command("confirm")
+@click.option("--yes", "-y", is_flag=True, help="Do not ask.")
+@cluster_command
+async def confirm_tokens(target: Target, yes: bool) -> None:
+    """Accept the tokens again that a restore has suspended.
+
+    A backup still has the tokens that were revoked after it was made. Revoke those first. This command needs the
+    cluster secret, or an admin's token that was made after the restore.
+
+    \b
+    Examples:
+      ringraft token confirm
+    """
+
+    async def describe() -> Loss:
+        rows = [row for row in await Admin(target.client).tokens() if row.get("is_suspended") and not row["is_expired"]]
+        lines = (f"{row['token_id']}  {row['role']}  {row['name'] or row['node_id'] or ''}".rstrip() for row in rows)
+        return await read_loss(target.client, *lines)
+
+    if (listed_tokens := await describe()).lines:
+        await confirm("Should all of these tokens be valid again?", describe, yes=yes, loss=listed_tokens)
+    done = await Admin(target.client).confirm_tokens()
+    render(done, f"confirmed {plural(done['count'], 'token')}")
 
 
 @token.command()

@@ -58,7 +58,7 @@ async def enrol(token: JoinToken, stored: Stored, addresses: Sequence[str]) -> d
                 strangers.append(f"{address} {fault}")
                 warnings.log(log, address, "cannot enrol action=enrol_waits voter=%s error=%s", address, str(fault))
             except (ClientError, TimeoutError) as fault:
-                if isinstance(fault, ApiError) and not fault.retryable and "reason" in fault.problem:
+                if isinstance(fault, ApiError) and _is_final(fault):
                     raise _refusal(token, stored, fault) from None
                 if isinstance(fault, ApiError) and fault.status == 429:
                     asked_s = fault.retry_after_s
@@ -73,6 +73,11 @@ async def enrol(token: JoinToken, stored: Stored, addresses: Sequence[str]) -> d
             )
         rounds += 1
         await asyncio.sleep(pause_s(rounds, random.random(), asked_s))
+
+
+def _is_final(refusal: ApiError) -> bool:
+    """A machine waits while its join token is suspended, because an admin is about to confirm it."""
+    return not refusal.retryable and refusal.problem.get("reason") not in (None, "suspended")
 
 
 async def _ask(token: JoinToken, stored: Stored, address: str, pins: Collection[str]) -> dict[str, Any]:

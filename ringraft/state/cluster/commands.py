@@ -74,6 +74,11 @@ class RevokeToken(Op):
     """Also revoke the tokens of the workers that enrolled with this join token."""
 
 
+@command("confirm_tokens", since=15, is_keyed=True)
+class ConfirmTokens(Op):
+    """End the suspension of the tokens that a restore has brought back. Result: ``{status: confirmed, count}``."""
+
+
 @command("enrol", since=7)
 class Enrol(Op):
     """Register the token that a worker made for itself. Result: ``{status: enrolled, node_id, token_id}``."""
@@ -248,6 +253,8 @@ class Refound(Op):
     formation_id: str
     is_copy: bool = False
     """True for a restore, after which the original cluster may still run."""
+    suspends_tokens: bool = False
+    """True for a restore. Those of release 0.10 and before did not."""
 
 
 def refounded(formation_id: str, name: str) -> str:

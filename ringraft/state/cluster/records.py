@@ -69,6 +69,8 @@ class TokenRecord(Stored):
     """Only join tokens and enrolled workers' tokens stay after their revocation."""
     is_trusted: Annotated[bool, Since(8)] = False
     """The worker, or each worker that this join token enrols, is no stranger's."""
+    is_suspended: Annotated[bool, Since(15)] = False
+    """It comes from a backup, which cannot know whether it was revoked since. It is refused until an admin confirms."""
 
     @property
     def is_used_up(self) -> bool:

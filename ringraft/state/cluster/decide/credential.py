@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from ringraft.state.cluster import commands as ops
 from ringraft.state.cluster.decide import enrolment
 from ringraft.state.cluster.records import JOIN, ClusterTables, TokenRecord
@@ -96,6 +98,22 @@ def revoke(tables: ClusterTables, op: ops.RevokeToken, at: EntryContext) -> Deci
         {"status": "revoked", "token_id": op.token_id} | ({"workers": len(workers)} if op.with_workers else {})
     )
     return Decision(answer, events=events, records=records, key_lifetime=key_lifetime(tables, at))
+
+
+@decides(ops.ConfirmTokens)
+def confirm(tables: ClusterTables, op: ops.ConfirmTokens, at: EntryContext) -> Decision | Rejected:
+    suspended = [token for token in tables.tokens.values() if token.is_suspended]
+    records: dict[RecordId, TokenRecord] = {
+        ("token", token.token_id): replace(token, is_suspended=False) for token in suspended
+    }
+    answer = Done({"status": "confirmed", "count": len(awaiting_review(tables, at.wall_ms))})
+    return Decision(answer, records=records, key_lifetime=key_lifetime(tables, at))
+
+
+def awaiting_review(tables: ClusterTables, wall_ms: int) -> list[TokenRecord]:
+    """Return the suspended tokens that would be accepted otherwise."""
+    suspended = (token for token in tables.tokens.values() if token.is_suspended)
+    return [token for token in suspended if token.is_valid(wall_ms) and not token.is_used_up]
 
 
 def kind_of(token: TokenRecord) -> str:

@@ -32,6 +32,7 @@ ABSENT_MS = 7 * 86_400_000
 """How long an enrolled worker's token outlives its node: a machine may be off for a week."""
 PRUNED_MAX = 64
 """The most expired tokens that one command removes."""
+SUSPENDED = "is suspended since a restore, until an admin has run: ringraft token confirm"
 NEW_TOKEN = "make a new one with: ringraft token create join"
 
 Records = dict[RecordId, Any]
@@ -120,12 +121,22 @@ def join_refusal(tables: ClusterTables, token_id: str, sha256: bytes, wall_ms: i
         return _refused("revoked", f"the join token {token_id} was revoked; {NEW_TOKEN}")
     if join.is_expired(wall_ms):
         return _refused("expired", f"the join token {token_id} expired at {rfc3339(join.expires_wall_ms)}; {NEW_TOKEN}")
+    if join.is_suspended:
+        return _refused("suspended", f"the join token {token_id} {SUSPENDED}")
     return None
 
 
 def tokens_naming(tables: ClusterTables, node_id: str) -> list[TokenRecord]:
     """The workers' tokens for this node, and the join tokens that enrol only it."""
     return [tables.tokens[token_id] for token_id in sorted(tables.indexes.node_tokens.get(node_id.lower(), ()))]
+
+
+def trust_of(tables: ClusterTables, node_id: str) -> bool | None:
+    """Whether all tokens of a node are trusted; None if it has none, and so has the cluster secret."""
+    if (enrolled := token_of(tables, node_id)) is not None and not enrolled.is_trusted:
+        return False
+    own = [one.is_trusted for one in tokens_naming(tables, node_id) if one.role == "worker"]
+    return all(own) if own else None
 
 
 def index_token(indexes: Indexes, old: TokenRecord | None, new: TokenRecord | None) -> None:

@@ -70,6 +70,10 @@ def refound(tables: ClusterTables, op: ops.Refound, at: EntryContext) -> Decisio
     decision = _changed(at, gone | rows, "refounded", event, formation_id=op.formation_id, epoch=at.epoch)
     if op.is_copy:
         decision.records = tables.after_copying(op.formation_id, at)
+    if op.suspends_tokens:
+        valid = (token for token in tables.tokens.values() if not token.is_revoked)
+        suspended = {("token", token.token_id): replace(token, is_suspended=True) for token in valid}
+        decision.records = {**decision.records, **suspended}
     return decision
 
 
