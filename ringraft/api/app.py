@@ -49,6 +49,8 @@ from ringraft.api.server.review.steps import Steps
 from ringraft.api.server.route import JSON_TYPE, Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
+from ringraft.api.server.visibility.files import PrivateFiles
+from ringraft.api.server.visibility.gate import GATE, Gate
 from ringraft.api.training import (
     agent_names,
     datasets,
@@ -208,6 +210,8 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app[ROUTES] = table
     app[SERVICE] = service
     app[exec_sessions.SESSIONS] = {}
+    private_files = PrivateFiles(node)
+    app[GATE] = Gate(private_files, work.find_item)
     app[RELAY] = Relay(service, table)
     app[REVIEW] = Review(service, Steps(service))
     app[DISPATCHER] = Dispatcher(service, app[REVIEW])
@@ -242,6 +246,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
         app[AUDIT_LOG] = AuditLog(node, ask)
         app[ARCHIVE_SYNC] = ArchiveSync(node, ask, app[ELO_SYNC], app[AUDIT_LOG])
         node.replica.listen(app[AUDIT_LOG].take_new)
+        node.replica.listen(private_files.follow)
         limits = _LimitsWatcher(service, pipeline, node.replica)
         limits.refresh()
         node.replica.listen(lambda _applied: limits.refresh())

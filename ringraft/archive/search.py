@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from ringraft.archive import folding, kinds
 from ringraft.archive.row import item_of
-from ringraft.state.model import FINAL, PENDING
+from ringraft.state.model import FINAL, PENDING, RUN_TYPE
 from ringraft.state.queue.storage.item_codec import unpack_header, unpack_untouched
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
@@ -48,6 +48,8 @@ class Query:
     since_wall_ms: int | None = None
     """Applies to finished items only."""
     folds_groups: bool = False
+    skips_job_errors: bool = False
+    """``text`` is not looked for in the errors of ``ringraft run`` items. Matches would spell them out."""
 
 
 @dataclass(slots=True)
@@ -121,6 +123,8 @@ class Search:
         state, error, nodes = (PENDING, None, ()) if item is None else (item.state, item.error, item.holders())
         if query.node_id is not None and query.node_id.lower() not in nodes:
             return
+        if query.skips_job_errors and work_type == RUN_TYPE:
+            error = None
         if (
             self._text
             and self._text not in "\n".join((spec.work_id, work_type, name or "", error or "", *nodes)).lower()
@@ -202,6 +206,9 @@ class Search:
         pattern = query.text and "%" + re.sub("[!%_]", r"!\g<0>", query.text) + "%"
         failed_with = "(state = 'FAILED' AND key IN (SELECT key FROM failure WHERE {}))".format
         in_columns = " OR ".join(map(has_text, ("key", "work_type", "grp", "node_id")))
+        in_error = failed_with(has_text("error"))
+        if query.skips_job_errors:
+            in_error = f"(work_type != '{RUN_TYPE}' AND {in_error})"
         conditions = {
             "work_type": (query.work_type, "work_type = :work_type"),
             "grp": (query.group, "grp = :grp"),
@@ -209,7 +216,7 @@ class Search:
             "signature": (query.signature, failed_with("signature = :signature")),
             "since": (query.since_wall_ms, "finished_wall_ms >= :since"),
             "cut": (cut_wall_ms, "(finished_wall_ms >= :cut OR key = :lower)"),
-            "text": (pattern, f"({in_columns} OR {failed_with(has_text('error'))})"),
+            "text": (pattern, f"({in_columns} OR {in_error})"),
         }
         where = " AND ".join(sql for value, sql in conditions.values() if value is not None) or "1"
         return where, {"lower": self._text, **{name: value for name, (value, _) in conditions.items()}}

@@ -68,7 +68,7 @@ def left_out(names: Sequence[str], otherwise: str = "rename a file that is no cr
         return []
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
     return [
-        f"left out as credentials, because every reader and worker could fetch them: {', '.join(names[:NAMES_SHOWN])}"
+        f"left out as credentials, because a rented host could read them: {', '.join(names[:NAMES_SHOWN])}"
         f"{more}. Give a program its keys with ringraft secret set NAME; {otherwise}"
     ]
 

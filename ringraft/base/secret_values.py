@@ -1,9 +1,8 @@
-"""Checks the name and value of a secret, and refuses a credential that is about to be sent in the open."""
+"""Checks the name and value of a secret."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -11,13 +10,7 @@ from ringraft.base.as_typed import decode_text
 from ringraft.base.secret_text import is_unfinished_pem
 
 BYTES_MAX: Final = 64 << 10
-VALUE_CHARS_MIN: Final = 8
-"""A shorter value of a variable such as ``SORT_KEY`` is taken for a setting."""
 
-_VARIABLE: Final = re.compile(r"(^|_)(API_?KEY|KEY|TOKEN|SECRET)$|PASS(WORD|WD)$", re.IGNORECASE)
-_SETTING: Final = re.compile(r"[a-z]+([_/][a-z]+)+|[<{].*[>}]")
-"""Such as ``val_loss`` or ``<|endoftext|>``."""
-_VALUE: Final = re.compile(r"://[^/\s:@]*:[^/\s@]+@|PRIVATE KEY-----|\b(hf_|ghp_|github_pat_|sk-|AKIA|rrt_)[\w-]{16}")
 _RESERVED_NAME: Final = re.compile(
     r"RINGRAFT_.*|PATH|HOME|USER|LOGNAME|PWD|TMPDIR|TZ|LANG|LC_ALL|SHELL|SHELLOPTS|IFS|ENV|BASH_ENV"
     r"|LD_(PRELOAD|LIBRARY_PATH|AUDIT|DEBUG)|GCONV_PATH|GLIBC_TUNABLES"
@@ -55,20 +48,3 @@ def parse(data: bytes) -> str:
     if not value:
         raise ValueError("is empty; write the secret into it")
     return value
-
-
-def refuse_credentials(variables: Mapping[str, str]) -> None:
-    """Raise ValueError, without the value, if a variable looks like a credential."""
-    for name, value in variables.items():
-        if looks_secret(name, value):
-            raise ValueError(
-                f"the variable {name} looks like a credential, and every reader and worker could see it; store it "
-                f"with ringraft secret set {name}, and name it as a secret. If it is none, start the command "
-                f"with: env {name}=VALUE, which every reader sees too"
-            )
-
-
-def looks_secret(name: str, value: str) -> bool:
-    if _VALUE.search(value):
-        return True
-    return bool(_VARIABLE.search(name)) and len(value) >= VALUE_CHARS_MIN and not _SETTING.fullmatch(value)

@@ -23,7 +23,7 @@ from ringraft.base.scratch import scratch_directory
 from ringraft.client import checkpoints, presigned
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, TransferError
-from ringraft.client.items import Items
+from ringraft.client.items import Items, require_content
 from ringraft.client.small_files import SMALL_FILE_BYTES_MAX, fetch_many, read_batches
 from ringraft.client.transfer import SHA256, Progress, get_file, hash_file
 
@@ -117,6 +117,7 @@ def download_warnings(items: Iterable[Item], saved: Collection[Artifact]) -> Ite
 
 def downloadable(item: Item) -> Item:
     """Return ``item``. Raises TransferError unless it is completed, or an attempt has left files."""
+    require_content(item)
     has_files = item.get("partial_artifacts") or listing_hash(item) is not None or has_last_checkpoint(item)
     if item["state"] != "COMPLETED" and not has_files:
         hint = f"; for its checkpoint, run ringraft work download {item['work_id']} --checkpoint"
@@ -157,6 +158,7 @@ def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
 def _directories(items: Iterable[Item], to: Path, *, by_item: bool) -> Iterator[tuple[Item, Path]]:
     paths = _Paths(to)
     for item in items:
+        require_content(item)
         yield item, paths.take(safe_name(item["work_id"]) or "item") if by_item else to
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from ringraft.client.errors import ApiError
 from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import FINAL
 from ringraft.client.subject import Json, Subject, given
@@ -14,6 +15,13 @@ if TYPE_CHECKING:
 
 LONG_POLL_S: Final = 20.0
 """The duration of one long poll."""
+
+
+def require_content(item: Mapping[str, Any]) -> None:
+    """Raise ApiError (403) for a job whose config and files the cluster has withheld from this credential."""
+    if "withheld" in item:
+        detail = f"the job {item['work_id']} is withheld from this credential: {item['withheld']}"
+        raise ApiError(403, {"status": 403, "code": "forbidden", "detail": detail, "outcome": "not_applied"})
 
 
 class Items(Subject):

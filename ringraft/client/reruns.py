@@ -21,7 +21,7 @@ from ringraft.client.batches import add_items
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError
 from ringraft.client.files import Files
-from ringraft.client.items import Items
+from ringraft.client.items import Items, require_content
 from ringraft.client.records import FINAL
 
 STOPPED: Final = ("FAILED", "CANCELLED")
@@ -179,6 +179,7 @@ def _is_command(item: Item) -> bool:
 
 
 def _check_item(item: Item, changes: Changes) -> None:
+    require_content(item)
     work_id = item["work_id"]
     if item["state"] not in FINAL:
         raise ValueError(f"{work_id} is {item['state']}; stop it first: ringraft work cancel {work_id}")

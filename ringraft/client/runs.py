@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgpack
 
-from ringraft.base import approval, packed_directory, run_config, secret_values
+from ringraft.base import approval, packed_directory, run_config
 from ringraft.base.bundle import BundleError, pack
 from ringraft.base.byte_sizes import format_bytes
 from ringraft.base.git_commit import read_commit
@@ -137,7 +137,6 @@ def new_variables(command: Sequence[str], env: Mapping[str, Any]) -> tuple[list[
         del words[0]
     if words and (assignment := _ASSIGNMENT.fullmatch(words[0])):
         raise ValueError(f"name the command to run after {assignment[1]}=…, unquoted, as in: SEED=3 python3 train.py")
-    secret_values.refuse_credentials(variables)
     for name in _GPU_VARIABLES:
         if variables.get(name, "") not in ("", "-1"):
             raise ValueError(f"{name} could choose another job's GPU; leave it to the worker, and give --gpus COUNT")

@@ -197,7 +197,7 @@ def check_users_file(path: Path) -> None:
     real = path.resolve()
     if credential_files.is_credential(real.parent.parent, str(real.relative_to(real.parent.parent))):
         cause = (
-            "is a credential, and every reader and worker could fetch it; give a program its keys with "
+            "is a credential, and a rented host could read it; give a program its keys with "
             "ringraft secret set NAME --from-file FILE, or rename a file that is no credential"
         )
         raise OSError(errno.EPERM, cause, os.fspath(path))

@@ -35,6 +35,7 @@ from ringraft.gossip.wire import (
     Version,
     content_bytes,
     dump,
+    file_tag,
     models_in,
 )
 from ringraft.responses.cluster import GossipPeer
@@ -140,7 +141,7 @@ class Gossip:
         """Return the sorted ids of the nodes that advertise a file."""
 
         def has(content: Mapping[str, Any]) -> bool:
-            return sha256 in content.get("files", ()) or any(
+            return file_tag(sha256) in content.get("files", ()) or any(
                 advertised.endswith(sha256) for advertised in content.get("models", {}).values()
             )
 

@@ -7,6 +7,7 @@ all versions that the sender holds. ``versions`` maps a node id to ``[incarnatio
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections.abc import Iterator, Mapping
@@ -53,7 +54,7 @@ CONTENT: Mapping[str, Field] = {
     "addresses": Field(Array(String(TEXT_MAX, 3), ADDRESSES_MAX), "The node's advertised host:port addresses."),
     "files": Field(
         Map(Integer(), FILES_MAX, String(64, 64, SHA256.pattern, "a SHA-256 in hexadecimal")),
-        "Sizes of the files that the node holds, by SHA-256.",
+        "Sizes of the files that the node holds, each by the SHA-256 of its hash in hexadecimal.",
     ),
     "models": Field(
         Map(String(TEXT_MAX), MODELS_MAX, ID),
@@ -112,6 +113,11 @@ class Model(NamedTuple):
     def encode(self) -> str:
         """Return the wire format."""
         return f"{self.version} {self.sha256}"
+
+
+def file_tag(sha256: str) -> str:
+    """The name under which a file is advertised. Untrusted workers get gossip too, and must not learn its hash."""
+    return hashlib.sha256(sha256.encode()).hexdigest()
 
 
 def models_in(content: Mapping[str, Any]) -> Iterator[Model]:

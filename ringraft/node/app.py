@@ -44,6 +44,7 @@ from ringraft.duties.pools import Pools
 from ringraft.duties.secrets import RESEAL_S, Resealer
 from ringraft.duties.store_upkeep import StoreUpkeep
 from ringraft.gossip.driver import Gossiper
+from ringraft.gossip.wire import file_tag
 from ringraft.membership.base import Member, Report
 from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
 from ringraft.membership.machines import Machine, machines
@@ -628,11 +629,12 @@ class Node:
         load = dict(self.resources())
         gpus = load.pop("gpus", [])
         promoted = self.gossip.promoted() if self.replica is None else promoted_models(self.replica.machine.tables)
+        files = self.files.newest_only_here() if self.membership.pace_s else self.files.newest()
         return {
             "resources": load,
             "gpus": list(gpus),
             "addresses": list(self._advertised),
-            "files": self.files.newest_only_here() if self.membership.pace_s else self.files.newest(),
+            "files": {file_tag(sha256): size_bytes for sha256, size_bytes in files.items()},
             "models": {one.config: one.encode() for one in promoted if self.announcer.has(one.sha256)},
             "speeds": dict(self.worker.speeds()) if self.worker is not None else {},
         }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ringraft.archive.audit import AuditTable
 from ringraft.archive.failures import FailureTable
+from ringraft.archive.file_owners import FileOwnerTable
 from ringraft.archive.files import CheckpointTable
 from ringraft.archive.folding import FoldTables
 from ringraft.archive.outputs import JobOutputTable
@@ -20,6 +21,7 @@ TABLES: tuple[DerivedTables, ...] = (
     UsageTables(),
     CheckpointTable(),
     JobOutputTable(),
+    FileOwnerTable(),
     FoldTables(),
     AuditTable(),
 )

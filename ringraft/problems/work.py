@@ -15,6 +15,7 @@ from ringraft.scheduling import hangs, reasons
 from ringraft.scheduling.plan import Action, Plan
 from ringraft.scheduling.speeds import ran_ms, usual_ms
 from ringraft.settings.tree import NotifySettings
+from ringraft.state.model import RUN_TYPE
 from ringraft.state.queue.decide import restarts
 from ringraft.state.queue.scheduling.policy import OPERATOR, is_quarantined, share_of
 from ringraft.state.records import ACTIVE, FAILED, PAUSED, Item, LoopRecord, ShapeKey, is_for_leader
@@ -169,7 +170,10 @@ def paused_campaigns(tables: Tables) -> Iterator[Problem]:
             name, since_ms = one.campaign_id, one.changed_wall_ms
             told = Notice("group_failed", f"Campaign {name} is paused", (f"campaign:{key}:{since_ms}",))
             severity, notice = (WARNING, told) if has_failed else (INFO, None)
-            cause, fix = f"campaign {name} is paused: {one.why}", f"to go on, run ringraft campaign resume {name}"
+            why = one.why
+            if why and one.order.work_type == RUN_TYPE:  # It quotes a job's error, which is for developers.
+                why = f"its jobs have failed; see ringraft campaign show {name}"
+            cause, fix = f"campaign {name} is paused: {why}", f"to go on, run ringraft campaign resume {name}"
             yield Problem(Kind.CAMPAIGN_PAUSED, name, severity, cause, fix, "campaigns", since_ms, notice)
 
 

@@ -37,6 +37,12 @@ def segments(path: str) -> list[str] | None:
     return parts
 
 
+def path_parameters(pattern: str, path: str) -> dict[str, str]:
+    """Return the decoded parameters of a raw path that fits a route pattern."""
+    pairs = zip(pattern[1:].split("/"), segments(path) or (), strict=True)
+    return {name.strip("{}"): part for name, part in pairs if name.startswith("{")}
+
+
 def pattern_fits(pattern: str, parts: list[str]) -> bool:
     """Return True if ``parts`` match a route pattern such as ``/work/item/{id}``."""
     wanted = pattern[1:].split("/")

@@ -149,6 +149,8 @@ class WorkItem(TypedDict):
     is_suspect: NotRequired[bool]
     releases_without_progress: NotRequired[int]
     partial_artifacts: NotRequired[Any]
+    withheld: NotRequired[str]
+    """Why this caller gets a job without its config, progress, result, error and files."""
 
 
 class Added(TypedDict):

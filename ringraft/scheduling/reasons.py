@@ -18,7 +18,7 @@ from ringraft.state.queue.decide.reservations import has_checkpoint
 from ringraft.state.queue.scheduling.policy import OPERATOR, able_workers
 from ringraft.state.records import ClassKey, Item, QueueKey, class_of_shape, is_of_loop, source_of
 from ringraft.state.training.continuous import SELFPLAY
-from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed
+from ringraft.state.waiting.standing import BUSY, GANG, KEPT, RESERVED, Standing, listed, quoted_wait
 
 HELD: Final = (
     f"campaigns are held while many items of {OPERATOR} wait, and get only room that no other work wants: "
@@ -206,7 +206,7 @@ def _about_places(plan: Plan, decision: Decision, whom: str) -> str:
 
 def _about_setup(decision: Decision) -> str:
     """An engine that has not started cannot be stopped."""
-    waits = (work.item.waiting for work in decision.in_way if work.item is not None and work.item.waiting)
+    waits = (quoted_wait(work.item) for work in decision.in_way if work.item is not None and work.item.waiting)
     return next((f", while the worker is {wait}" for wait in waits), "")
 
 

@@ -17,7 +17,8 @@ _RENAMED: Final = {
     "queue.backoff_base_s": "backoff_base_ms",
     "queue.backoff_cap_s": "backoff_cap_ms",
     "queue.quarantine_fast_s": "quarantine_fast_ms",
-    "auth.reserve_model_imports": "reserves_model_imports",
+    "auth.reserve_model_imports": "opens_model_imports",
+    "auth.open_jobs_to_readers": "opens_jobs_to_readers",
     "campaign.campaigns_max": "campaigns_max",
     "campaign.item_s": "campaign_item_ms",
     "campaign.first_units": "campaign_first_units",
@@ -41,9 +42,12 @@ _RENAMED: Final = {
     "lease.lock_min_s": "lock_ttl_min_ms",
     "lease.lock_max_s": "lock_ttl_max_ms",
 }
+_INVERTED: Final = "auth.reserve_model_imports"
+"""Its limit says the opposite, because the log leaves out a 0."""
+_UNLISTED: Final = {*_RENAMED.values(), "reserves_model_imports"}
 
 LIMIT_OF: Final[Mapping[str, str]] = {
-    **{f"queue.{one.name}": one.name for one in fields(Limits) if one.name not in _RENAMED.values()},
+    **{f"queue.{one.name}": one.name for one in fields(Limits) if one.name not in _UNLISTED},
     **_RENAMED,
 }
 """The field of ``Limits`` for each setting. Fields not listed above have the same name in ``queue``."""
@@ -51,12 +55,16 @@ LIMIT_OF: Final[Mapping[str, str]] = {
 
 def to_limit(key: str, value: Any) -> int:
     """Convert a setting's value to the integer that the replicated ``Limits`` stores; seconds become milliseconds."""
+    if key == _INVERTED:
+        return int(not value)
     return round(value * 1000) if _is_in_ms(key) else int(value)
 
 
 def to_setting(limits: Limits, key: str) -> int | float:
     """Read the setting ``key`` from the replicated ``Limits``; milliseconds become seconds."""
     value: int = getattr(limits, LIMIT_OF[key])
+    if key == _INVERTED:
+        return int(not value)
     return value / 1000 if _is_in_ms(key) else value
 
 

@@ -172,6 +172,7 @@ class AuthSettings:
     insecure_transport: bool
     approved_bundles_dir: Path | None
     reserve_model_imports: bool
+    open_jobs_to_readers: bool
     token: Secret | None
     """The content of ``token_file``, or the token of a worker that has enrolled. This is not a setting."""
 

@@ -448,7 +448,11 @@ class Limits(Stored):
     archive_retention_ms: Annotated[int, Since(8)] = 0
     archive_bytes_max: Annotated[int, Since(8)] = 8 << 30
     reserves_model_imports: Annotated[int, Since(10)] = 0
-    """1 if only developers may bring in models. The API reads it, and no decider."""
+    """Release 0.10 read this. ``opens_model_imports`` replaces it, so that an upgrade reserves them."""
+    opens_model_imports: Annotated[int, Since(15)] = 0
+    """1 if submitters may bring in models. The API reads it, and no decider."""
+    opens_jobs_to_readers: Annotated[int, Since(15)] = 0
+    """1 if every role sees the content of ``ringraft run`` items, and uploaded code."""
 
 
 @record

@@ -22,6 +22,7 @@ from ringraft.gossip.wire import (
     Version,
     content_bytes,
     dump,
+    file_tag,
     parse,
 )
 from tests.breadth import examples
@@ -249,8 +250,8 @@ def test_a_nodes_own_entry_is_trimmed_to_the_size_limit() -> None:
 
 def test_holders_lists_the_nodes_that_advertise_a_file() -> None:
     gossip = core("n1", "n2", "n3")
-    gossip.receive(entry_message("n3", 1, 1, files={"a" * 64: 10}), 0.0)
-    gossip.receive(entry_message("n2", 1, 1, files={"a" * 64: 10}), 0.0)
+    gossip.receive(entry_message("n3", 1, 1, files={file_tag("a" * 64): 10}), 0.0)
+    gossip.receive(entry_message("n2", 1, 1, files={file_tag("a" * 64): 10}), 0.0)
     assert gossip.holders("a" * 64) == ["n2", "n3"]
     assert gossip.holders("b" * 64) == []
 

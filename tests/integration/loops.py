@@ -19,11 +19,12 @@ SMALL = ("num_games=4", "games_per_item=2", "judge_games=2", "on_collapse=warn")
 
 
 class Loops(Cluster):
-    def cli(self, *words, code=0):
+    def cli(self, *words, code=0, token=SECRET):
+        """A ``code`` of None accepts any exit code."""
         address = ",".join(node.url for name, node in self.nodes.items() if name.startswith("n") and node.alive)
-        environment = forking.clean_environment() | {"RINGRAFT_ADDR": address, "RINGRAFT_TOKEN": SECRET}
+        environment = forking.clean_environment() | {"RINGRAFT_ADDR": address, "RINGRAFT_TOKEN": token}
         found = forking.run("ringraft", *words, environment=environment)
-        assert found.returncode == code, found.stderr
+        assert code in (None, found.returncode), found.stderr
         return found
 
     def add_game(self, name, train=TRAIN, **fields):

@@ -10,6 +10,8 @@ from aiohttp import web
 from ringraft.api.server.bodies import WAIT_S_MAX
 from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.server.visibility.gate import viewer_of
+from ringraft.api.server.visibility.responses import withhold
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Array, Boolean, Fault, Field, Integer, Number
@@ -78,7 +80,7 @@ async def _stream(call: Call) -> web.StreamResponse:
             seq = found.next
             if wanted := _wanted(call, found):
                 written_s = loop.time()
-                await response.write(b"".join(map(_as_sse, wanted)))
+                await response.write(b"".join(_as_sse(call, event) for event in wanted))
             elif loop.time() - written_s >= KEEPALIVE_S:
                 # Also sent while all events are filtered out, because clients treat a silent stream as dead.
                 written_s = loop.time()
@@ -101,8 +103,11 @@ def _resumed_at(call: Call) -> int:
     return since
 
 
-def _as_sse(event: Event) -> bytes:
-    data = json.dumps(event_view(event), separators=(",", ":"))
+def _as_sse(call: Call, event: Event) -> bytes:
+    shown = event_view(event)
+    if (viewer := viewer_of(call)) is not None:
+        shown = withhold(cluster.Event, shown, viewer)
+    data = json.dumps(shown, separators=(",", ":"))
     return f"id: {event.seq}\nevent: {event.type}\ndata: {data}\n\n".encode()
 
 

@@ -15,10 +15,11 @@ from ringraft.api.server.relay import PREFIX, RELAY
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.stream_proxy import StreamProxy, ask_node
+from ringraft.api.server.visibility.gate import GATE, viewer_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Boolean, Field, Integer, String
-from ringraft.relay.headers import REQUEST_HEADERS, only
+from ringraft.relay.headers import REQUEST_HEADERS, only, path_parameters
 from ringraft.relay.link import Link
 from ringraft.relay.registry import Refused
 from ringraft.relay.responder import METHODS
@@ -95,7 +96,8 @@ async def to(call: Call) -> web.StreamResponse:
     target = request.raw_path.partition(PREFIX)[2].partition("/")[2]
     # Drop an empty query, because the signed target must be identical on every node.
     target = f"/{target}".removesuffix("?")
-    route = relay.route(request.method, target.partition("?")[0])
+    path = target.partition("?")[0]
+    route = relay.route(request.method, path)
     # The target authorises the request again. This check only saves the round trip.
     authorise(call, route)
     check_replay(call, route)
@@ -103,9 +105,13 @@ async def to(call: Call) -> web.StreamResponse:
         service.host_rule.check(request.headers, writes=True)
     if len(target) > TARGET_CHARS_MAX:
         raise Problem("too_large", f"the path and query have more than {TARGET_CHARS_MAX} characters")
+    if route.is_local and (viewer := viewer_of(call)) is not None:
+        # A worker cannot tell whose its files and logs are.
+        body = None if route.body is None else _document(call.body)
+        await request.app[GATE].admit(call, viewer, route, path_parameters(route.path, path), body)
     if is_audited(route) and not call.is_forwarded:
         # The target treats a signed request as already audited.
-        await audit_request(call, route, target.partition("?")[0], _document(call.body), node_id)
+        await audit_request(call, route, path, _document(call.body), node_id)
     headers = only(request.headers, REQUEST_HEADERS)
     try:
         async with asyncio.timeout(relay.config.request_s):
@@ -117,7 +123,7 @@ async def to(call: Call) -> web.StreamResponse:
 
 
 def _document(raw: bytes) -> Any:
-    """Parse a relayed body for the audit log. The target node validates it."""
+    """Parse a relayed body for the checks here and the audit log. The target node validates it."""
     try:
         return strictjson.parse(raw, depth_max=JSON_DEPTH_MAX)
     except strictjson.NotStrict:

@@ -307,6 +307,7 @@ def _file_routes() -> list[Route]:
               answers=[Answer(200, "Whether enough nodes have a copy of the file.", Replicated)],
               problems=("not_found", "no_quorum", "disk_full")),
         Route("GET", "/data/catalog", catalog, readers, "List this node's files", "data",
+              doc="It names the files of jobs too, so it is only for those who may see them.",
               answers=[Answer(200, "A page, sorted by SHA-256.", Page[File])], is_local=True,
               query={"limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
                      "cursor": Field(SHA256.type, "`next_cursor` from the previous page.")}),

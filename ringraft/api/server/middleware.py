@@ -28,6 +28,7 @@ from ringraft.api.server.route import CALL, JSON_TYPE, AnsweredElsewhere, BodyLi
 from ringraft.api.server.service import Service
 from ringraft.api.server.stream_proxy import from_cluster
 from ringraft.api.server.trust import OPEN_TO_BANNED, is_banned
+from ringraft.api.server.visibility.gate import GATE
 from ringraft.archive.store import ArchiveBusy, HistoryIncomplete
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSignature
 from ringraft.auth.principals import NOBODY, Principal, Role
@@ -330,14 +331,13 @@ class Middleware:
         elif service.has_log and route.method == "GET" and not (route.writes or route.is_open or route.upgrades):
             await service.acknowledged.wait_applied(service.acknowledged.needed_by(call.request.headers))
         try:
-            answer = await route.handler(call)
+            return await call.request.app[GATE].answer(call, route)
         except AnsweredElsewhere as other:
             return other.reply
         except HistoryIncomplete as lack:
             return await read_elsewhere(call, lack)
         except ArchiveBusy as error:
             raise Problem("rate_limited", str(error)) from None
-        return answer if isinstance(answer, Reply | web.StreamResponse) else Reply(answer)
 
     def _response(self, call: Call, reply: Reply) -> web.Response:
         call.headers.update(reply.headers)

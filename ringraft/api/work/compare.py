@@ -17,6 +17,9 @@ import msgspec
 
 from ringraft.api.server.query import PAGE_DEFAULT
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.server.visibility.gate import viewer_of
+from ringraft.api.server.visibility.responses import without_content
+from ringraft.api.server.visibility.viewer import WHY
 from ringraft.api.work.output_sync import OUTPUT_SYNC
 from ringraft.api.work.routes import FILTERS, no_item
 from ringraft.archive.folding import folded
@@ -35,7 +38,7 @@ from ringraft.data.comparison.rows import Series, add_items
 from ringraft.data.comparison.table import FIXED, Builder, Table
 from ringraft.responses.parts import Json
 from ringraft.responses.work import Comparison
-from ringraft.state.model import FINAL, LOOP_PREFIX, WorkState
+from ringraft.state.model import FINAL, LOOP_PREFIX, RUN_TYPE, WorkState
 from ringraft.state.records import Item
 
 ROWS_MAX: Final = 50_000
@@ -139,7 +142,7 @@ async def _keys(call: Call) -> tuple[list[str], object]:
         await in_slices(select(), call.node.clock, SLICE_MS)
     archived = await call.node.archive.read(partial(newest_keys, group=group, work_type=work_type, limit=limit))
     keys = [*(key for key in reversed(archived) if key not in recent), *(own if work_type else recent)][-limit:]
-    version = (group, work_type, keys, by_state, archived)
+    version = (group, work_type, keys, by_state, archived, viewer_of(call) is None)
     return keys, version if by_state.keys() <= FINAL else None
 
 
@@ -171,6 +174,10 @@ async def _table(call: Call, keys: list[str], extremes: Extremes) -> tuple[Table
     for start in range(0, len(keys), BATCH_ITEMS):
         batch = keys[start : start + BATCH_ITEMS]
         items = await _items(call, batch)
+        if viewer_of(call) is not None and any(item.spec.new.work_type == RUN_TYPE for item in items):
+            # The table is sorted by its cells, so they cannot be taken out of the response afterwards.
+            items = list(map(without_content, items))
+            notes.append(f"jobs have only their metrics here: {WHY}")
         cells: dict[Key, dict[str, Cell]] = {}
         try:
             points = await sync.on_disk(sync.store.last_points, batch)

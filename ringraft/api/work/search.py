@@ -7,6 +7,7 @@ from collections import Counter
 
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.server.visibility.gate import viewer_of
 from ringraft.api.work.descriptions import describe_item, describe_run
 from ringraft.api.work.routes import FILTERS
 from ringraft.archive.failures import FAILURES_MAX, NAMES_MAX, SIGNATURE_CHARS, failure_report
@@ -59,6 +60,7 @@ async def _search(call: Call) -> Found:
         signature=asked.get("error"),
         since_wall_ms=since_of(call),
         folds_groups=asked.get("fold", False),
+        skips_job_errors=viewer_of(call) is not None,
     )
     search, offset, limit = Search(query), int(asked.get("cursor", 0)), asked.get("limit", PAGE_DEFAULT)
     await in_slices(search.scan_live(lambda: replica.machine.tables), call.node.clock, SLICE_MS)

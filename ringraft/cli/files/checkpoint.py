@@ -11,10 +11,13 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import plural, printed, render, transfer_bar
 from ringraft.client import Client
 from ringraft.client.checkpoints import DIRECTORY, CheckpointGone, download_checkpoint
+from ringraft.client.items import require_content
 
 
 async def download_checkpoints(client: Client, found: Sequence[items.Item], to: Path, *, by_item: bool) -> None:
     """Unpack the checkpoint of each item that has one, and print where it is. Raises CommandFailed, OSError."""
+    for item in found:
+        require_content(item)
     saved = [item for item in found if item.get("checkpoint")]
     if not saved:
         what = "the group has" if by_item else f"the {found[0]['state']} item {found[0]['work_id']} has"

@@ -230,7 +230,14 @@ class _Export:
         for one in kept:
             if one["version"] in used or one["is_current"]:
                 path = f"{CODE}/{one['version']}"
-                if await self._version(one["bundle"], path):
+                try:
+                    is_saved = await self._version(one["bundle"], path)
+                except ApiError as error:
+                    if error.code != "forbidden":
+                        raise
+                    self.warnings.append("the game's code is left out, because it is for developers and admins")
+                    return {"code": None, "versions": []}
+                if is_saved:
                     facts = {name: one.get(name) for name in ("version", "bundle", "added_at", "git")}
                     versions[one["version"]] = facts | {"directory": path}
                 else:

@@ -1,19 +1,32 @@
-"""Takes credentials out of an export, which people publish. Uploads refuse them, but earlier releases only warned."""
+"""Takes credentials out of an export, which people publish."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.credential_files import is_credential
-from ringraft.base.secret_values import looks_secret
 from ringraft.games import document
 from ringraft.state.training.changes import PARAMS_PREFIX
 
 REMOVED: Final = "REMOVED"
 VALUE_MAPS: Final = ("env", "params", "boards")
 """The maps of game.yaml in which a value may be a credential."""
+VALUE_CHARS_MIN: Final = 8
+"""A shorter value of a variable such as ``SORT_KEY`` is taken for a setting."""
+
+_VARIABLE: Final = re.compile(r"(^|_)(API_?KEY|KEY|TOKEN|SECRET)$|PASS(WORD|WD)$", re.IGNORECASE)
+_SETTING: Final = re.compile(r"[a-z]+([_/][a-z]+)+|[<{].*[>}]")
+"""Such as ``val_loss`` or ``<|endoftext|>``."""
+_VALUE: Final = re.compile(r"://[^/\s:@]*:[^/\s@]+@|PRIVATE KEY-----|\b(hf_|ghp_|github_pat_|sk-|AKIA|rrt_)[\w-]{16}")
+
+
+def looks_secret(name: str, value: str) -> bool:
+    if _VALUE.search(value):
+        return True
+    return bool(_VARIABLE.search(name)) and len(value) >= VALUE_CHARS_MIN and not _SETTING.fullmatch(value)
 
 
 class Credentials:

@@ -135,7 +135,6 @@ async def _register(client: Client, sha256: str, git: Answer = None) -> GameAdde
 def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:
     """Validate and pack the game. Raises CommandFailed with every problem found."""
     from ringraft.base.bundle import BundleError, pack, read_member
-    from ringraft.base.secret_values import refuse_credentials
     from ringraft.games import manifest
     from ringraft.games.stage_hashes import hash_stages
 
@@ -148,11 +147,6 @@ def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:
         raise CommandFailed(ExitCode.USAGE, str(error)) from None
     except OSError as error:
         raise CommandFailed(ExitCode.ERROR, f"{directory} cannot be packed: {error}") from None
-    try:
-        for env in (game.env, *(stage.env for stage in game.stages.values())):
-            refuse_credentials(env)
-    except ValueError as error:
-        raise CommandFailed(ExitCode.USAGE, f"{manifest.FILE_NAME}: {error}") from None
     return game, bundle
 
 

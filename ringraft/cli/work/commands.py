@@ -242,7 +242,7 @@ async def _gone_artifacts(client: Client, item: items.Item) -> list[str]:
 def _print_item(item: items.Item, gone: Sequence[str]) -> None:
     lost = f"{', '.join(gone)} (deleted, or only on a node that is down)" if gone else None
     print_fields([*_fields(item), ("artifacts gone", lost)])
-    print_fields([("not kept", items.not_kept_lines(item))], whole=True)
+    print_fields([("not kept", items.not_kept_lines(item)), ("withheld", item.get("withheld"))], whole=True)
     if program := program_fields(item):
         echo()
         print_fields(program, whole=True)
@@ -273,7 +273,7 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
     if item.get("started_at"):
         end = datetime.fromisoformat(item["finished_at"]) if item.get("finished_at") else datetime.now(UTC)
         yield "run_time", format_duration((end - datetime.fromisoformat(item["started_at"])).total_seconds())
-    omitted = {*first, "attempt", "max_attempts", "history", "waiting", "program", "resources"}
+    omitted = {*first, "attempt", "max_attempts", "history", "waiting", "program", "resources", "withheld"}
     if not item.get("depends_on"):
         omitted.add("on_dependency_failure")
     for name, value in item.items():

@@ -25,7 +25,7 @@ async def with_program(client: Client, item: Item) -> Item:
     from ringraft.client.output import read_invocation
 
     config = item["config"]
-    if item.get("runs_code"):
+    if item.get("runs_code") and "withheld" not in item:
         values = run_config.values_of(config)
         arguments = [run_config.fill(argument, values) for argument in config["command"]]
         command = invocation.shell_line(arguments)

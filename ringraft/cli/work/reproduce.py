@@ -52,12 +52,14 @@ async def reproduce(
       ringraft work reproduce 7f3a --code ./nim
     """
     from ringraft.base.endings import AttemptFailure
+    from ringraft.client.items import require_content
     from ringraft.worker.reproduce.inputs import find_original
     from ringraft.worker.reproduce.run import Options, Reproduction
 
     if code is not None:
         require_path(code, option="--code", kind="directory")
     item = await items.read(target.client, work_id)
+    require_content(item)
     with _explained(item["work_id"]), local_files():
         executor = _executor_of(item, code)
         original = await find_original(target.client, item, attempt)

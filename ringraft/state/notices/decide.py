@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from ringraft.state.model import COMPLETED, Done, Rejected, WorkState
+from ringraft.state.model import COMPLETED, RUN_TYPE, Done, Rejected, WorkState
 from ringraft.state.notices import commands as ops
 from ringraft.state.notices.records import (
     ConditionRecord,
@@ -42,6 +42,8 @@ EARLIER_ERRORS_MAX = 100
 """The most errors that are read of the items that failed before there was a receiver."""
 TEXT_CHARS_MAX = 2000
 ERROR_CHARS_MAX = 600
+PRIVATE_JOBS_SINCE = 15
+"""From this version on, a notice does not quote a job's error, which is for developers."""
 TRAINING_SINCE = 8
 """The command version that added the topic ``training``."""
 DEFAULT_TOPICS_7 = (
@@ -217,7 +219,7 @@ def follow_items(tables: NoticeTables, changes: Sequence[tuple[Item, Item]], at:
         name = _tally_name(tables, ended, tallies)
         known = None if name is None else tallies.get(name) or tables.group_tallies.get(name)
         if name is not None and (known is not None or step > 0):
-            tallies[name] = _counted(known or _new_tally(tables, name, at), ended, step, at)
+            tallies[name] = _counted(tables, known or _new_tally(tables, name, at), ended, step, at)
     records: Records = {("group_tally", name): one for name, one in tallies.items()}
     return Decision(Done({}), records=records) if records else None
 
@@ -244,11 +246,13 @@ def _new_tally(tables: NoticeTables, name: str, at: EntryContext) -> GroupTallyR
     failed = sorted((item for item in earlier if item.state is WorkState.FAILED), key=lambda item: item.spec.seq)
     tally, completed = GroupTallyRecord(name), sum(item.state is COMPLETED for item in earlier)
     for item in failed[:EARLIER_ERRORS_MAX]:
-        tally = _counted(tally, item, 1, at)
+        tally = _counted(tables, tally, item, 1, at)
     return replace(tally, completed=completed, failed=len(failed), cancelled=len(earlier) - completed - len(failed))
 
 
-def _counted(tally: GroupTallyRecord, item: Item, step: int, at: EntryContext) -> GroupTallyRecord:
+def _counted(
+    tables: NoticeTables, tally: GroupTallyRecord, item: Item, step: int, at: EntryContext
+) -> GroupTallyRecord:
     if item.state is COMPLETED:
         return replace(tally, completed=max(0, tally.completed + step), changed_log_ms=at.log_ms)
     if item.state is WorkState.CANCELLED:
@@ -256,6 +260,9 @@ def _counted(tally: GroupTallyRecord, item: Item, step: int, at: EntryContext) -
     failed, error = max(0, tally.failed + step), shortened(item.error or "", ERROR_CHARS_MAX)
     # Errors that differ only in numbers or in the item's id are of one kind.
     kind = _NUMBER.sub("", error.replace(item.spec.work_id, "") if len(item.spec.work_id) > 3 else error)[-120:]
+    is_private = tables.version >= PRIVATE_JOBS_SINCE and not tables.limits.opens_jobs_to_readers
+    if is_private and item.spec.new.work_type == RUN_TYPE:
+        error = f"see ringraft work show {item.spec.work_id}"
     same = next((one for one in tally.errors if one[0] == kind), (kind, 0, item.spec.work_id, error))
     errors = [one for one in tally.errors if one[0] != kind]
     if same[1] + step > 0:

@@ -168,6 +168,7 @@ function whyCard({ reasons, rejections, rejection_texts: texts = {}, position })
 }
 
 function outputCard(item, attempts, params) {
+  if (item.withheld) return card("Output", { id: "output" }, empty("For developers", `Not shown: ${item.withheld}`));
   const shown = attempts.find(({ attempt }) => String(attempt) === params.attempt) ?? attempts.at(-1);
   if (shown === undefined && item.lease === null && item.history.length === 0) {
     const advice = isFinal(item.state)
@@ -224,7 +225,7 @@ function detailsCard(item, attempts, invocation) {
   const time = (at) => at && dateTime(at);
   const line = Array.isArray(item.config.command) ? commandLine(item.config) : invocation.command;
   const git = item.workdir_git;
-  const canReproduce = item.state === "FAILED" && (item.game || item.runs_code) && !item.gang;
+  const canReproduce = item.state === "FAILED" && (item.game || item.runs_code) && !item.gang && !item.withheld;
   return card(
     "Details",
     { id: "details" },

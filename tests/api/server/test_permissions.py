@@ -165,6 +165,7 @@ async def test_own_labels_keep_the_trusted_label_of_the_game(api, tmp_path, path
 
 async def test_a_submitters_import_names_the_model_that_it_replaces_and_is_undone_by_a_rollback(api, monkeypatch):
     monkeypatch.setattr("ringraft.api.training.generations.check_files", lambda call, generation: [])
+    await ok(api.post("/admin/config", {"auth.reserve_model_imports": False}))
     good, bad = "1" * 64, "2" * 64
     for model, token in ((good, "developer"), (bad, "submitter")):
         body = {"source": model, "model": model, "state": {"files": [model[:-1] + "f"], "bytes": 1}}
@@ -195,7 +196,6 @@ match: {command: [match, "{candidate}", "{opponent}"]}
 
 async def test_reserved_imports_leave_a_submitter_the_models_of_every_run(api):
     model = "1" * 64
-    await ok(api.post("/admin/config", {"auth.reserve_model_imports": True}))
     assert (await ok(api.get("/admin/config")))["settings"]["auth.reserve_model_imports"]["value"] is True
     selfplay = {"work_type": "selfplay", "config": {"board_type": "hex8", "model": model}}
     status, problem, _ = await api.post("/work/add", selfplay, **sent_by("submitter"))
@@ -203,6 +203,13 @@ async def test_reserved_imports_leave_a_submitter_the_models_of_every_run(api):
     await ok(api.post("/datasets/hex8_2p:a/import", {"source": model, "model": model}, **sent_by("developer")))
     await ok(api.post("/work/add", selfplay, **sent_by("submitter")))
     await ok(api.post("/loop/start", {"board_type": "hex8", "name": "a", "endless": True}, **sent_by("submitter")))
+
+
+async def test_an_admin_can_let_submitters_import_models(api):
+    imported = {"source": "1" * 64, "model": "1" * 64}
+    assert (await api.post("/datasets/hex8_2p/import", imported, **sent_by("submitter")))[0] == 403
+    await ok(api.post("/admin/config", {"auth.reserve_model_imports": False}))
+    await ok(api.post("/datasets/hex8_2p/import", imported, **sent_by("submitter")))
 
 
 @pytest.mark.parametrize("kind", [{"endless": True}, {"generations": 2}])
@@ -219,7 +226,6 @@ async def test_a_reserved_model_is_refused_by_every_way_of_giving_a_setting(api,
     of_game, uploaded = await pinned("chosen by a developer"), await pinned("uploaded")
     text = LEAGUE_GAME % of_game
     await ok(api.post("/games", await upload(api.node, tmp_path, text=text)))
-    await ok(api.post("/admin/config", {"auth.reserve_model_imports": True}))
     start = {"board_type": "toy", **kind}
     assert await status_of("/loop/start", **start, league=[uploaded]) == 403
     loop = (await ok(api.post("/loop/start", start, **sent_by("submitter"))))["id"]
@@ -241,7 +247,6 @@ async def test_a_reserved_model_is_refused_by_every_way_of_giving_a_setting(api,
 
 
 async def test_the_gate_of_a_newly_trained_model_is_no_reserved_import(api):
-    await ok(api.post("/admin/config", {"auth.reserve_model_imports": True}))
     game, model = {"board_type": "hex8", "num_players": 2}, "1" * 64
     await ok(api.post("/work/add", {"work_type": "training", "config": game}))
     work = (await ok(api.post("/work/claim", {"node_id": "own"})))["work"]

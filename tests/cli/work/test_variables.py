@@ -3,7 +3,9 @@
 import click
 import pytest
 
+from ringraft.base.secret_text import value_in
 from ringraft.cli.work.variables import read_variables
+from ringraft.client.runs import new_variables
 
 
 def test_a_name_alone_passes_the_shells_variable_on(monkeypatch):
@@ -20,6 +22,19 @@ def test_a_file_is_read_as_people_save_it(tmp_path):
     (tmp_path / "env").write_text("\r\n".join(lines), "utf-8-sig")
     expected = {"A": "1", "B": "two words", "C": "$x # y", "D": "#fff", "E": "", "F": "--a --b"}
     assert read_variables([], [tmp_path / "env"], []) == expected
+
+
+def test_a_line_with_very_many_spaces_is_read(tmp_path):
+    """A pattern that backtracks would take hours for these."""
+    spaces = " " * 300_000
+    (tmp_path / "env").write_text(f"A={spaces}x\nB=x{spaces}y{spaces}# note\nC={spaces}'z'\n")
+    assert read_variables([], [tmp_path / "env"], []) == {"A": "x", "B": f"x{spaces}y", "C": "z"}
+    assert value_in(f"a{spaces}b:c\nkey", "A") == f"a{spaces}b:c\nkey"
+
+
+def test_no_variable_is_refused_for_its_name_or_value():
+    variables = {"METRIC_KEY": "accuracy", "DB_PASSWORD": "hunter22hunter22", "URL": "https://me:pw@host/x"}
+    assert new_variables(["train"], variables) == (["train"], variables)
 
 
 def test_a_later_file_a_flag_and_a_secret_win(tmp_path):

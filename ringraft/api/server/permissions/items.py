@@ -77,7 +77,7 @@ def acts_of_loop(tables: Tables, config: Mapping[str, Any], before: Mapping[str,
 
 def _acts_of_models(tables: Tables, config: Mapping[str, Any], permitted: Container[bytes | None]) -> Iterator[Act]:
     """Where imports are reserved, an uploaded file must not reach workers as the model of an item either."""
-    if not tables.limits.reserves_model_imports:
+    if tables.limits.opens_model_imports:
         return
     for model in _models_in(config):
         if model not in permitted and not _is_of_a_run(tables, model):

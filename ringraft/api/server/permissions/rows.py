@@ -119,7 +119,7 @@ def _import(tables: Tables, op: ops.ImportGames) -> Iterator[Act]:
         detail = f"{len(op.models)} models and {len(op.state)} files of a state into {key}"
         if op.best:
             detail += f", and {op.best.hex()} replaces {best_of(tables, key) or 'no model'} as the best"
-        is_reserved = tables.limits.reserves_model_imports
+        is_reserved = not tables.limits.opens_model_imports
         yield Act(effects.IMPORT_RESERVED_MODEL if is_reserved else effects.IMPORT_MODEL, detail)
     if op.items or op.window:
         yield Act(effects.IMPORT_GAMES, f"{len(op.items)} items of games into {key}")
@@ -229,6 +229,7 @@ ROWS: Final[Mapping[type[ops.Op], Row]] = {
     ops.Enrol: effects.ENROL,
     ops.CreateToken: effects.ADMINISTER,
     ops.RevokeToken: effects.ADMINISTER,
+    ops.ConfirmTokens: effects.ADMINISTER,
     ops.DrainNode: effects.ADMINISTER,
     ops.UndrainNode: effects.ADMINISTER,
     ops.ChangeLimits: effects.ADMINISTER,

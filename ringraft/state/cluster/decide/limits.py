@@ -19,6 +19,8 @@ ZERO_DISABLES = frozenset(
         "archive_fold_after_ms",
         "archive_fold_earlier_after_ms",
         "archive_retention_ms",
+        "opens_jobs_to_readers",
+        "opens_model_imports",
         "preempt_margin",
         "reserves_model_imports",
     }
