@@ -67,7 +67,7 @@ def failure_lines(loop: Mapping[str, Any]) -> list[str]:
     """Count a loop's items that failed for good, and name one to reproduce unless none has failed lately."""
     rows = loop["failures"]
     counts = ", ".join(failures_text(row, is_recent=False) for row in rows)
-    if not rows[0]["recent_failed"] and loop["state"] in ("running", "paused"):
+    if not rows[0]["recent_failed"] and loop["state"] != "failed":
         return [f"{counts}, but none lately"]
     return [counts, f"ringraft work reproduce {loop.get('failed_item') or rows[0]['work_id']}"]
 

@@ -178,6 +178,8 @@ def _items_failing(training: Training) -> Problem | None:
     cause = f"{', '.join(failures_text(row, is_recent=True) for row in rows)}: {worst['error']}"
     fix = f"find the cause with ringraft work reproduce {worst['work_id']}"
     if not worst["is_lasting"]:
+        if training.loop.has_ended:
+            return None  # It has done its work without them.
         return replace(training.problem(Kind.ITEMS_FAILING, INFO, "has failed items", cause, fix), notice=None)
     if any(row["is_lasting"] and row["stage"] != "train" for row in rows):
         fix = f"the games that survive are a biased sample, so {fix}"

@@ -98,6 +98,24 @@ async def test_the_problem_goes_when_newer_items_work(run):
     assert not problems(run) and (await failures(run))[0]["failed"] == 3
 
 
+@both_kinds
+async def test_the_failures_that_ended_a_loop_are_no_problem_once_it_is_resumed(run, kind):
+    await start(run, kind)
+    await work(run, lambda: run.tables.loops[run.loop].has_ended, crashes, "train")
+    await run.post("/loop/resume", id=run.loop)
+    await work(run, lambda: promotions(run) == 1)
+    [row] = await failures(run)
+    assert (row["failed"], row["recent_failed"]) == (3, 0) and not problems(run)
+
+
+async def test_a_few_failures_are_no_problem_of_a_loop_that_is_done(run):
+    await start(run, "with an end", generations=2, num_games=8)
+    await fail(run, "play", 1)
+    assert problems(run)
+    await work(run, lambda: run.tables.loops[run.loop].has_ended)
+    assert await failures(run) and not problems(run)
+
+
 async def test_an_engine_that_crashes_counts_once_although_its_item_is_tried_again(run, tmp_path_factory):
     text = (test_rollback.GAME % "state").replace('[play, "{model}"]', '[play, "{model}"], continuous: true')
     await ok(run.api.post("/games", await upload(run.api.node, tmp_path_factory.mktemp("engine"), text=text)))

@@ -19,6 +19,7 @@ from ringraft.state.training.continuous import is_continuous
 from ringraft.state.training.records import FailedItems, LoopRecord, TrainingTables
 
 FAILED_ITEMS_SINCE = 12
+RESUME_FORGETS_SINCE = 15
 RECENT_ENDS = 50
 LASTING_MIN = 3
 """This many failures among the recent items of one purpose are a lasting share."""
@@ -59,6 +60,13 @@ def with_attempt(
         recent = (count.recent if count.recipe == recipe else b"") + bytes([has_failed])
         count = replace(count, recent=recent[-RECENT_ENDS:], recipe=recipe)
     return (*(one for one in counts if one.purpose is not purpose), count)
+
+
+def after_resume(tables: TrainingTables, counts: tuple[FailedItems, ...]) -> tuple[FailedItems, ...]:
+    """Return the counts of a failed loop that goes on. Its fault may have been fixed outside its code and settings."""
+    if tables.version < RESUME_FORGETS_SINCE:
+        return counts
+    return tuple(replace(count, recent=b"") for count in counts)
 
 
 def _last_crash(item: Item) -> str | None:

@@ -28,6 +28,7 @@ from ringraft.state.training.datasets import COUNT_MAX, key_of
 from ringraft.state.training.decide import campaign
 from ringraft.state.training.decide.change import differences, with_new_loop, with_settings
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE
+from ringraft.state.training.failed_items import after_resume
 from ringraft.state.training.games import with_game
 from ringraft.state.training.protection import stop_cause
 from ringraft.state.training.records import (
@@ -313,6 +314,7 @@ class LoopChanges:
     def _revive(self) -> None:
         cleared: dict[str, Any] = {"why": "", "failed_item": "", "step_config": b"", "failures": 0, "gates": 0}
         self.record = replace(self.record, state=ACTIVE, changed_wall_ms=self._at.wall_ms, **cleared)
+        self._usage = replace(self._usage, failed_items=after_resume(self._tables, self._usage.failed_items))
         self.emit("LOOP_RESUMED")
 
     def _add_step(self, config: dict[str, Any]) -> Rejected | None:
