@@ -291,12 +291,10 @@ def _about_rival(snapshot: Snapshot, decision: Decision, workers: list[Worker]) 
     if party[0] != queue.work.party[0]:
         return f"other items get the room of {beside} first (rule 1): wait, or start another worker"
     own, rival = rivals_of(queue.work.party, party)
-    message = (
-        f"it may not take the room of {beside} (rule 4): {_describe(snapshot, own)}, and {_describe(snapshot, rival)}"
-    )
+    rule = f"(rule 4: {_describe(snapshot, own)}, while {_describe(snapshot, rival)})"
     if len(own) == SOURCE and not (is_loop(own[-1]) and is_loop(rival[-1])):
-        return f"{message}; within a variant, the higher priority goes first"
-    message += ", so with this item the first would be ahead"
+        return f"it waits for its turn after {beside} {rule}; within a variant, the higher priority goes first"
+    message = f"it waits for its turn after {beside}, or it would get more than its share {rule}"
     return f"{message}; {WEIGHT_COMMANDS[len(own)]} sets the weights" if len(own) < SOURCE else message
 
 
@@ -305,7 +303,8 @@ def _describe(snapshot: Snapshot, party: Party) -> str:
     name = party[-1] or OPERATOR if len(party) == SUBMITTER else party[-1].removesuffix("/") or "the queue"
     message = f"{name} holds {abs(round(snapshot.census.held.get(party, 0), 2)):g} of the {unit}s"
     if minutes := round(snapshot.debt_ms(party) / 60_000):
-        message += f" ({'owing' if minutes > 0 else 'owed'} {abs(minutes):,} {unit} minutes)"
+        side = "more" if minutes > 0 else "less"
+        message += f" and has had {abs(minutes):,} min of {unit} time {side} than its share"
     return message
 
 

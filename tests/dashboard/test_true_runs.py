@@ -112,7 +112,7 @@ async def test_pages_and_commands_give_the_same_answers(page, toy, command, pict
         assert figure in shown and why in shown and why_trend in shown, address
 
     assert f"Best model Generation {best}" in shown
-    assert f"best {toy.run.model(best)[:12]}, generation {best}," in await command("loop status toy")
+    assert f"best {toy.run.model(best)[:12]}, generation {best} " in await command("loop status toy")
     assert f" generation {best} " in await command("loop list")
     await page.go(f"#/run/{KEY}")
     assert (await page.column("#elo .legend span"))[0] == "Best model and its ancestors"

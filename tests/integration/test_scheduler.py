@@ -181,7 +181,7 @@ def test_an_engine_of_a_round_gives_way_within_its_item_and_the_rest_is_played(g
     assert go.games() == 2 * len(go.events("file")) >= 150
     assert all(item["attempt"] == 0 for item in go.items("COMPLETED")) and not go.items("FAILED")
     cause = "its slot goes to other work" if has_games else "it was stopped before its item had a game"
-    assert f"1 because {cause}" in go.cli("loop", "status", "go").stdout
+    assert f"1 because {cause}" in go.cli("loop", "status", "go", "-o", "wide").stdout
 
 
 @pytest.mark.long

@@ -6,6 +6,7 @@ import pytest
 
 from chaos.sim.scheduling.run import requirements
 from chaos.sim.scheduling.worlds import HOUR_MS, MINUTE_MS, Jobs, Machine
+from ringraft.cli.support.reasons import readable
 from ringraft.problems.work import waiting_loops, work_without_workers
 from ringraft.scheduling.engines import Engine
 from ringraft.scheduling.reasons import why_loop_waits
@@ -199,8 +200,15 @@ def test_a_job_is_told_who_has_the_gpus_and_what_sets_the_shares():
     backlog = replace(jobs[0], from_ms=1, model="")
     run = played([ONE, H100], [*jobs, backlog], hours=1.1)
     reason = why(run)
-    assert "may not take the room of job-8 of alice (rule 4): bob holds 1" in reason
-    assert "ringraft work shares sets the weights" in reason
+    assert "after job-8 of alice, or it would get more than its share (rule 4: bob holds 1" in reason
+    assert "would get more than its share; ringraft work shares sets the weights" in readable(reason)
+
+
+def test_a_loops_wait_has_its_rule_and_figures_only_on_request():
+    run = played([ONE], [Jobs("alice", 5 * HOUR_MS, from_ms=HOUR_MS)], [replace(ENGINES[0], from_ms=1)], hours=3)
+    reason = why_loop_waits(view(run), "loop-game")
+    assert "(rule " in reason and readable(reason, with_rules=True) == reason
+    assert "rule" not in readable(reason) and "of alice" in readable(reason)
 
 
 def test_a_reservation_names_the_jobs_in_its_way_with_their_submitters():

@@ -57,6 +57,7 @@ from ringraft.training.history import rollbacks
 from ringraft.training.history.experiments import params_of
 from ringraft.training.history.loops import always_listed, best_of, complete_report, config_of, loop_view, settings_of
 from ringraft.training.history.plans import Step, scalars
+from ringraft.training.history.players import add_players
 from ringraft.training.history.stalls import why_waits_for_training
 from ringraft.training.planners import loop
 from ringraft.training.planners.game import Game
@@ -328,6 +329,7 @@ class Loops(plans.Plans):
         if record is None:
             return await super().status(call)
         view = self.view(call, record)
+        add_players(tables, record.key, view.get("history", ()))
         if record.has_ended:
             view["unfinished_runs"] = unfinished_runs(tables, record)
         return view

@@ -9,19 +9,26 @@ import re
 from collections.abc import Iterable
 
 from ringraft.base.rejections import MISMATCHES, rejection_text
-from ringraft.cli.support.output import echo_err
+from ringraft.cli.support.output import echo_err, wants_everything
 
 NODE_STATES = {"alive": "up", "suspect": "unresponsive", "dead": "down", "left": "left"}
 """The word for each ``state`` of a node."""
 
 WORKER_COUNTS = re.compile(r"(?<=can run it )\(refused (\d+ by \w+(?:, \d+ by \w+)*)\)")
 ITEM_QUOTA = re.compile(r"(\d+) live items are what (.+?) may have at once, and (\d+) are: wait for some")
+RULE_NOTE = re.compile(r" \(rule \d(?:: [^()]*)?\)")
+"""The scheduler's rule by which an item waits, with its figures."""
 SEND_HEADER = "send the cluster secret or a token as Authorization: Bearer …"
 NAME_FILE = "the cluster needs its secret or a valid token; name the file with --token-file or RINGRAFT_TOKEN_FILE"
 
 
-def readable(text: str) -> str:
-    """Spell out ``(refused 2 by gpu)``, the rejection for an item quota, and how a command gets its token."""
+def readable(text: str, *, with_rules: bool = False) -> str:
+    """Spell out ``(refused 2 by gpu)``, the rejection for an item quota, and how a command gets its token.
+
+    The scheduler's rules are left to ``-o wide``, and to a command that asks for them.
+    """
+    if not (with_rules or wants_everything()):
+        text = RULE_NOTE.sub("", text)
     text = WORKER_COUNTS.sub(_worker_counts, text).replace(SEND_HEADER, NAME_FILE)
     return ITEM_QUOTA.sub(r"\2 has \3 of at most \1 unfinished items: wait for some to finish", text)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -35,12 +34,9 @@ from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import (
     ago,
     echo,
-    field_lines,
     format_duration,
-    is_terminal,
     plural,
     render,
-    stdout_console,
     wants_csv,
     wants_everything,
 )
@@ -61,6 +57,7 @@ from ringraft.cli.training.agents import (
     rating_columns,
     rating_text,
     short_agent,
+    with_columns,
     with_lead,
 )
 from ringraft.cli.training.generations import rollback_lines
@@ -83,14 +80,23 @@ HOW_TO_PRICE = "To see dollars, start each worker with its price: --set node.cos
 STAGES = {"selfplay": "self-play", "training": "training", "evaluation": "matches"}
 CHANGES_SHOWN = 5
 STARTING_MODEL = "the loop's starting model"
-SCREEN_LINES = 23
-"""A terminal of 24 lines, less the next prompt."""
-TABLE_FRAME_LINES = 3
-"""The empty line above a table, its headings, and the note on hidden columns."""
-GENERATIONS_SHOWN_MIN = 3
+GENERATIONS_SHOWN = 5
 STOP_CAUSES_SHOWN = 3
-DETAILS = ("items", "use", "run time", "traffic", "settings", "params", "changed", "league")
-"""The fields that a terminal gets only with ``-o wide``."""
+DETAILS = (
+    "id",
+    "items",
+    "games",
+    "use",
+    "started",
+    "ended",
+    "run time",
+    "traffic",
+    "settings",
+    "params",
+    "changed",
+    "league",
+)
+"""The fields that only ``-o wide`` has."""
 
 
 def _run_of(report: Report) -> str | None:
@@ -204,16 +210,28 @@ def _shown(report: Report) -> Report:
     }
 
 
-def _on_one_screen(report: Report) -> Report:
-    """Return a status without its details, and with as many of the newest generations as fit."""
+def _in_brief(report: Report) -> Report:
+    """Return a status with one answer to each question, and the newest generations."""
     shown = {name: value for name, value in _shown(report).items() if value and name not in DETAILS}
+    if report["state"] != "failed":
+        shown.pop("failed", None)  # Failures that still matter are among the problems.
+    if not report.get("engines", {}).get("killed"):
+        shown.pop("engines", None)
+    if _is_in_verdict(report):
+        shown.pop("final", None)
     history = shown.pop("history", [])
     league = "the league, " if report.get("league") else ""
     shown["more"] = f"-o wide has all generations, {league}settings and run time"
-    indent, columns = max(map(len, shown)) + 2, stdout_console().width
-    lines = [line for name, text in shown.items() for line in field_lines(name, str(text), indent)]
-    spare = SCREEN_LINES - TABLE_FRAME_LINES - sum(math.ceil((indent + len(line)) / columns) for line in lines)
-    return shown | {"history": history[-max(GENERATIONS_SHOWN_MIN, spare) :]}
+    return shown | {"history": history[-GENERATIONS_SHOWN:]}
+
+
+def _is_in_verdict(report: Report) -> bool:
+    """Return whether the verdict compares the two models of the final match. It then counts those games, and more."""
+    final, lead = report.get("final"), (report.get("verdict") or {}).get("lead")
+    if not final or not lead:
+        return False
+    players = _generation_of(report, final.get("model")), _generation_of(report, final.get("against"))
+    return players == (lead["generation"], lead["since_generation"])
 
 
 def _failure_lines(report: Report) -> list[str]:
@@ -234,7 +252,7 @@ def _best_text(model: str | None, rated: Report) -> str | None:
     if model is None or model not in rated:
         return model and short_agent(model)
     parts = [short_agent(model), f"generation {rated[model]['generation']}"]
-    if rating := rating_text(rated[model]):
+    if wants_everything() and (rating := rating_text(rated[model])):
         parts.append(f"Elo {rating}")
     return ", ".join(parts)
 
@@ -248,6 +266,8 @@ def _final_text(report: Report, final: Report) -> str:
     opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
     lead = f"led by {lead_text(final['points']['lead'], is_points=True)}, and " if "points" in final else ""
     text = f"{lead}{record_text(final)} against {opponent}{_void_text(final)}{even_note(report.get('num_players'))}"
+    if _is_in_verdict(report):
+        text += "; the verdict also counts their other games"
     return f"{player} {text}" if (player := _former_best(report, final)) else text
 
 
@@ -315,6 +335,12 @@ def _gate_text(report: Report) -> str | None:
     return f"a score of {report['threshold']:g} passes, and 0.5 is even"
 
 
+def _players_text(entry: Report) -> str | None:
+    """Name the generations that played an entry's new games, as in ``4, 5``."""
+    words = {0: "no model", None: "other"}
+    return ", ".join(words.get(number, str(number)) for number in entry.get("played_by", ())) or None
+
+
 def _history_table(shown: Report) -> tuple[Rows, ...]:
     """A loop without a gate has ratings in place of the gate's columns."""
     history = shown.get("history", ())
@@ -330,13 +356,17 @@ def _history_table(shown: Report) -> tuple[Rows, ...]:
         del columns[new_games]
     if has_gate:
         columns["GATE SCORE#"] = _gate_score
-        columns |= interval_columns("GATE ELO#", "elo")
+        columns |= interval_columns("+GATE ELO#", "elo")
         columns |= points_columns(history)
     columns |= rating_columns("+ELO#" if has_gate else "!ELO#", "rating")
     if has_gate or any(entry["outcome"] != "promoted" for entry in history):
         columns["!PROMOTED"] = lambda row: PROMOTED.get(row["outcome"], row["outcome"])
     columns["+SHA-256"] = "model"
-    history_table = Rows("history", with_lead(columns, history, before="GATE SCORE#") if has_gate else columns)
+    if has_gate:
+        columns = with_lead(columns, history, before="GATE SCORE#")
+    if any("played_by" in entry for entry in history):
+        columns = with_columns(columns, {"PLAYED BY#": _players_text}, before="MODEL")
+    history_table = Rows("history", columns)
     return (history_table, LEAGUE) if shown.get("league") else (history_table,)
 
 
@@ -377,7 +407,7 @@ def _summary(report: Report) -> list[str]:
         lines.append(f"The loop trained {plural(count, 'model')}{among}: {outcomes}.")
     if gate := _gate_text(report):
         lines.append(f"In the gate, {gate}.")
-    if final := report.get("final"):
+    if (final := report.get("final")) and not _is_in_verdict(report):
         opponent = _with_generation(STARTING_MODEL, report, final.get("against"))
         record = record_text(final) + _void_text(final) + even_note(report.get("num_players"))
         lines.append(f"In the final match against {opponent}, {_former_best(report, final) or 'the best'} {record}.")
@@ -398,8 +428,6 @@ def _summary(report: Report) -> list[str]:
             lines.append(f"Its workers' traffic: {traffic}.")
     if trouble := report.get("warning") or (report["state"] == "done" and report.get("first_error")):
         lines.append(f"Warning: {trouble}")
-    if report["state"] != "failed" and (failures := _failure_lines(report)):
-        lines.append(f"Failed: {'; see '.join(failures)}")
     if report.get("gauntlet"):
         lines.append(f"Its best model now plays the game's best: ringraft gauntlet status {report['gauntlet']}")
     if best:
@@ -495,8 +523,7 @@ async def status(target: Target, plan_id: str, selection: Selection) -> None:
     if selection.is_several:
         await several_loops.show(target.client, KIND, selection, parse_run(plan_id))
     else:
-        is_brief = is_terminal() and not wants_everything()
-        await plans.show_plan(target.client, replace(KIND, shown=_on_one_screen) if is_brief else KIND, plan_id)
+        await plans.show_plan(target.client, KIND if wants_everything() else replace(KIND, shown=_in_brief), plan_id)
 
 
 @loop.command(help=plans.cancel_help(KIND))

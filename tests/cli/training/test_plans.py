@@ -13,6 +13,7 @@ from tests.cli.kit import on_terminal
 from tests.wording import Naming
 
 YES = {"answer": "Yes", "detail": "Why."}
+WIDE = ("loop", "status", "l", "-o", "wide")
 START = ("loop", "start", "board_type=mine")
 
 
@@ -221,8 +222,41 @@ def ungated(node):
 def test_a_status_begins_with_the_verdict_and_has_ratings_in_place_of_a_missing_gate(ungated, run_at):
     lines = lines_of(run_at(ungated.address, "loop", "status", "l")[1])
     assert lines[0] == "stronger Too early. Why."
-    assert {"run time self-play 20 h", "best abababababab, generation 1, Elo 777 ± 50"} <= set(lines)
+    assert "best abababababab, generation 1" in lines
     assert lines[-2:] == ["GENERATION NEW GAMES MODEL ELO", "1 4 abababababab 777 ± 50"]
+    wide = lines_of(run_at(ungated.address, *WIDE)[1])
+    assert {"run time self-play 20 h", f"best {'ab' * 32}, generation 1, Elo 777 ± 50"} <= set(wide)
+
+
+def test_the_table_says_who_played_and_csv_has_that_last(ungated, run_at):
+    players = ([0], [1], [1, 2, None])
+    history = [
+        entry(number, "ab", None, True) | {"played_by": played_by} for number, played_by in enumerate(players, 1)
+    ]
+    ungated.answers["GET", "/loop/status"][1]["history"] = history
+    assert lines_of(run_at(ungated.address, "loop", "status", "l")[1])[-4:] == [
+        "GENERATION NEW GAMES PLAYED BY MODEL ELO", "1 4 no model ab -", "2 4 1 ab -", "3 4 1, 2, other ab -",
+    ]  # fmt: skip
+    assert run_at(ungated.address, "loop", "status", "l", "-o", "csv")[1].splitlines()[0].endswith("SHA-256,PLAYED BY")
+
+
+@pytest.mark.parametrize(("first", "is_shown"), [(5, False), (1, True)])
+def test_the_final_match_is_left_out_where_the_verdict_compares_the_same_models(ruined, run_at, first, is_shown):
+    ruined.answers["GET", "/loop/status"][1]["final"]["model"] = "b"
+    verdict = {"stronger": {"answer": "No", "detail": "Why."}, "lead": {"generation": 6, "since_generation": first}}
+    ruined.answers["GET", "/training/progress"][1]["verdict"] = verdict
+    for words in (("loop", "status", "l"), (*START, "--wait")):
+        assert ("lost 198" in "".join(run_at(ruined.address, *words)[1:])) == is_shown
+    wide = run_at(ruined.address, *WIDE)[1]
+    assert "lost 198" in wide and ("the verdict also counts" in wide) != is_shown
+
+
+def test_a_finished_loop_has_its_old_failures_only_among_the_details(ungated, run_at):
+    row = {"purpose": "train", "failed": 3, "ended": 6, "recent_failed": 0, "work_id": "l.g1.1", "error": "crash"}
+    ungated.answers["GET", "/loop/status"][1].update(failures=[row], state="done")
+    for words in (("loop", "status", "l"), (*START, "--wait")):
+        assert "3 of 6" not in "".join(run_at(ungated.address, *words)[1:])
+    assert "failed 3 of 6 training items, but none lately" in lines_of(run_at(ungated.address, *WIDE)[1])
 
 
 @pytest.mark.process
@@ -242,7 +276,8 @@ def test_a_healthy_status_fits_one_screen_and_wide_has_the_rest(ungated, run_at,
     assert sum(max(1, math.ceil(len(line) / columns)) for line in lines) <= 24
     assert lines[-2].split()[0] == "80" and "window_games" not in "".join(lines)
     wide, _ = on_terminal(["-m", "ringraft", *words, "-o", "wide", "--addr", ungated.address], columns=columns)
-    for text in ("\n".join(wide), run_at(ungated.address, *words)[1]):
+    assert run_at(ungated.address, *words)[1].count(" yes") == 5
+    for text in ("\n".join(wide), run_at(ungated.address, *WIDE)[1]):
         assert text.count(" yes") == 80 and text == Naming("mine_2p:a@3", "window_games=4000", "random")
         assert "promote." not in text and "forked_from" not in text
 
@@ -293,7 +328,7 @@ def test_a_loop_that_lost_its_final_match_says_so_and_offers_its_starting_model(
 
 
 def test_a_status_names_the_abandoned_generations_and_has_the_loops_changes_of_code(ruined, run_at):
-    lines = lines_of(run_at(ruined.address, "loop", "status", "l")[1])
+    lines = lines_of(run_at(ruined.address, *WIDE)[1])
     assert "abandoned generation 6" in lines
     assert "final won 2, drew 0 and lost 198 against the loop's starting model (generation 5)" in lines
     assert [line for line in lines if "the code" in line] == ["changed for generation 6: the code"]
@@ -324,7 +359,7 @@ def test_a_status_does_not_say_that_all_games_were_trained_on(ungated, run_at):
     ratios = {"unused_share": 0, "times_trained": 1.5}
     use = ratios | {"used_games": 80, "unused_games": 0, "repeated_games": 0, "recent": ratios}
     ungated.answers["GET", "/loop/status"][1]["use"] = use
-    lines = lines_of(run_at(ungated.address, "loop", "status", "l")[1])
+    lines = lines_of(run_at(ungated.address, *WIDE)[1])
     assert "use 0% left the window untrained, and trained games were used 1.5 times each" in lines
 
 
@@ -354,6 +389,13 @@ def test_a_status_spells_out_why_workers_refuse(node, run_at):
     why = "none of the 1 registered workers can run it (refused 1 by gpu)"
     node.answers["GET", "/loop/status"] = (200, {"id": "l", "state": "running", "why": why})
     assert "1 with too few suitable GPUs" in " ".join(run_at(node.address, "loop", "status", "l")[1].split())
+
+
+def test_a_status_has_the_schedulers_rule_only_among_the_details(node, run_at):
+    why = "it waits for its turn after a (rule 4: b holds 1 of the CPUs, while a holds 2); wait"
+    node.answers["GET", "/loop/status"] = (200, {"id": "l", "state": "running", "why": why})
+    assert "why it waits for its turn after a; wait" in lines_of(run_at(node.address, "loop", "status", "l")[1])
+    assert f"why {why}" in lines_of(run_at(node.address, *WIDE)[1])
 
 
 def test_a_wait_ends_with_the_void_games_of_the_final_match(node, run_at):
