@@ -244,10 +244,11 @@ def backup(rig: Rig, size: int) -> Ways:
     )
 
 
-@case((1, 200), "MB", "cat | cat")
+@case((1, 200, 2000), "MB", "cat | cat")
 def printing(rig: Rig, size: int) -> Ways:
     text = rig.inputs / "text"
-    text.write_bytes(PRINTED * (size * MB // len(PRINTED)))
+    with text.open("wb") as file:
+        file.writelines(itertools.repeat(PRINTED * (MB // len(PRINTED)), size))
     return _job(rig, ["cat", text], lambda: rig.run("sh", "-c", 'cat "$0" | cat > /dev/null', text))
 
 

@@ -63,7 +63,11 @@ class Capture:
 
     def follow(self, log: ItemLog) -> None:
         """Receive all that is written to the attempt's log."""
-        log.copy, log.copy_announcement = self.write, self._announce
+        log.copy, log.copy_announcement, log.skip = self.write, self._announce, self._skip
+
+    def _skip(self, size_bytes: int) -> None:
+        """Count output that comes after the head, and that a whole new tail follows at once."""
+        self._size += size_bytes
 
     def write(self, data: bytes) -> None:
         """Append redacted output."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import re
@@ -12,6 +13,8 @@ from types import TracebackType
 from typing import BinaryIO, Final
 
 from ringraft.base.invocation import as_text
+from ringraft.data.output import HEAD_BYTES
+from ringraft.data.output import TAIL_BYTES as STORED_TAIL_BYTES
 from ringraft.worker.reporting.redaction import Redactor
 
 LOG_BYTES_MAX: Final = 1 << 20
@@ -19,6 +22,10 @@ LOG_BYTES_MAX: Final = 1 << 20
 KEPT_BYTES: Final = 256 << 10
 """The size of that end, which is also what a node serves of a log."""
 TAIL_BYTES: Final = 4096
+BURST_S: Final = 0.1
+BURST_BYTES: Final = max(LOG_BYTES_MAX, HEAD_BYTES, STORED_TAIL_BYTES)
+"""Beyond this size, output is stored every ``BURST_S``, and only so much of each interval's end. That end displaces
+all earlier output in the file and on the voters, so searching and writing the rest would be in vain."""
 LOGS_MAX: Final = 1000
 CUT: Final = b"[... earlier output was dropped ...]\n"
 CONTINUES_AT: Final = len(CUT) + KEPT_BYTES
@@ -50,7 +57,12 @@ class ItemLog:
         """A callback that receives all written output, after redaction."""
         self.copy_announcement: Callable[[bytes], None] | None = None
         """If set, it receives the announcements in place of ``copy``."""
+        self.skip: Callable[[int], None] | None = None
+        """If set, ``copy`` needs only the ends of a long output. This callback gets the size of what is left out."""
         self.on_note: Callable[[str], None] = lambda text: None
+        self._burst: deque[bytes] = deque()
+        self._written_bytes = self._burst_bytes = self._skipped_bytes = 0
+        self._burst_timer: asyncio.TimerHandle | None = None
         self._file: BinaryIO | None = None
         self._size = self._stack_bytes_left = 0
         self._tail = b""
@@ -66,10 +78,32 @@ class ItemLog:
 
     def write(self, data: bytes) -> None:
         """Append ``data``, which must be far smaller than the size limit."""
-        self._append(self.redactor.feed(data))
+        data = self.redactor.feed(data)
+        if self.skip is None or self._written_bytes < BURST_BYTES:
+            self._written_bytes += len(data)
+            self._append(data)
+            return
+        self._burst.append(data)
+        self._burst_bytes += len(data)
+        while self._burst_bytes - len(self._burst[0]) >= BURST_BYTES:
+            size_bytes = len(self._burst.popleft())
+            self._burst_bytes -= size_bytes
+            self._skipped_bytes += size_bytes
+        if self._burst_timer is None:
+            self._burst_timer = asyncio.get_running_loop().call_later(BURST_S, self._end_burst)
+
+    def _end_burst(self) -> None:
+        if self._burst_timer is None or self.skip is None:
+            return
+        self._burst_timer.cancel()
+        self.skip(self._skipped_bytes)
+        self._burst_timer, self._burst_bytes, self._skipped_bytes = None, 0, 0
+        while self._burst:
+            self._append(self._burst.popleft())
 
     def flush(self) -> None:
         """Append the output that the redactor holds back. Call it when the program has ended."""
+        self._end_burst()
         self._append(self.redactor.flush())
 
     def _append(self, data: bytes) -> None:
@@ -101,17 +135,20 @@ class ItemLog:
 
     def note(self, text: str) -> None:
         """Append a message from the worker."""
+        self._end_burst()
         self.on_note(text)
         self._append(f"{self.redactor.text(text)}\n".encode(errors="replace"))
 
     def announce(self, text: str) -> None:
         """Append lines about the program's start or stop. ``tail`` leaves them out, as it is searched for causes."""
+        self._end_burst()
         start = "\n" if self._is_in_line else ""
         data = f"{start}{self.redactor.text(text)}\n".encode(errors="replace")
         self._store(data, self.copy_announcement or self.copy)
 
     def tail(self) -> str:
         """The last ``TAIL_BYTES`` of the output, without terminal codes and stacks."""
+        self._end_burst()
         return TERMINAL_CODE.sub("", self._tail[-TAIL_BYTES:].decode("utf-8", "replace"))
 
     def last_line(self, chars_max: int) -> str:
@@ -128,7 +165,9 @@ class ItemLog:
 
     def close(self) -> None:
         """Close the file, and drop the callbacks. Their owners refer to this log, which would be a cycle."""
-        self.copy, self.copy_announcement, self.on_note = lambda data: None, None, lambda text: None
+        self._end_burst()
+        self.copy, self.on_note = lambda data: None, lambda text: None
+        self.copy_announcement = self.skip = None
         if self._file is not None:
             self._file.close()
 
