@@ -39,10 +39,13 @@ from ringraft.cli.work.output import announce_attempt
 from ringraft.cli.work.scheduling import with_scheduling
 from ringraft.cli.work.submitting import adding_bar, local_errors, program_options
 from ringraft.cli.work.variables import read_variables
+from ringraft.cli.work.warnings import REQUEST_S
+from ringraft.client import ClientError
+from ringraft.client.nodes import Nodes
 from ringraft.client.outages import outlasting_outages
 
 if TYPE_CHECKING:
-    from ringraft.client import Job, Queue
+    from ringraft.client import Client, Job, Queue
 
 FOLLOWED_MAX = 32
 """The most items whose output is streamed at once. The next item's output starts when one of them finishes."""
@@ -100,6 +103,8 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
     queue = Queue(target.client)
     job = await _submit(queue, **given)
     warn(job.warnings)
+    if "gpu" not in given["fields"].get("requirements", {}) and await _has_gpus(target.client):
+        echo_err("note: this job sees no GPU; --gpus 1 would give it one")
     if not (wait or follow or download):
         render(_added(job), lambda _: _print_job(job))
         return ExitCode.OK
@@ -117,6 +122,15 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
     _warn_of_not_kept(found)
     _name_large_folders(found)
     return items.exit_code_of(found)
+
+
+async def _has_gpus(client: Client) -> bool:
+    """Whether a running worker has a GPU. The job is added already, so a failed request is no error."""
+    try:
+        nodes = await Nodes(client, deadline_s=REQUEST_S).all()
+    except ClientError:
+        return False
+    return any(node["gpus"] and node["state"] == "alive" and "worker" in node["roles"] for node in nodes)
 
 
 def _warn_of_not_kept(found: Sequence[items.Item]) -> None:

@@ -42,6 +42,7 @@ def test_one_gpu_counts_once_and_run_says_how_to_get_it(tmp_path, monkeypatch):
     try:
         eventually(lambda: "1×NVIDIA GeForce RTX 4090" in dev.type("ringraft status || true").stdout)
         assert dev.type("ringraft node list").stdout.count("4090") == 1
+        assert "--gpus 1" in dev.type("ringraft run -- true").stderr
         # Each job holds a directory that the other could not make meanwhile.
         script = f"mkdir {tmp_path}/held && sleep 1 && rmdir {tmp_path}/held"
         asked = dev.type(f"ringraft run --gpus 1 --array 1-2 --max-attempts 1 --wait -- sh -c '{script}'")
