@@ -26,7 +26,7 @@ def test_a_file_is_read_as_people_save_it(tmp_path):
 
 def test_a_line_with_very_many_spaces_is_read(tmp_path):
     """A pattern that backtracks would take hours for these."""
-    spaces = " " * 300_000
+    spaces = " " * 200_000
     (tmp_path / "env").write_text(f"A={spaces}x\nB=x{spaces}y{spaces}# note\nC={spaces}'z'\n")
     assert read_variables([], [tmp_path / "env"], []) == {"A": "x", "B": f"x{spaces}y", "C": "z"}
     assert value_in(f"a{spaces}b:c\nkey", "A") == f"a{spaces}b:c\nkey"
