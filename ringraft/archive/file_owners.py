@@ -76,7 +76,7 @@ def _sources(config: Mapping[str, Any]) -> Iterator[str]:
 def _written_files(item: Item) -> Iterator[bytes]:
     if item.checkpoint is not None:
         yield from item.checkpoint.kept_files
-    for packed in filter(None, (item.partial_artifacts, item.end and item.end.artifacts)):
+    for packed in filter(None, (item.partial_artifacts, item.end.artifacts if item.end else None)):
         yield from (sha256 for _, sha256 in stored_artifacts(unpacked(packed)))
 
 

@@ -80,11 +80,12 @@ class _Index:
                 del self.started[work_id]
             elif item.checkpoint is not noted.checkpoint or item.partial_artifacts is not noted.partial_artifacts:
                 self.note(item)
-        if tables.schedules or tables.campaigns:
-            orders = [schedule.order.item for schedule in tables.schedules.values()]
-            for order in (*orders, *(campaign.order for campaign in tables.campaigns.values())):
-                if order.work_type == RUN_TYPE:
-                    self.of_jobs.update(named_in(order.config))
+        for schedule in tables.schedules.values():
+            if schedule.order.item.work_type == RUN_TYPE:
+                self.of_jobs.update(named_in(schedule.order.item.config))
+        for campaign in tables.campaigns.values():
+            if campaign.order.work_type == RUN_TYPE:
+                self.of_jobs.update(named_in(campaign.order.config))
 
     def held_by(self, node_id: str) -> Iterator[Item]:
         """Yield the items that a worker holds, and the jobs whose expired lease it can reclaim."""

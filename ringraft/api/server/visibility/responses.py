@@ -49,14 +49,14 @@ def _is_held_by(item: WorkItem, node_id: str | None) -> bool:
         holders += [member["node_id"] for member in item["gang"]["members"]]
     elif item["state"] == "PENDING":
         holders += [attempt["node_id"] for attempt in item["history"][-1:] if attempt["outcome"] == "expired"]
-    return node_id in (holder.lower() for holder in holders)
+    return any(holder.lower() == node_id for holder in holders)
 
 
 def _item(item: WorkItem, viewer: Viewer) -> WorkItem:
     if item["work_type"] != RUN_TYPE or _is_held_by(item, viewer.node_id):
         return item
     public = {name: value for name, value in item.items() if name in PUBLIC_FIELDS}
-    withheld = {
+    withheld: dict[str, Any] = {
         "config": {},
         "progress": None,
         "result": None,
