@@ -32,6 +32,7 @@ from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables, wait_for_members
 from ringraft.worker.attempt.given import AttemptInputs
 from ringraft.worker.attempt.input_checks import InputChecks
+from ringraft.worker.attempt.masking import Masking
 from ringraft.worker.attempt.progress import Progress
 from ringraft.worker.attempt.reclaiming import reclaim
 from ringraft.worker.attempt.secrets import read_secrets, setup_with_secrets, stage_secrets
@@ -213,7 +214,8 @@ class Attempt:
         self._claimed_s = self.started_s = self._loop.time()
         self._progress = Progress(self.work_id, services.staging)
         self._capture = services.uploader.capture(item)
-        self._redactor, self._stopper = Redactor(), Stopper()
+        self._masking = Masking(services.cluster, services.staging.files, is_job=item["work_type"] == RUN_TYPE)
+        self._stopper = Stopper()
         self._process: Program | None = None
         self._code: int | None = None
         self._waiting: LeaseField | None = None
@@ -282,7 +284,7 @@ class Attempt:
         lease = {"work_id": self.work_id, "token": self.token}
         if self._has_announced_exit and not self.wants_lease:
             lease["has_exited"] = True  # The leader would take the renewal as a sign that the program still runs.
-        progress = self._progress.to_send(self._redactor.value(progress))
+        progress = self._progress.to_send(self._masking.request({"progress": progress})["progress"])
         return lease if progress is None else lease | {"progress": progress}
 
     @property
@@ -421,7 +423,7 @@ class Attempt:
         self._masked = [*secrets.values(), *(() if self._engine is None else self._engine.context.variables.values())]
         if self._masked:
             self._context = replace(self._context, variables=secrets)
-            self._redactor = Redactor(self._masked, setting_values(secrets))
+            self._masking.redactor = Redactor(self._masked, setting_values(secrets))
         return None
 
     async def _is_for_another_worker(self) -> bool:
@@ -447,7 +449,7 @@ class Attempt:
         services = self._services
         self._log = log = services.logs.open(self.work_id, self.token)
         self._closers.append(log.close)
-        log.redactor, log.on_note = self._redactor, self._on_note
+        log.redactor, log.on_note = self._masking.redactor, self._on_note
         self._capture.follow(log)
         if self._context.unenforced_limits is not None:
             log.note(f"ringraft: warning: this worker cannot enforce {self._context.unenforced_limits}")
@@ -528,10 +530,10 @@ class Attempt:
     def _on_note(self, text: str) -> None:
         """Show a ``Wait`` on the item, until the next note or the end of the step."""
         if self._waiting is None and isinstance(text, Wait):
-            self._waiting = LeaseField(self._services.cluster, self._item, "waiting")
+            self._waiting = LeaseField(self._masking, self._item, "waiting")
             self._closers.append(self._waiting.close)
         if self._waiting is not None:
-            self._waiting.set(self._redactor.text(text) if isinstance(text, Wait) else "")
+            self._waiting.set(text if isinstance(text, Wait) else "")
 
     def note_behind(self) -> None:
         """Show on the item that the worker's slots wait for its upload, unless a reason is shown already."""
@@ -594,7 +596,7 @@ class Attempt:
             self._output = JobOutput(services.staging, self._context.sources, note)
         user, flush_metrics = self._context.user, self._capture.flush_metrics
         self._checkpoints = Checkpoints(
-            item, directory, user, services.staging, services.cluster, note, flush_metrics, self._output
+            item, directory, user, services.staging, self._masking, note, flush_metrics, self._output
         )
         self._closers.append(self._checkpoints.close)
         self._resolved = Resolved(item.get("config") or {})
@@ -727,7 +729,7 @@ class Attempt:
         roots += [] if self._trainer_state is None else [self._trainer_state.directory]
         events = EventFiles(roots, context.uid, self._spawned_wall_s)
         meter = Meter(lambda: process.pid, partial(self._services.read_gpus, self._gpus or ()))
-        metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._redactor, events, meter)
+        metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._masking.redactor, events, meter)
         self._capture.follow_metrics(metrics, self._log.note)
         checkpoints.start(lambda: process.pid, self._services.checkpoint_s)
         self._stopper.attach(process, checkpoints.before_sigterm)
@@ -873,13 +875,14 @@ class Attempt:
             if self._left is not None and isinstance(listed := body.get("artifacts", []), list):
                 await self._left.list_for_result(listed)
                 body["artifacts"] = [*listed, *await self._name_not_kept(self._left.not_kept)]
-            finished = Finished(**self._mask_report(body))
+            finished = Finished(**self._masking.request(body))
             await asyncio.to_thread(note_finished, self.directory, finished, has_earlier_files=self._has_earlier_files)
             listed, cluster, note = body.get("artifacts"), self._services.cluster, self._log.note
             if self._has_earlier_files:
                 stored = await keep_with_earlier(self.work_id, self.token, listed, sources, staging, cluster, note)
             else:
                 stored = await staging.keep(listed, sources, note)
+            await self._masking.rename_stored(stored.files)
             artifacts = stored.artifacts
             if earlier := self._repeated_files:
                 artifacts = with_repeated(artifacts, earlier)
@@ -893,20 +896,11 @@ class Attempt:
         staging.release_fetched()
         return None
 
-    def _mask_report(self, body: dict[str, Any]) -> dict[str, Any]:
-        """The files of a ``ringraft run`` job keep their names, because only developers see those."""
-        if self.work_type != RUN_TYPE or "artifacts" not in body:
-            return self._redactor.report(body)
-        return self._redactor.report(body | {"artifacts": None}) | {"artifacts": body["artifacts"]}
-
     async def _name_not_kept(self, rows: Sequence[NotKept]) -> list[dict[str, Any]]:
         """Return the entry of the artifact that lists ``rows``, if there are any."""
         if not rows:
             return []
-        if self.work_type != RUN_TYPE:
-            mask = self._redactor.value
-            rows = [row._replace(name=mask(row.name), reason=mask(row.reason)) for row in rows]
-        return [await in_thread(store_list, rows, self._services.staging.files.store)]
+        return [await in_thread(store_list, self._masking.not_kept(rows), self._services.staging.files.store)]
 
     async def _upload(self) -> Outcome:
         while True:
@@ -936,7 +930,7 @@ class Attempt:
         progress: Any = {} if self._has_diverged else None  # That of a diverged program may name a checkpoint.
         if not self._has_diverged:
             with self._saving():
-                progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
+                progress = await asyncio.to_thread(read_progress, self.directory)
                 await self._checkpoints.save_last(fatal)
         if self._left is not None:
             # After the checkpoint, because the machine may be about to vanish.
@@ -963,7 +957,7 @@ class Attempt:
         except Exception as error:
             logger.exception(BROKE, self.work_id)
             reason = _describe(error)
-            self._save_error = self._save_error or self._redactor.text(reason)
+            self._save_error = self._save_error or self._masking.redactor.text(reason)
             self._log.note(f"ringraft: warning: {NOT_ALL_SAVED}: {reason}")
 
     async def _fail_to_store(self, error: Exception) -> Outcome:
@@ -973,13 +967,14 @@ class Attempt:
     async def _keep_partial(self) -> None:
         assert self._process is not None
         services, sources = self._services, self._process.context.sources
-        listed = self._mask_report({"artifacts": self.state.outcome.body.get("artifacts")})["artifacts"]
+        listed = self.state.outcome.body.get("artifacts")
         left_out = [] if self._left is None else self._left.not_kept
         if listed or left_out or has_job_files(sources) or (sources.collect and has_entries(sources.output)):
             staging, note = services.staging, self._log.note
             entries, unstored = await store_partial(listed, sources, staging, note)
+            await self._masking.rename_stored(entry["sha256"] for entry in entries)
             entries += await self._name_not_kept([*left_out, *unstored])
-            await record_partial(self._item, entries, staging, services.cluster, note)
+            await record_partial(self._item, entries, staging, self._masking, note)
 
     async def _report(self) -> None:
         """The report is sent after the printed output is uploaded, so that a finished item's output is complete."""
@@ -991,7 +986,7 @@ class Attempt:
             services.cache.recount()
         is_reused = self._process is not None and self._process.release()
         is_batched = self._is_short and self._loop.time() - self.started_s <= BATCHED_S_MAX
-        body = self._mask_report(dict(self.state.outcome.body))
+        body = self._masking.request(self.state.outcome.body)
         if verb == "fail" and self._save_error is not None and self._save_error not in body["error"]:
             remark = f"; {NOT_ALL_SAVED}: {self._save_error}"[: ERROR_CHARS_MAX // 2]
             body["error"] = body["error"][: ERROR_CHARS_MAX - len(remark)] + remark

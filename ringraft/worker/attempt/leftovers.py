@@ -140,6 +140,8 @@ async def _add_to_ended_item(leftover: Leftover, artifacts: Any, services: Servi
     entries = [entry for entry in listed if isinstance(entry, dict) and {"name", "sha256", "bytes"} <= entry.keys()]
     with contextlib.suppress(ClientError):
         item = await services.cluster.get(f"/work/item/{leftover.work_id}")
-        if item["state"] != "COMPLETED":
+        # An untrusted worker no longer sees the files of earlier attempts, and its list would replace them.
+        hides_files = "withheld" in item and len(item["history"]) > 1
+        if item["state"] != "COMPLETED" and not hides_files:
             item = {**item, "lease": {"token": leftover.token}}
             await record_partial(item, [*entries], services.staging, services.cluster, logger.info)

@@ -72,9 +72,9 @@ class Redactor:
                     short |= secret_spellings.escapes(value)
                 if len(value) >= START_BYTES_MIN:
                     long |= secret_spellings.encodings(value)
-        self._has_secrets = bool(anywhere or short or long_settings or short_settings)
+        self.has_secrets = bool(anywhere or short or long_settings or short_settings)
         self._in_output = self._in_results = self._in_names = _NOTHING
-        if self._has_secrets:
+        if self.has_secrets:
             self._in_output = _Matcher(anywhere | short | long_settings, words=short_settings)
             self._in_results = _Matcher(anywhere, words=short)
             self._in_names = _Matcher(anywhere, words=())
@@ -82,7 +82,7 @@ class Redactor:
 
     def feed(self, data: bytes) -> bytes:
         """Redact the next chunk of output. A suffix that may be the start of a secret is held until the next chunk."""
-        if not self._has_secrets:
+        if not self.has_secrets:
             return data
         data = self._context + self._held + data
         masked, end = self._in_output.mask(data, len(self._context), has_more=True)
@@ -104,7 +104,7 @@ class Redactor:
 
     def value(self, value: Any) -> Any:
         """A JSON value without secrets. Keys that differ stay different."""
-        if not self._has_secrets:
+        if not self.has_secrets:
             return value
         if isinstance(value, dict):
             return dict(zip(self._names(value), map(self.value, value.values()), strict=True))
@@ -114,22 +114,22 @@ class Redactor:
             return self._in_results.text(value)
         return MASK if self._in_names.text(str(value)) == MASK else value
 
-    def report(self, body: dict[str, Any]) -> dict[str, Any]:
-        """The body of a completion or failure without secrets. Files with different names keep different names."""
-        if not self._has_secrets:
-            return body
-        clean = {name: self.value(part) for name, part in body.items()}
-        if "error" in body:
-            clean["error"] = self.text(body["error"], is_truncated=True)
-        if isinstance(listed := body.get("artifacts"), list):
+    def artifacts(self, listed: Any) -> Any:
+        """An item's list of files without secrets. Files with different names keep different names."""
+        clean = self.value(listed)
+        if self.has_secrets and isinstance(listed, list):
             names = {
                 place: entry["name"]
                 for place, entry in enumerate(listed)
                 if isinstance(entry, dict) and isinstance(entry.get("name"), str)
             }
             for place, name in zip(names, self._names(names.values()), strict=True):
-                clean["artifacts"][place]["name"] = name
+                clean[place]["name"] = name
         return clean
+
+    def name(self, name: str) -> str:
+        """A file's name without secrets."""
+        return self._in_names.text(name)
 
     def _names(self, names: Collection[str]) -> list[str]:
         """Mask keys or files' names. One that would then equal another gets a number behind its mask."""

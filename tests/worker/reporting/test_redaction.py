@@ -11,12 +11,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.base.schema import shown
+from ringraft.worker.attempt.masking import Masking
 from ringraft.worker.reporting.redaction import Redactor, setting_values
 
 PEM = '-----BEGIN KEY-----\nc2VjcmV0"c2VjcmV0\nbWFkZSB1cA+kZm9yIGEgdGVzdA\n-----END KEY-----'
 TOKEN = "hf_Qw3rTy7uI0pAs5dFg9hJk2LzX4cVb6nM"
 PASSWORD = "p@ss w/rd+'é\"&<9"
 POSTGRES = {"PGUSER": "test", "PGDATABASE": "train", "PGPORT": "5432", "PGPASSWORD": "hunter2"}
+
+
+def report(redactor, body):
+    masking = Masking(None, None, is_job=False)
+    masking.redactor = redactor
+    return masking.request(body)
 
 
 def of(secrets):
@@ -101,21 +108,21 @@ def test_a_part_of_a_secret_is_masked_and_its_public_parts_are_not(secret, print
 @pytest.mark.parametrize("before", [0, 20, 45, 54])
 def test_a_secret_is_masked_in_a_text_that_was_shortened(secret, before):
     error = f"its last line was {shown('x' * before + secret)}; expected JSON"
-    assert Redactor([secret]).report({"error": error}) == {
+    assert report(Redactor([secret]), {"error": error}) == {
         "error": f"its last line was '{'x' * before}***…; expected JSON"
     }
 
 
 def test_a_secret_is_masked_at_the_end_of_an_error_that_was_cut():
     body = {"error": f"bad token {TOKEN[:9]}", "retryable": True}
-    assert Redactor([TOKEN]).report(body) == {"error": "bad token ***", "retryable": True}
+    assert report(Redactor([TOKEN]), body) == {"error": "bad token ***", "retryable": True}
 
 
 def test_short_secrets_change_no_key_number_or_file_name():
     result = {"train_acc": 0.9, "test_acc": 0.8, "train": 1, "test": 5432, "split": "test", "best": "train/latest.pt"}
     artifacts = [{"name": name, "sha256": "5432" * 16, "bytes": 5432} for name in ("latest.pt", "test", "hunter2")]
     body = {"result": result, "artifacts": artifacts}
-    assert of(POSTGRES).report(body) == body
+    assert report(of(POSTGRES), body) == body
 
 
 def test_a_short_password_is_masked_in_output_and_strings_and_a_short_setting_only_in_output():
@@ -129,7 +136,7 @@ def test_a_short_password_is_masked_in_output_and_strings_and_a_short_setting_on
 def test_a_setting_of_any_length_changes_no_result_and_is_masked_in_output(project):
     secrets = {"WANDB_PROJECT": project, "DB_PASSWORD": "test"}
     body = {"result": {project: f"{project}.pt"}, "artifacts": [{"name": f"{project}.pt"}]}
-    assert of(secrets).report(body) == body
+    assert report(of(secrets), body) == body
     assert of(secrets).text(f"project {project}") == "project ***"
 
 
@@ -143,14 +150,14 @@ def test_a_setting_of_any_length_changes_no_result_and_is_masked_in_output(proje
     ],
 )
 def test_a_credential_is_masked_in_a_files_name_whatever_its_secret_is_called(name, value):
-    assert of({name: value}).report({"artifacts": [{"name": f"x?t={value}"}]}) == {"artifacts": [{"name": "x?t=***"}]}
+    assert report(of({name: value}), {"artifacts": [{"name": f"x?t={value}"}]}) == {"artifacts": [{"name": "x?t=***"}]}
 
 
 def test_keys_and_files_stay_apart_when_their_names_are_masked():
     redactor = Redactor([TOKEN, "other-secret", "123456789"])
     assert redactor.value({TOKEN: [123456789, 1.5, None], "other-secret": 2}) == {"***": ["***", 1.5, None], "***2": 2}
     listed = [{"name": f"{TOKEN}.pt"}, "https://example.com/a", {"name": "other-secret.pt"}]
-    assert redactor.report({"artifacts": listed})["artifacts"] == [{"name": "***.pt"}, listed[1], {"name": "***2.pt"}]
+    assert report(redactor, {"artifacts": listed})["artifacts"] == [{"name": "***.pt"}, listed[1], {"name": "***2.pt"}]
 
 
 def test_a_text_that_only_starts_like_a_secret_is_left():
