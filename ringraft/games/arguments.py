@@ -24,7 +24,9 @@ from ringraft.base.schema import (
 from ringraft.games.work_types import STAGE_NAMES
 
 GAMES_MAX: Final = 5000
-"""Maximum games in one item, so that its seeds and winners fit in a result."""
+"""Maximum games in an item of a built-in game, whose result lists them, and in a match or an item by default."""
+ITEM_GAMES_MAX: Final = 100_000
+"""Maximum games in an item of a registered game. A GPU plays up to 65,536 at once."""
 SIMULATIONS_MAX: Final = 100_000
 SIMULATIONS: Final = 32
 """Default MCTS simulations per move in evaluation games."""
@@ -113,7 +115,7 @@ SPRT_FIELDS: Final[Mapping[str, Field]] = {
         "Play in rounds of this many games per opponent. Default: no rounds, and a game on every slot.",
     ),
     "games_per_item": Field(
-        Integer(1, GAMES_MAX),
+        Integer(1, ITEM_GAMES_MAX),
         f"Games per item. Default: {GAMES_PER_ITEM}, or more with `parallel_games`, or fewer to spread a short test.",
         refers=True,
     ),
@@ -198,9 +200,12 @@ STAGES: Final = {work_type: Object(GAME_FIELDS | fields) for work_type, fields i
 OPPONENT_TYPES: Final = ("selfplay", "training")
 """The work types that can get an opponent from a league."""
 _OPPONENT: Final = Field(ANY_AGENT, "the agent for {opponent}, if the stage has that; `model` when left out")
+_ITEM_GAMES: Final = Integer(1, ITEM_GAMES_MAX)
 _REGISTERED_FIELDS: Final = {
-    **{work_type: {"opponent": _OPPONENT} for work_type in OPPONENT_TYPES},
+    "selfplay": {"opponent": _OPPONENT, "num_games": Field(_ITEM_GAMES, "games to play")},
+    "training": {"opponent": _OPPONENT},
     "evaluation": {
+        "num_games": Field(_ITEM_GAMES, "games to play; the candidate has each seat in turn"),
         "builds": _ITEM_BUILDS,
         TUNING_FIELD: Field(Boolean(), "whether the builds are tries of a tuning, whose games are not rated"),
     },

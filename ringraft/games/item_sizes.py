@@ -29,7 +29,8 @@ def item_games(parallel_games: int | None, *, is_continuous: bool = False) -> in
     """
     if parallel_games is None:
         return GAMES_PER_ITEM
-    return min(GAMES_MAX, max(GAMES_PER_ITEM, (1 if is_continuous else BATCHES_PER_ITEM) * parallel_games))
+    batches = 1 if is_continuous else BATCHES_PER_ITEM
+    return max(GAMES_PER_ITEM, parallel_games, min(GAMES_MAX, batches * parallel_games))
 
 
 def default_generation(game: Declaration, request: Mapping[str, Any]) -> dict[str, int]:

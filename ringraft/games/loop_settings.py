@@ -31,6 +31,7 @@ from ringraft.games.arguments import (
     GAMES_MAX,
     GAMES_PER_ITEM,
     GENERATION,
+    ITEM_GAMES_MAX,
     JUDGING_FIELDS,
     NAMED_MODEL,
     NEEDS,
@@ -166,7 +167,7 @@ class LoopSettings:
     )
     games_per_item: int | None = setting(
         Field(
-            Integer(1, GAMES_MAX),
+            Integer(1, ITEM_GAMES_MAX),
             f"Games per item. Default: {GAMES_PER_ITEM}, or more if the stage has `parallel_games` "
             "or a loop with an end would have too many items.",
             refers=True,

@@ -6,7 +6,7 @@ import json
 import math
 import re
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -43,7 +43,7 @@ from ringraft.base.schema import (
 )
 from ringraft.games import command as commands
 from ringraft.games import document, releases
-from ringraft.games.arguments import GAMES_MAX, OPPONENT_TYPES
+from ringraft.games.arguments import GAMES_MAX, ITEM_GAMES_MAX, OPPONENT_TYPES
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
 from ringraft.games.item_sizes import BATCHES_PER_ITEM, item_games
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, fields_where
@@ -153,12 +153,12 @@ STAGE_FIELDS: Final = {
         fix="write seconds, without a unit",
     ),
     "max_attempts": Field(ATTEMPTS, f"How often an item is tried. Default: {ATTEMPTS_DEFAULT}."),
-    "warm": Field(Boolean(), "With true, the command keeps running between items."),
+    "warm": Field(Boolean(), "With true, the command keeps running between items. Equal commands share a process."),
 }
 """The fields of every stage."""
 _OPPONENT: Final = Field(Boolean(), "With true, a warm command's line has an `opponent` from the loop's league.")
 _PARALLEL_GAMES: Final = Field(
-    Integer(1, GAMES_MAX),
+    Integer(1, ITEM_GAMES_MAX),
     f"How many games the command plays at once. Items then have {BATCHES_PER_ITEM} times as many. "
     "A match without it takes self-play's, unless only self-play asks for a GPU.",
     fix="write a number of games, as in 'parallel_games: 256'",
@@ -182,6 +182,7 @@ OWN_FIELDS: Final[Mapping[str, Mapping[str, Field]]] = {
     },
     "train": {
         "opponent": _OPPONENT,
+        "state": Field(Boolean(), "With true, a warm command's line has the directory of the trainer's `state`."),
         "stable_names": Field(Boolean(), "With true, a file has the same name in `{files_dir}` in every window."),
     },
     "match": {
@@ -346,6 +347,11 @@ class Stage:
     secrets: tuple[str, ...] = ()
     files: tuple[str, ...] = ()
     """The files and directories that it depends on. Empty means the whole bundle."""
+
+    @property
+    def warm_program(self) -> Hashable:
+        """A value that is equal for the stages that can share a warm process. None unless the stage is warm."""
+        return (self.command, frozenset(self.env.items())) if self.warm else None
 
     @property
     def asks_for_gpu(self) -> bool:
@@ -592,6 +598,12 @@ def _features(root: Mapping[str, Value], game: Mapping[str, Any]) -> Iterator[st
     yield from root
     if _has_rounds(game):
         yield "points"
+    warm_commands = [_command(game[stage]["command"]) for stage in PLACEHOLDERS if _map_at(game, stage).get("warm")]
+    if len(set(warm_commands)) < len(warm_commands):
+        yield releases.SHARED_COMMAND
+    sizes = [_map_at(game, stage).get("parallel_games") for stage in PLACEHOLDERS]
+    if max(size or 0 for size in (*sizes, _map_at(game, "loop").get("games_per_item"))) > GAMES_MAX:
+        yield releases.LARGE_ITEMS
     for section in ("loop", *PLACEHOLDERS):
         yield from (f"{section}.{name}" for name in _map_at(root, section))
     for stage in PLACEHOLDERS.keys() & game.keys():
@@ -605,7 +617,9 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
     if fields.get("warm"):
         # A state makes trainings wait for each other, so a warm command too must ask for it.
         offered = {each for each in PLACEHOLDERS[name] if each != "agents" or max(players) > 2}
-        offered -= {"state", "models_dir", "options", *OF_BUILDS}
+        offered -= {"models_dir", "options", *OF_BUILDS}
+        if not fields.get("state"):
+            offered.discard("state")
         if name in LEAGUE_STAGES and not fields.get("opponent"):
             offered.remove("opponent")
         if name == "match" and max(players) == 1:
@@ -700,6 +714,8 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         yield "loop.lead_games", f"is {lead_games}, but a training waits for {games} games; write at least that, or 0"
     yield from _board_faults(game)
     yield from _league_faults(game)
+    if "state" in (train := _map_at(game, "train")) and train.get("warm") is not True:
+        yield "train.state", "is only for a warm stage; any other gets one if its command has {state}"
     yield from _build_faults(_map_at(game, "build"), _map_at(game, "match"))
     yield from _continuous_faults(_map_at(game, "selfplay"))
     yield from ((name, f"{fault}; see {HOW_TO}") for name, fault in _rounds_faults(game))

@@ -14,11 +14,14 @@ from ringraft.state.training.releases import release_of, release_of_command_vers
 
 OLDEST_SUPPORTED: Final = 9
 """Earlier workers get no items."""
+SHARED_COMMAND: Final = "the same warm command in several stages"
+LARGE_ITEMS: Final = "items of more than 5,000 games"
 ADDED_IN: Final[dict[int, tuple[str, ...]]] = {
     10: (
         "build", "match.{candidate_options}", "match.{opponent_options}", "match.{agents_options}",
         "match.{clock_scale}", "tune.{options}",
     ),
+    11: ("train.state", SHARED_COMMAND, LARGE_ITEMS),
 }  # fmt: skip
 """The fields and placeholders that each later release added, such as ``gate``, ``train.files`` or ``train.{state}``.
 

@@ -55,3 +55,17 @@ def test_the_state_keeps_the_number(release):
     queue.done(ops.AddGame("toy", bytes(32), ("random",), (), b"\x80").needing(release))
     shape = ItemSpec("item", 0, NewItem("selfplay", b"\x80", class_key="toy_2p"), None, 0).shape
     assert release_needed(queue.machine.tables, shape) == release
+
+
+@pytest.mark.parametrize(
+    ("fields", "release"),
+    [
+        ({"match": {"command": ["y"], "warm": True}}, 9),
+        ({"match": {"command": "x", "warm": True}}, 11),
+        ({"train": {"command": ["y"], "warm": True, "state": True}}, 11),
+        ({"loop": {"games_per_item": 16_384}}, 11),
+    ],
+)
+def test_a_shared_warm_command_and_a_large_item_need_workers_that_know_them(fields, release):
+    text = json.dumps({"name": "toy", "selfplay": {"command": ["x"], "warm": True}} | fields)
+    assert manifest.parse(text.encode()).oldest_release == release

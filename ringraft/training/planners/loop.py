@@ -11,7 +11,7 @@ from ringraft.base.schema import Object
 from ringraft.games.arguments import GAMES_MAX, GAMES_PER_ITEM, JUDGING_FIELDS
 from ringraft.games.loop_settings import SETTINGS, WINDOW, LoopSettings
 from ringraft.state.legacy import file_lists
-from ringraft.training.catalog import BOARD
+from ringraft.training.catalog import BOARD, BUILT_IN
 from ringraft.training.planners.game import GAME_KEYS, Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore
 from ringraft.training.planners.loop_progress import Progress
@@ -114,6 +114,8 @@ def _check(settings: LoopSettings, game: Game, games_per_item: int) -> None:
         raise ArgumentError(
             f"/max_lag: is {settings.max_lag}, but with games_from the models of another run play; give max_lag=null"
         )
+    if games_per_item > GAMES_MAX and game.description.source == BUILT_IN:
+        raise ArgumentError(f"/games_per_item: is {games_per_item}; give at most {GAMES_MAX} for a built-in game")
     games = settings.num_games
     if 0 < settings.lead_games < games:
         raise ArgumentError(

@@ -40,9 +40,10 @@ def is_counted(tables: Tables, item: Item) -> bool:
 def games_asked(tables: Tables, item: Item, *, is_stranger: bool) -> int | None:
     """The most games that count. Without ``num_games``, or in continuous self-play, only a stranger has a limit."""
     new = item.spec.new
+    asked = unpacked_map(new.config).get("num_games")
     if is_continuous(tables, item):
-        return GAMES_MAX if is_stranger else None
-    if type(asked := unpacked_map(new.config).get("num_games")) is int:
+        return max(GAMES_MAX, asked if type(asked) is int else 0) if is_stranger else None
+    if type(asked) is int:
         return max(0, asked)
     if not is_stranger:
         return None
