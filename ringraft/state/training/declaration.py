@@ -70,6 +70,11 @@ class Declaration:
         used = {"selfplay": self.play_params, "training": self.train_params, "evaluation": self.match_params}
         return used.get(work_type)
 
+    @property
+    def has_warm_match(self) -> bool:
+        """Whether the match is a warm stage, which alone gets all parameters."""
+        return "match" in self.stages and self.match_params is None
+
     def plays_in_batches(self, stage: str) -> bool:
         """Return whether the stage plays several games at once, so that a small item wastes its machine."""
         return self.parallel_games.get(stage, 1) > 1

@@ -24,7 +24,8 @@ from ringraft.training.catalog import GAME_REMOVED
 from ringraft.training.controller import league
 from ringraft.training.history.leaderboard import workers_view
 from ringraft.training.history.loops import best_of, first_generation_of, settings_of
-from ringraft.training.planners import streams
+from ringraft.training.planners import budget, streams
+from ringraft.training.planners.game import Game
 from ringraft.training.planners.loop_progress import Progress
 from ringraft.training.planners.milestones import Schedule
 from ringraft.training.planners.standing import RunGames, Standing
@@ -44,13 +45,16 @@ def read_standing(tables: Tables, step: Item, config: dict[str, Any]) -> Standin
     loop = loops.loop_of(tables, step)
     if loop is None:
         return standing
-    return replace(
+    standing = replace(
         with_strength(standing, tables, loop),
         has_gate=standing.has_gate and not league.is_exploiter(tables, loop),
         changes=_read_from_game(tables, loop, config) | unpacked_map(loop.changes),
         games=RunGames() if loop.is_endless else _read_games(tables, loop, Progress.of(config)),
         league=league.match_opponents(tables, loop),
     )
+    if not standing.has_warm_match:
+        return standing
+    return replace(standing, match_sizes=budget.match_sizes(settings_of(loop), standing, Game.of(config).players))
 
 
 def read_endings(tables: Tables, step: Item) -> dict[str, bool]:
@@ -175,4 +179,5 @@ def _with_game(standing: Standing, tables: Tables, config: dict[str, Any], step:
         item_games=declared.item_games,
         round_games=declared.round_games,
         is_continuous=declared.is_continuous,
+        has_warm_match=declared.has_warm_match,
     )

@@ -10,10 +10,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
+from ringraft.games.arguments import GAMES_PER_ITEM
+from ringraft.games.loop_settings import LoopSettings
 from ringraft.state.model import AVOIDED_NODES_MAX, Purpose
 from ringraft.state.queue.decide.add import AVOIDED_SHAPES_MAX
+from ringraft.training.planners.match_sizes import MatchSizes
 from ringraft.training.planners.standing import Standing
 
 MATCH_SHARE: Final = 0.5
@@ -63,6 +67,18 @@ def least_milestone(round_games: int, final_size: int) -> int:
     return max(final_size, MILESTONE_ROUNDS_MIN if round_games > 1 else 0)
 
 
+def match_sizes(settings: LoopSettings, standing: Standing, seats: int) -> MatchSizes:
+    """Return the sizes of a loop's match items."""
+    has_gate = standing.has_gate if settings.gate is None else settings.gate
+    gate_games = settings.judge_games if has_gate else seats
+    # Without a final match, that size suits the half of the rating games which one opponent gets.
+    final_games = RATING_GAMES_MAX // 2 if settings.endless else settings.final_games
+    size = generation_size(settings.num_games, gate_games, standing.round_games)
+    item_games = settings.games_per_item or standing.item_games.get("match", GAMES_PER_ITEM)
+    is_batched = standing.parallel_games.get("match", 1) > 1
+    return MatchSizes.of(gate_games, final_games, size, item_games, seats, is_batched=is_batched)
+
+
 def split(games: range, purpose: Purpose, item_size: int, seats: int, standing: Standing, turn: int) -> list[Part]:
     """Split a match into items of at most ``item_size``. ``turn`` varies the workers that are kept apart."""
     items, groups = 1, _worker_groups(standing.match_workers, turn)
@@ -81,7 +97,11 @@ def split(games: range, purpose: Purpose, item_size: int, seats: int, standing: 
     if items > math.ceil(len(games) / item_size):
         rotations = max(ITEM_ROTATIONS_MIN, math.ceil(len(games) / (items * seats)))
         item_size = min(item_size, rotations * seats)
-    parts = [games[first : first + item_size] for first in range(0, len(games), item_size)]
+    if standing.match_sizes is None:
+        starts = [*range(0, len(games), item_size), len(games)]
+    else:
+        starts = [0, *accumulate(standing.match_sizes.items(len(games), item_size))]
+    parts = [games[start:end] for start, end in pairwise(starts)]
     if len(parts) == 1:
         avoided = []
     return [Part(part, avoided[place] if place < len(avoided) else ()) for place, part in enumerate(parts)]

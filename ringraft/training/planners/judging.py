@@ -2,7 +2,8 @@
 
 A *gate* decides whether a candidate becomes the best model. Its games favour the models that were lucky in them, so
 after each decision the best model also plays *rating games*: fresh games against earlier best models and the game's
-agents. Only those are rated. They are counted in *rotations*, in which the best model has each seat once.
+agents. Only those are rated. They are counted in *rotations*, in which the best model has each seat once,
+or in the unit of ``match_sizes``.
 Half of them go to the candidate instead, for its trend match (``ratings.trend``).
 Now and then a *milestone* measures the gain; see ``milestones``. ``budget`` sizes and splits all matches.
 """
@@ -23,7 +24,7 @@ from ringraft.training.catalog import BUNDLE
 from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners import budget, milestones
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.standing import Earlier, Standing
+from ringraft.training.planners.standing import NO_STANDING, Earlier, Standing
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
 from ringraft.training.ratings.trend import SPAN_MIN
 from ringraft.training.seeds import derived_seed
@@ -91,16 +92,17 @@ class Gate:
     games: int
 
     @classmethod
-    def open(cls, game: Game) -> Gate:
-        # Match programs may expect one game for each seat.
-        return cls(None, game.players)
+    def open(cls, game: Game, standing: Standing = NO_STANDING) -> Gate:
+        """It has one game for each seat, which match programs may expect, or else one small item."""
+        sizes = standing.match_sizes
+        return cls(None, game.players if sizes is None else min(sizes.gate, sizes.unit))
 
     @classmethod
     def of(cls, game: Game, standing: Standing, test: Sprt | MinScore, games: int, *, is_wanted: bool | None) -> Gate:
         """Return the gate with this test, or the open one if the plan or else its game says ``gate: false``."""
         if is_wanted is None:
             is_wanted = standing.has_gate
-        return cls(test, games) if is_wanted else cls.open(game)
+        return cls(test, games) if is_wanted else cls.open(game, standing)
 
     @property
     def is_open(self) -> bool:
@@ -136,6 +138,12 @@ class Judge:
     def generation_size(self, selfplay_games: int, gate_size: int) -> float:
         """Return the size of a match that costs as much as a generation with this self-play and gate."""
         return budget.generation_size(selfplay_games, gate_size, self.standing.round_games)
+
+    @property
+    def _unit(self) -> int:
+        """The matches whose size the user has not stated have a multiple of so many games."""
+        sizes = self.standing.match_sizes
+        return self.game.players if sizes is None else sizes.unit
 
     def match(
         self,
@@ -175,15 +183,14 @@ class Judge:
 
         ``turn`` numbers the decisions. It varies the opponents, and carries fractions of a rotation over.
         """
-        seats = self.game.players
-        per_turn = budget.rating_size(generation_size, self.rating_share) / seats
+        per_turn = budget.rating_size(generation_size, self.rating_share) / self._unit
         rotations = int((turn + 1) * per_turn) - int(turn * per_turn)
         if (schedule := self.standing.milestones) is not None and schedule.is_first_outclassed:
             earlier = [(number, model) for number, model in earlier if model != schedule.first]
         games_by_pair: Counter[tuple[str, str]] = Counter()
         for model, opponents, share in self._rating_shares(candidate, best, earlier, rotations, turn):
             for place, opponent in enumerate(opponents[:share]):
-                games_by_pair[model, opponent] += seats * len(range(place, share, len(opponents)))
+                games_by_pair[model, opponent] += self._unit * len(range(place, share, len(opponents)))
         items = []
         for place, (pair, games) in enumerate(games_by_pair.items()):
             # The control match has the number between.
@@ -194,7 +201,6 @@ class Judge:
 
     def _rating_shares(self, candidate: str, best: str, earlier: Earlier, rotations: int, turn: int) -> list[Share]:
         """Return the table of who plays whom."""
-        seats = self.game.players
         shares = self._trend_shares(candidate, best, rotations)
         rotations -= sum(share.rotations for share in shares)
         members = [member for member in self.standing.league if member != best]
@@ -207,7 +213,7 @@ class Judge:
             shares.append(Share(candidate, [best], for_rejected))
             for_others -= for_rejected
         room = max(1, min(RATING_OPPONENTS_MAX - len(shares), self._count_matches(for_others)))
-        league_room = max(1, for_league * seats // max(LEAGUE_MATCH_MIN, self.parallel_games))
+        league_room = max(1, for_league * self._unit // max(LEAGUE_MATCH_MIN, self.parallel_games))
         return [
             Share(best, self._due_baseline(best) or self._choose_opponents(best, earlier, room, turn), for_others),
             *shares,
@@ -216,7 +222,7 @@ class Judge:
 
     def _count_matches(self, rotations: int) -> int:
         """Return how many matches these rotations fill."""
-        return rotations * self.game.players // max(RATING_MATCH_MIN, self.parallel_games)
+        return rotations * self._unit // max(RATING_MATCH_MIN, self.parallel_games)
 
     def _trend_shares(self, candidate: str, best: str, rotations: int) -> list[Share]:
         """Return the candidate's trend match, if it has one. Before any has, the best model plays the baseline.
@@ -271,8 +277,11 @@ class Judge:
         seats = self.game.players
         at_least = budget.least_milestone(self.standing.round_games, final_games)
         total = milestones.count_games(generation_size, schedule.generations, at_least)
-        total = min(total, milestones.ITEMS_MAX * self.games_per_item)
+        sizes = self.standing.match_sizes
+        total = min(total, milestones.ITEMS_MAX * (self.games_per_item if sizes is None else max(sizes)))
         shares = schedule.share_games(best, total, self._agents, seats, is_last=bool(final_games))
+        if sizes is not None:
+            shares = sizes.shared(shares)
         items = []
         for place, (opponent, games) in enumerate(shares.items()):
             part = f"{prefix}{MILESTONE_PART}.{place}"
@@ -288,7 +297,11 @@ class Judge:
         if not (self.standing.program_seats and self.rating_share and generation and is_due):
             return []
         seats = self.game.players
-        games = whole_rotations(max(seats, round(budget.control_size(generation_size, self.rating_share))), seats)
+        games = max(seats, round(budget.control_size(generation_size, self.rating_share)))
+        if generation == 1:  # Its open gate was a match against itself too, which may have had a larger item.
+            games -= Gate.open(self.game, self.standing).games - seats
+        if (games := games - games % self._unit) <= 0:
+            return []
         part = f"{prefix}{RATING_PART}.{RATING_OPPONENTS_MAX}"
         own_seed = None if seed is None else derived_seed(seed, part, bits=53)
         return self.match(part, (model, model), range(games), own_seed)

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from ringraft.training.planners.match_sizes import MatchSizes
 from ringraft.training.planners.milestones import Schedule
 
 Earlier = Sequence[tuple[int, str]]
@@ -91,6 +92,9 @@ class Standing:
     round_games: int = 1
     is_continuous: bool = False
     """Both are as in the ``Declaration`` too."""
+    has_warm_match: bool = False
+    match_sizes: MatchSizes | None = None
+    """The only sizes of its loop's match items. None outside loops, and if the match is not warm."""
     games: RunGames = field(default_factory=RunGames)
     milestones: Schedule | None = None
     """None before the first best model, and while a voter is older than 0.7."""

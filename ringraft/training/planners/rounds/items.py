@@ -100,8 +100,10 @@ class Items:
     def make_anchor_match(self, model: str) -> list[Item]:
         """Return the first model's games against the agent with the fixed rating. Later models are rated by them."""
         part = self._repeated("rate") if self.progress.overrides_seen else "rate"
-        players, games = (model, self.loop.game.baselines[0]), range(self.loop.settings.judge_games)
-        return _with_origin(self.loop.judge.match(part, players, games, self._seed(part)), 0, Purpose.TEST)
+        players, games = (model, self.loop.game.baselines[0]), self.loop.settings.judge_games
+        if (sizes := self.loop.standing.match_sizes) is not None and self.loop.judge.gate.is_open:
+            games = games - games % sizes.unit or games  # No gate has items of this size.
+        return _with_origin(self.loop.judge.match(part, players, range(games), self._seed(part)), 0, Purpose.TEST)
 
     def make_final_match(self, best: str, first: str) -> list[Item]:
         part, games = self._repeated("final"), range(self.loop.settings.final_games)

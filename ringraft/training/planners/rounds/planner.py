@@ -379,7 +379,7 @@ class LoopStep:
 
     def _gate(self) -> Gate:
         """Return the candidate's gate. That of the first model is open, because it has no other to beat."""
-        return self._loop.judge.gate if self._progress.best else Gate.open(self._loop.game)
+        return self._loop.judge.gate if self._progress.best else Gate.open(self._loop.game, self._standing)
 
     def _ledger(self, judge: Judge, opponent: str, matches: Finished) -> checking.Ledger:
         progress = self._progress
