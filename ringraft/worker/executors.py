@@ -10,7 +10,7 @@ import importlib.util
 import logging
 import os
 import re
-from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -159,8 +159,12 @@ class Executor:
     """For a game's stage: reads from the bundle's directory which of the item's secrets its command gets."""
     roles: Callable[[Mapping[str, Any]], Mapping[str, Sequence[str]]] | None = None
     """For a game's stage: returns the inputs that the item with this config must open, by their role."""
-    warm: bool | Callable[[Path], bool] = False
-    """Whether the process is kept between items. A function reads that from the directory of the item's bundle."""
+    warm: bool | Callable[[Path], Hashable] = False
+    """Whether the process is kept between items.
+
+    A function reads the directory of the item's bundle. It returns None for no, and else a value that is equal for
+    all executors that share the process.
+    """
     continuous: Callable[[Path], bool] | None = None
     """Reads from the directory of the item's bundle whether the program is an engine (``process/continuous.py``)."""
 

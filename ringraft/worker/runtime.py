@@ -236,7 +236,7 @@ class Worker:
             read_gpus=lambda names: [gpu for name, gpu in self._node.health.detection.gpus.items() if name in names],
             bundles=bundles,
             failover=SetupFailover(node_id, client),
-            processes=WarmPool(gpus, slots=slots, idle_s=config.warm_idle_s),
+            processes=WarmPool(gpus, slots=slots, idle_s=config.warm_idle_s, cluster=client),
             item_directories=ItemDirectories(self._runs_dir),
             spares=DirectoryPool(),
             runs_dir=self._runs_dir,

@@ -44,6 +44,7 @@ class FakeCluster:
         """The workers that could run any item."""
         self.models: list[dict[str, Any]] = []
         """The rows of ``GET /models``."""
+        self.loop_state = "running"
         self.progress: dict[str, Any] = {}
         self.streamed: list[tuple[str, dict[str, Any]]] = []
         """The calls that came over the WebSocket stream. They are in ``calls`` too."""
@@ -91,6 +92,8 @@ class FakeCluster:
             raise Unreachable("nobody there", "not_applied")
         if path == "/models":
             return {"items": self.models}
+        if path.startswith("/loop/status"):
+            return {"state": self.loop_state}
         if path == "/peers":
             return [{"node_id": "w1", "addresses": ["127.0.0.1:1"]}]
         if path.startswith("/work/capable/"):

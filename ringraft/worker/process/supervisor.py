@@ -12,7 +12,7 @@ import json
 import logging
 import os
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -104,11 +104,12 @@ class Program:
         A warm executor needs ``pool``. ``surroundings`` holds the item's dependencies and the best model.
         """
         executor, context, bundle = self._executor, self.context, self.context.bundle
-        is_warm = executor.warm is True
+        # A warm process keeps its executor alive, so that id stays unique.
+        program: Hashable = id(executor) if executor.warm is True else None
         if callable(executor.warm) and bundle is not None:
-            is_warm = await self._as_user(executor.warm, bundle.directory)
+            program = id(executor) if await self._as_user(executor.warm, bundle.directory) else None
         if pool is not None:
-            self._warm = await pool.admit(executor, self._item, context, self._gpus, is_warm=is_warm)
+            self._warm = await pool.admit(executor, self._item, context, self._gpus, program=program)
         try:
             if self._warm is None:
                 prepare_process(context)

@@ -4,8 +4,9 @@ A warm process has its own directory ``runs/warm-{id}.process``, with its ``TMPD
 control group. It reads one JSON line for each item and answers with one. ``warm_entry.py`` does that for entry points.
 Each item still has its own run directory and log.
 
-A process is reused only for an item with the same executor, bundle, GPUs, thread count and variables. It is never
-reused after a signal or a malformed exchange.
+A process is reused only for an item with the same program, bundle, GPUs, thread count and variables. The stages of a
+game are one program if they have the same command. A process is never reused after a signal or a malformed exchange.
+An idle one stays while the loop of its last item is unfinished, unless other work needs its room.
 """
 
 from __future__ import annotations
@@ -20,21 +21,29 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.client import ApiError, ClientError
+from ringraft.client.plans import ENDED
+from ringraft.data.traffic import loop_id_of
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.directories import Directories
 from ringraft.worker.files.opened import OpenedFiles
 from ringraft.worker.files.scratch import remove_if_small, remove_tree
+from ringraft.worker.machine import container
 from ringraft.worker.machine.gpus import Gpus
+from ringraft.worker.machine.resources import GIB
 from ringraft.worker.plan import Command
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, SCRATCH_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import make_directories, prepare_process
 from ringraft.worker.process.session import Session, Variables
 from ringraft.worker.reporting.logs import ItemLog
+from ringraft.worker.reporting.reports import Cluster
 
 logger = logging.getLogger(__name__)
 
 IDLE_PER_SLOT: Final = 2
 """The limit on idle processes, for each slot. A training loop alternates between two or three kinds of item."""
+LOOP_CHECK_S_MIN: Final = 1.0
+"""The state of a loop is read once in each ``worker.warm_idle_s``, but no more often than this."""
 REUSED_DIRECTORIES: Final = frozenset({SCRATCH_DIRECTORY, COLLECTED_DIRECTORY})
 
 
@@ -52,7 +61,10 @@ class Warm:
     started_with: object = None
     spare: Path | None = None
     """The last item's run directory if the item left it empty. Renaming it is cheaper than making a new one."""
-    idle_since_s: float = 0.0
+    expiry: asyncio.TimerHandle | None = None
+    """Set while the process is idle."""
+    loop_id: str = ""
+    """The loop of its last item, for whose further items it waits."""
     opened: OpenedFiles = field(default_factory=OpenedFiles)
 
     async def run(self, command: Command | None, variables: Variables, line: bytes, log: ItemLog) -> Session:
@@ -94,23 +106,29 @@ class Warm:
     def sees(self, gpu_id: str) -> bool:
         return self.gpus is None or gpu_id in self.gpus
 
-    def watch(self, on_exit: Callable[[], None] | None) -> None:
+    def watch(self, on_exit: Callable[[], None] | None, expiry: asyncio.TimerHandle | None = None) -> None:
+        """Replace what happens when the idle process exits, and when it has been idle for long."""
         if self.session is not None:
             self.session.on_exit = on_exit
+        if self.expiry is not None:
+            self.expiry.cancel()
+        self.expiry = expiry
 
 
 class WarmPool:
     """Keeps warm processes between items, and ends those that are in the way."""
 
-    def __init__(self, gpus: Gpus, *, slots: int, idle_s: float) -> None:
+    def __init__(self, gpus: Gpus, *, slots: int, idle_s: float, cluster: Cluster | None = None) -> None:
+        """``cluster`` says which loops are unfinished. Without it, every process ends after ``idle_s``."""
         self._gpus = gpus
+        self._cluster = cluster
         self._idle_max = IDLE_PER_SLOT * slots
         self._idle_s = idle_s
         self._idle: list[Warm] = []
         """The idle processes, least recently used first."""
         self._ending: dict[asyncio.Task[None], Warm] = {}
         self._others: set[asyncio.Task[None]] = set()
-        self._timer: asyncio.TimerHandle | None = None
+        self._loop_checks: dict[str, asyncio.Task[None]] = {}
 
     def status(self) -> list[dict[str, Any]]:
         """The idle processes, for the worker's status."""
@@ -126,20 +144,29 @@ class WarmPool:
         context: RunContext,
         gpus: Sequence[str] | None,
         *,
-        is_warm: bool,
+        program: Hashable,
     ) -> Warm | None:
-        """Make room on an item's GPUs. If it ``is_warm``, return a process's directory for it. Raises OSError."""
-        if not is_warm:
-            await self._free_gpus(gpus, None)
+        """Make room for an item. Raises OSError.
+
+        ``program`` identifies its warm program, for whose process a directory is returned. It is None if there is none.
+        """
+        requirements = item.get("requirements") or {}
+        if program is None:
+            await self._make_room(gpus, requirements.get("memory_gb"), None)
             return None
-        cpus, share = (item.get("requirements") or {}).get("cpus"), self._gpus.share_of(item["lease"]["token"])
-        # A process keeps the two objects alive, so their ids stay unique.
-        key = (id(executor), id(context.bundle), gpus, share, max(1, int(cpus or 1)), tuple(context.variables.items()))
-        await self._free_gpus(gpus, key)
+        threads, share = max(1, int(requirements.get("cpus") or 1)), self._gpus.share_of(item["lease"]["token"])
+        # A process keeps its bundle alive, so that id stays unique.
+        key = (program, id(context.bundle), gpus, share, threads, tuple(context.variables.items()))
+        loop_id = loop_id_of(item)
+        for other in self._idle:
+            if other.loop_id == loop_id and other.context.bundle is not context.bundle:
+                other.loop_id = ""  # The loop has gone on to another version of its game.
+        await self._make_room(gpus, requirements.get("memory_gb"), key)
         if (process := self._take(key)) is None:
             directory = context.run.with_name(f"warm-{secrets.token_hex(6)}.process")
             own = replace(context, run=directory, checkpoint=None, directories=Directories())
             process = Warm(self, key, executor, own, gpus, share)
+        process.executor, process.loop_id = executor, loop_id or process.loop_id
         try:
             if not _reuse_directory(process, context):
                 make_directories(context)
@@ -154,14 +181,10 @@ class WarmPool:
 
     def put(self, process: Warm) -> None:
         """Keep a process for the next item."""
-        loop = asyncio.get_running_loop()
-        process.idle_since_s = loop.time()
-        process.watch(lambda: self.end(process))
+        self._watch(process, self._idle_s)
         self._idle.append(process)
         if len(self._idle) > self._idle_max:
             self.end(self._idle[0])
-        if self._timer is None:
-            self._timer = loop.call_later(self._idle_s, self._expire)
 
     def end(self, process: Warm) -> None:
         """End a process in the background."""
@@ -189,11 +212,11 @@ class WarmPool:
 
     async def close(self) -> None:
         """End all idle processes, and wait for them."""
-        if self._timer is not None:
-            self._timer.cancel()
+        for check in self._loop_checks.values():
+            check.cancel()
         self.end_idle()
-        if self._ending or self._others:
-            await asyncio.wait({*self._ending, *self._others})
+        if tasks := {*self._ending, *self._others, *self._loop_checks.values()}:
+            await asyncio.wait(tasks)
 
     def _take(self, key: Hashable) -> Warm | None:
         for process in self._idle[::-1]:
@@ -207,12 +230,22 @@ class WarmPool:
             return process
         return None
 
-    async def _free_gpus(self, gpus: Sequence[str] | None, key: Hashable) -> None:
-        """End the idle processes that do not fit on these GPUs beside the running items, and wait until they are gone.
+    async def _make_room(self, gpus: Sequence[str] | None, memory_gb: float | None, key: Hashable) -> None:
+        """End the idle processes that are in an item's way, and wait until they are gone.
 
-        A process keeps its GPU memory while it is idle. Those whose reuse key equals ``key`` stay, because they are
-        about to be reused.
+        Those whose reuse key equals ``key`` stay, because they are about to be reused.
         """
+        await self._free_gpus(gpus, key)
+        if memory_gb and all(process.key != key for process in self._idle):
+            await self._free_memory(memory_gb)
+
+    async def _free_memory(self, memory_gb: float) -> None:
+        while self._idle and container.memory().available < memory_gb * GIB:
+            self.end(self._idle[0])
+            await asyncio.wait(set(self._ending))
+
+    async def _free_gpus(self, gpus: Sequence[str] | None, key: Hashable) -> None:
+        """An idle process keeps its GPU memory, so it stays only if it fits beside the running items."""
         if not gpus:
             return
         room = {name: self._gpus.free_share(name) for name in gpus}
@@ -229,12 +262,37 @@ class WarmPool:
         if tasks := {task for task, process in self._ending.items() if gpu_ids_of(process)}:
             await asyncio.wait(tasks)
 
-    def _expire(self) -> None:
-        loop, self._timer = asyncio.get_running_loop(), None
-        while self._idle and self._idle[0].idle_since_s + self._idle_s <= loop.time():
-            self.end(self._idle[0])
-        if self._idle:
-            self._timer = loop.call_at(self._idle[0].idle_since_s + self._idle_s, self._expire)
+    def _watch(self, process: Warm, idle_s: float) -> None:
+        expiry = asyncio.get_running_loop().call_later(idle_s, self._expire, process)
+        process.watch(lambda: self.end(process), expiry)
+
+    def _expire(self, process: Warm) -> None:
+        """End a process that has been idle for ``idle_s``, unless it waits for a loop."""
+        loop_id = process.loop_id
+        if self._cluster is None or not loop_id or not self._idle_s:
+            self.end(process)
+            return
+        self._watch(process, max(self._idle_s, LOOP_CHECK_S_MIN))
+        if loop_id not in self._loop_checks:
+            check = asyncio.create_task(self._check_loop(self._cluster, loop_id), name="warm-loop-check")
+            self._loop_checks[loop_id] = check
+            check.add_done_callback(lambda _: self._loop_checks.pop(loop_id))
+
+    async def _check_loop(self, cluster: Cluster, loop_id: str) -> None:
+        if await _has_ended(cluster, loop_id):
+            for process in [process for process in self._idle if process.loop_id == loop_id]:
+                self.end(process)
+
+
+async def _has_ended(cluster: Cluster, loop_id: str) -> bool:
+    """A loop outlasts an outage of the cluster, and so do its processes."""
+    try:
+        status = await cluster.get(f"/loop/status?id={loop_id}")
+    except ApiError as error:
+        return not error.retryable
+    except ClientError:
+        return False
+    return status["state"] in ENDED
 
 
 def _reuse_directory(process: Warm, context: RunContext) -> bool:

@@ -119,7 +119,11 @@ def test_a_placeholder_that_differs_for_each_item_is_refused(tmp_path):
 def test_a_check_runs_a_warm_stage(tmp_path):
     report = check.check(write_game(tmp_path / "game"), check.Options(print, print, 2, {}))
     assert ({step.state for step in report.steps}, report.warnings) == ({"ok"}, [])
-    assert stage.is_warm("selfplay", tmp_path / "game") and not stage.is_warm("training", tmp_path / "game")
+
+
+def test_a_state_is_asked_for_by_a_field_only_in_a_warm_training():
+    with pytest.raises(manifest.ManifestError, match=r"train\.state: is only for a warm stage"):
+        manifest.parse(b"{name: g, train: {command: [train], state: true}}")
 
 
 def test_the_line_has_typed_parameters_and_the_command_their_spelling(tmp_path):

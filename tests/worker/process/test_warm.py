@@ -8,6 +8,8 @@ import sys
 import pytest
 
 from ringraft.base.endings import AttemptFailure
+from ringraft.worker.machine import container
+from ringraft.worker.process import warm
 from ringraft.worker.process.answers import ANSWER_BYTES_MAX, Answers, interpret
 from ringraft.worker.process.run_files import clear_leftovers
 from ringraft.worker.process.warm_entry import RECORD_AFTER_S
@@ -111,6 +113,29 @@ async def test_idle_process_ends_after_warm_idle_s(run, tmp_path):
     await run.start(warm_idle_s=0.1)
     pid = await run.pid("command")
     await until(lambda: not alive(pid) and not list((tmp_path / "data" / "runs").iterdir()))
+
+
+async def test_a_process_stays_while_its_loop_is_unfinished(run, cluster, monkeypatch):
+    def checks():
+        return [path for path, _ in cluster.calls].count("/loop/status?id=loop-1")
+
+    monkeypatch.setattr(warm, "LOOP_CHECK_S_MIN", 0)
+    await run.start(warm_idle_s=0.02)
+    pid = await run.pid("command", origin={"loop": "loop-1"})
+    await until(lambda: checks() > 1)
+    cluster.is_unreachable, before = True, checks()
+    await until(lambda: checks() > before + 1)
+    assert [one["pid"] for one in run.worker.status()["idle_processes"]] == [pid]
+    cluster.is_unreachable, cluster.loop_state = False, "done"
+    await until(lambda: not alive(pid))
+
+
+async def test_an_idle_process_is_gone_before_an_item_that_lacks_memory_starts(run, monkeypatch):
+    monkeypatch.setattr(container, "memory", lambda: container.Memory(total=8 << 30, available=4 << 30))
+    await run.start()
+    pid = await run.pid("command", origin={"loop": "loop-1"})
+    assert (await run("cold", {"pids": [pid]}, requirements={"memory_gb": 3}))["result"]["alive"] == [pid]
+    assert (await run("cold", {"pids": [pid]}, requirements={"memory_gb": 5}))["result"]["alive"] == []
 
 
 async def test_the_number_of_idle_processes_is_limited(run):
