@@ -64,9 +64,9 @@ def jax(arguments):
 
 
 def parent(arguments):
-    """End, and leave a child in another session that holds the memory."""
+    """End, and leave a child that holds the memory."""
     command = [sys.executable, __file__, "driver", "--until", arguments.until, "--bytes", *map(str, arguments.bytes)]
-    child = subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True)
+    child = subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=arguments.detach)
     return json.loads(child.stdout.readline()), None
 
 
@@ -76,6 +76,7 @@ def main():
     parser.add_argument("kind", choices=kinds)
     parser.add_argument("--bytes", type=int, nargs="*", default=[], help="pieces of GPU memory to take")
     parser.add_argument("--until", default="/")
+    parser.add_argument("--detach", action="store_true")
     parser.add_argument("--uid", type=int)
     arguments = parser.parse_args()
     if arguments.uid is not None:

@@ -198,6 +198,15 @@ def test_the_next_job_gets_the_memory_that_a_child_of_the_last_one_held(gpu, job
     eventually(lambda: not psutil.pid_exists(child))
 
 
+def test_a_daemon_that_holds_memory_is_killed_or_reported_and_costs_the_next_job_no_attempt(gpu, jobs, end):
+    """Only a worker with control groups finds it."""
+    daemon = jobs.run("daemon", "--gpus 1", "parent", "--detach", "--bytes", gpu.share(MOST), "--until", str(end))
+    jobs.add("after-daemon", "--gpus 1", "driver", "--bytes", gpu.share(MOST))
+    eventually(lambda: not psutil.pid_exists(daemon["pid"]) or "another process holds" in jobs.gpu_problem())
+    end.touch()
+    jobs.finish("after-daemon")
+
+
 def test_a_job_waits_while_another_users_process_fills_the_gpu(gpu, jobs):
     """Without root, the process is this user's, which the worker cannot tell either."""
     command = [sys.executable, PROGRAM, "driver", "--bytes", gpu.share(MOST), "--until", "/nowhere"]
