@@ -71,9 +71,10 @@ async def test_everything_in_a_collected_directory_is_an_artifact(run, tmp_path)
         {"name": ".empty", "sha256": sha256(""), "bytes": 0},
         {"name": "best.pt", "sha256": sha256("m"), "bytes": 1},
         {"name": "run/model.pt", "sha256": sha256("m"), "bytes": 1},
+        {"name": "latest/model.pt", "sha256": sha256("m"), "bytes": 1},
     ]
     [log] = (tmp_path / "data" / "work-logs").glob("a.*.log")
-    assert "latest is not stored" in log.read_text() and "pipe is not stored" in log.read_text()
+    assert "pipe is not stored" in log.read_text()
 
 
 async def test_listed_file_is_stored_from_any_location(run, tmp_path):
