@@ -215,7 +215,7 @@ data:
   file_bytes_max: 17179869184 # 16 GiB; largest file
   free_bytes_min: 536870912 # 512 MiB; files never use this last free space, so that the WAL can be written
   spare_bytes: 2147483648  # 2 GiB; a node with less free space above free_bytes_min gets no new replicas and deletes surplus ones
-  retention_s: null        # unused files and output are deleted after this time; null: those of jobs and uploads stay, and a run's intermediate files go after 30 days
+  retention_s: null        # unused files and output are deleted after this time; null: nothing expires by age
   games_retention_s: null  # the same for games outside the window; null: retention_s
   models_retention_s: null # the same for models that were never the best; null: retention_s
   checkpoints_retention_s: null # the same for the last checkpoints of failed and cancelled items; null: retention_s

@@ -122,7 +122,12 @@ class Kind(StrEnum):
     FILES_UNCHECKED = "files_unchecked", Area.FILES, "A new leader has not checked the files yet."
     ITEMS_WAITING = "items_waiting", Area.FILES, "Running items wait for a transfer, or to store a checkpoint."
     DISK_FILLING = "disk_filling", Area.FILES, "A voter's [disk will soon be full](../failures.md#disks-fill-up)."
-    DISK_SHORT = "disk_short", Area.FILES, "A node has less room than `data.spare_bytes`, or a voter is 80% full."
+    DISK_SHORT = (
+        "disk_short",
+        Area.FILES,
+        "A node has less room than `data.spare_bytes` or few inodes, or a voter is 80% full.",
+    )
+    FILES_EVICTED = "files_evicted", Area.FILES, "Runs [lose their oldest games](../files.md#a-short-disk) for room."
     DISKS_FULL = "disks_full", Area.FILES, "Self-play is paused, because the voters' disks are full."
     TOO_FEW_COPIES = "too_few_copies", Area.FILES, "Some files have too few copies."
     TOO_MANY_FILES = (

@@ -72,7 +72,7 @@ class Files(_Deleting):
         try:
             await self.note_upload(sha256)
         except ClientError as error:
-            return f"the file is stored, but expires when it is unused, unless you pin it: {error}"
+            return f"the file is stored, but counts as unused unless you pin it: {error}"
         return ""
 
     async def status(self) -> files.SyncStatus:
@@ -101,6 +101,10 @@ class Files(_Deleting):
         """
         body = given(groups=list(groups) or None, items=list(items) or None, submitters=list(submitters) or None)
         return await self._delete(body | {"dry_run": dry_run}, key)
+
+    async def delete_unused(self, *, dry_run: bool = False, key: str | None = None) -> RunsDeleted:
+        """Delete the files that belong to no run, job or upload, and that nobody has used for an hour."""
+        return await self._delete({"unused": True, "dry_run": dry_run}, key)
 
     async def plan(self, *, now: bool = False) -> files.SyncPlan:
         """What replication would copy or remove. With ``now`` it begins."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 
@@ -80,6 +81,9 @@ class Announcer:
         """The files that the leader last told this node to fetch. It repeats that order until they are announced."""
         self._fetch_slots = asyncio.Semaphore(FETCHES_AT_ONCE)
         self._changed = asyncio.Event()
+        self._tells_room_files = False
+        self._again_s = math.inf
+        """The leader wants the next announcement within this time."""
         files.only_here = None
 
     def has(self, sha256: str) -> bool:
@@ -102,7 +106,7 @@ class Announcer:
         self._changed.clear()
         pace_s = 0.0 if self.transfers.is_durable else self._pace_s()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(max(self._every_s, WORKER_PACES * pace_s)):
+            async with asyncio.timeout(min(self._again_s, max(self._every_s, WORKER_PACES * pace_s))):
                 while not self._changed.is_set() and self._leader_id() in (leader_id, None):
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(LOOK_S):
@@ -113,9 +117,11 @@ class Announcer:
 
         Returns whether more changes wait.
         """
+        self._again_s = math.inf
         try:
             found = await self._changes()
             room_bytes = await self._files.on_disk(self._files.store.offered_bytes)
+            room_files = await self._files.on_disk(self._files.store.room_files)
         except OSError as fault:
             log.error("cannot list the content store action=files_unlisted fault=%s", fault)
             return False
@@ -133,11 +139,14 @@ class Announcer:
             "gone": found.gone,
             "faults": faults,
         }
+        if self._tells_room_files and room_files is not None:
+            body["room_files"] = room_files
         try:
             answer = await self._leader.post(PATH, body)
         except ClientError as fault:
             log.info("cannot announce files to the leader action=announce_waits error=%s", fault)
             return False
+        self._tells_room_files = answer.get("takes_room_files", False)
         if not answer["is_known"]:
             # The leader has changed, and the new one needs the full inventory.
             self._catalog, self._announced = None, {}
@@ -146,8 +155,9 @@ class Announcer:
         self._announced |= found.announced
         self._has_backlog = not found.is_all
         del self._faults[: len(faults)]
+        self._again_s = answer.get("again_s") or math.inf
         await self._carry_out(answer)
-        return self._has_backlog
+        return await self._remove(answer) or self._has_backlog
 
     async def _changes(self) -> Changes:
         if not self._has_backlog:
@@ -178,10 +188,15 @@ class Announcer:
             if order["sha256"] not in self._fetching:
                 task = asyncio.create_task(self._fetch(order["sha256"], order["from"]))
                 self._fetching[order["sha256"]] = task
-        for sha256 in answer["remove"]:
-            if await self._files.expire(sha256):
-                log.info("deleted a file action=file_removed sha256=%s", sha256)
-                self._changed.set()
+
+    async def _remove(self, answer: Mapping[str, Any]) -> bool:
+        """Delete the files that the leader names. Returns whether the next scan will find any of them gone."""
+        if not answer["remove"]:
+            return False
+        gone = await self._files.expire(answer["remove"], answer.get("idle_s", {}))
+        if gone:
+            log.info("deleted files action=file_removed count=%d first=%s", len(gone), gone[0])
+        return any(map(self._inventory.had, gone))
 
     async def _fetch(self, sha256: str, source: str) -> None:
         try:

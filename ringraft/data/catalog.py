@@ -11,11 +11,12 @@ garbage collector has nothing to visit, and no step on the event loop touches mo
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final
 
+from ringraft.base.disk_use import disk_bytes
 from ringraft.data.plan import Copy, File, Link, Plan, Removal
 from ringraft.responses.files import FileFault
 
@@ -48,12 +49,15 @@ class NodeReport:
     grown_s: float
     """When the node last announced a file for the first time."""
     room_bytes: int = 0
+    room_files: int | None = None
+    """For how many more files it has inodes. None if their number is not fixed, or not known."""
     is_all: bool = False
     """True once the node has announced its whole inventory."""
     is_planned: bool = False
     """True once a plan was made with that inventory."""
     files: int = 0
     size_bytes: int = 0
+    disk_bytes: int = 0
     untracked: int = 0
     """The files that the node announced while the catalog was full."""
 
@@ -118,6 +122,7 @@ class Catalog:
             self._node_at[report.bit.bit_length()] = node_id
         before = report.files
         report.at_s, report.room_bytes, report.is_all = now_s, announcement["room_bytes"], announcement["is_all"]
+        report.room_files = announcement.get("room_files")
         orders = self._orders.get(node_id, {})
         for file in announcement.get("files", ()):
             self._put(report, file["sha256"], file["size_bytes"], now_s - file["age_s"], is_voter=is_voter)
@@ -168,6 +173,7 @@ class Catalog:
         if not holders & report.bit:
             report.files += 1
             report.size_bytes += size
+            report.disk_bytes += disk_bytes(size)
         voter_since = max(known >> 2 * _BITS & _FIELD, since if is_voter else 0)
         since = max(known >> _BITS & _FIELD, since)
         self._set(shard, sha256, (holders | report.bit) << _HOLDERS | voter_since << 2 * _BITS | since << _BITS | size)
@@ -177,6 +183,7 @@ class Catalog:
         if (known := shard.get(sha256, 0)) >> _HOLDERS & report.bit:
             report.files -= 1
             report.size_bytes -= min(report.size_bytes, known & _FIELD)
+            report.disk_bytes -= min(report.disk_bytes, disk_bytes(known & _FIELD))
             self._set(shard, sha256, known ^ report.bit << _HOLDERS)
         elif report.untracked:
             report.untracked -= 1
@@ -214,6 +221,27 @@ class Catalog:
         """The size of a file and the nodes that hold it; None if no node has announced it."""
         known = self._shard(sha256).get(sha256, 0)
         return (known & _FIELD, names) if (names := self._named(known >> _HOLDERS)) else None
+
+    def sizes(self, files: Iterable[str]) -> list[int | None]:
+        """The size of each file; None if no node has announced it."""
+        shards, present = self._shards, self._present << _HOLDERS
+        entries = [shards[hash(sha256) % SHARDS].get(sha256, 0) for sha256 in files]
+        return [entry & _FIELD if entry & present else None for entry in entries]
+
+    def names(self) -> Iterator[list[str]]:
+        """The files, as many at once as a shard of a full catalog has."""
+        names: list[str] = []
+        for shard in self._shards:
+            names += shard
+            if len(names) >= FILES_MAX // SHARDS:
+                yield names
+                names = []
+        yield names
+
+    def age_s(self, sha256: str, now_s: float) -> float:
+        """The time since any node stored or used a file, as far as they have announced it."""
+        since = self._shard(sha256).get(sha256, 0) >> _BITS & _FIELD
+        return now_s - (since - _ZERO_MS) / 1000
 
     def remaining_holders(self, sha256: str) -> set[str]:
         """The nodes that hold a file and have no order to delete it."""

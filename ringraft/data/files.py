@@ -18,7 +18,7 @@ from ringraft.base.clock import wall_s
 from ringraft.base.filenames import FileName
 from ringraft.client.slow_links import PIECE_BYTES_MAX
 from ringraft.client.small_files import SMALL_FILE_BYTES_MAX, take_batch
-from ringraft.data.store import DISK_FULL, NoRoom, SmallFile, Store, Stored, StoreError
+from ringraft.data.store import DISK_FULL, IDLE_S, NoRoom, SmallFile, Store, Stored, StoreError
 
 T = TypeVar("T")
 NEWEST_MAX: Final = 128
@@ -192,12 +192,18 @@ class Files:
         """Whether the complete file is stored. If so, it is marked as used, which delays its expiry."""
         return await self.on_disk(self.store.use, sha256)
 
-    async def expire(self, sha256: str) -> bool:
-        """Delete an unreferenced file. Returns False, and keeps it, if it was stored or used recently."""
-        is_gone = await self.on_disk(self.store.expire, sha256, wall_s())
-        if is_gone:
-            self.forget([sha256])
-        return is_gone
+    async def expire(self, names: Sequence[str], idle_s: Mapping[str, float]) -> list[str]:
+        """Delete unreferenced files, and return those that are gone.
+
+        A file stays if an attempt holds it, or if it was used within its ``idle_s``, by default ``IDLE_S``.
+        """
+
+        def expire(sha256: str) -> bool:
+            return sha256 not in self.held and self.store.expire(sha256, wall_s(), idle_s.get(sha256, IDLE_S))
+
+        gone = await self.on_disk(lambda: list(filter(expire, names)))
+        self.forget(gone)
+        return gone
 
     async def remove(self, sha256: str) -> None:
         """Delete a file, however recently it was used."""

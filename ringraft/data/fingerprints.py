@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import hashlib
 import secrets
+from array import array
 from bisect import bisect_left
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -31,6 +32,13 @@ def position(table: Sequence[int], key: int) -> int | None:
     """The position of a fingerprint in a sorted table."""
     at = bisect_left(table, key)
     return at if at < len(table) and table[at] == key else None
+
+
+def sorted_table(keys: array[int]) -> Sequence[int]:
+    """Return these fingerprints in order, each once. Call it in a thread."""
+    import numpy as np
+
+    return np.unique(np.asarray(keys)).data
 
 
 def among(table: Sequence[int] | NDArray[Any], keys: NDArray[Any]) -> NDArray[Any]:

@@ -18,6 +18,8 @@ from ringraft.responses.files import SyncPlan
 
 VOTER_COPIES_MIN: Final = 2
 """Copies on voters. With two, a file survives the loss of one voter's disk, as the Raft log does."""
+SPARE_FILES: Final = 200
+"""A node with inodes for fewer files is short of space."""
 COPIES_PLANNED_MAX: Final = 10_000
 """Maximum copies in one plan. The rest is left to the next plan."""
 REMOVALS_PLANNED_MAX: Final = 20_000

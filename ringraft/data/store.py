@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from ringraft.base.clock import wall_s
+from ringraft.base.disk_use import INODES_PER_FILE, disk_bytes
 from ringraft.base.filenames import FileName
 
 SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
@@ -31,6 +32,9 @@ FILE_BYTES_MAX: Final = 16 << 30
 """Maximum size of one file. Training sets consist of many files, so a larger one is most likely a mistake."""
 FREE_BYTES_MIN: Final = 512 << 20
 """Disk space reserved for the Raft log."""
+FREE_INODES_MIN: Final = 10_000
+FREE_INODES_SHARE: Final = 0.1
+"""The lower of these two is reserved for the Raft log, its snapshots, the archive and the lists of deletions."""
 PARTIAL: Final = "partial"
 NAMES: Final = "names"
 PARTIALS_MAX: Final = 1024
@@ -115,6 +119,8 @@ class Store:
         self.file_bytes_max = file_bytes_max
         self.free_bytes_min = free_bytes_min
         self._lending = threading.Lock()
+        self._batch_sizes: dict[int, int] = {}
+        """The number of files that each thread's batch is about to create."""
         self.evictor: Evictor | None = None
         self.quota_left: Callable[[], int] | None = None
         """Returns the free bytes, where a limit applies that the file system does not show."""
@@ -152,6 +158,7 @@ class Store:
         known = self.name(sha256)
         if name is None or (known is not None and (known.text == name.text or not name.renames)):
             return
+        self._check_inodes(name.text, 1, may_use_reserve=True)
         (self.root / NAMES).mkdir(exist_ok=True, mode=0o700)
         temporary = self.root / PARTIAL / f"own-{os.getpid()}-{secrets.token_hex(8)}"
         with temporary.open("xb") as file:
@@ -246,10 +253,10 @@ class Store:
             self.remove(sha256)
         return True
 
-    def expire(self, sha256: str, now_s: float) -> bool:
-        """Delete the file unless it was used within ``IDLE_S`` of wall time ``now_s``. Returns whether it is gone."""
+    def expire(self, sha256: str, now_s: float, idle_s: float = IDLE_S) -> bool:
+        """Delete the file unless it was used within ``idle_s`` of wall time ``now_s``. Returns whether it is gone."""
         with contextlib.suppress(FileNotFoundError):
-            if now_s - self.path(sha256).stat().st_mtime < IDLE_S:
+            if now_s - self.path(sha256).stat().st_mtime < idle_s:
                 return False
             self.remove(sha256)
         return True
@@ -260,6 +267,16 @@ class Store:
             return self.quota_left() - self.free_bytes_min
         usage = os.statvfs(self.root)
         return usage.f_bavail * usage.f_frsize - self.free_bytes_min
+
+    def room_files(self, *, may_use_reserve: bool = False) -> int | None:
+        """Return for how many more files there are inodes. None on a file system without a fixed number of them."""
+        usage = os.statvfs(self.root)
+        if not usage.f_files:
+            return None
+        reserved = min(FREE_INODES_MIN, int(FREE_INODES_SHARE * usage.f_files))
+        if may_use_reserve:
+            reserved //= 2
+        return max(0, usage.f_favail - reserved) // INODES_PER_FILE
 
     def offered_bytes(self) -> int:
         """The room that this node announces to the leader."""
@@ -351,7 +368,18 @@ class Store:
         """
         intact = [file for file in files if hashlib.sha256(file.data).hexdigest() == file.sha256]
         intact = [file for file in intact if not file.data.startswith(CHECKPOINT_MAGIC)]  # Those need a marker.
-        self.check_room(sum(len(file.data) for file in intact), f"a batch of {len(intact)} files")
+        label, thread = f"a batch of {len(intact)} files", threading.get_ident()
+        self.check_room(sum(len(file.data) for file in intact), label)
+        self._batch_sizes[thread] = sum(not self.has(file.sha256) for file in intact)
+        try:
+            self._check_inodes(label, sum(list(self._batch_sizes.values())))
+            self._check_bytes(label, sum(disk_bytes(len(file.data)) for file in intact))
+            self._write_batch(intact, is_durable=is_durable)
+        finally:
+            del self._batch_sizes[thread]
+        return [Stored(file.sha256, len(file.data)) for file in intact]
+
+    def _write_batch(self, intact: Sequence[SmallFile], *, is_durable: bool) -> None:
         names = {f"{self.root}/{NAMES}/{file.sha256}": FileName.of(file.name) for file in intact}
         if new_names := {path: name.text.encode() for path, name in names.items() if name and not os.path.exists(path)}:
             self._write_all(new_names, is_durable=is_durable)
@@ -363,7 +391,6 @@ class Store:
         if self.evictor is not None:
             for file in intact:
                 self.evictor.note_stored(len(file.data))
-        return [Stored(file.sha256, len(file.data)) for file in intact]
 
     def _write_all(self, contents: dict[str, bytes], *, is_durable: bool) -> None:
         """Write files by their paths. All are written before any is synced, so that they can be synced together.
@@ -436,6 +463,22 @@ class Store:
             raise NoRoom(f"{name} has {size_bytes} bytes, and the limit is {self.file_bytes_max} (data.file_bytes_max)")
         if self.evictor is not None:
             self.evictor.make_room(size_bytes - arrived, is_copy=is_copy)
+        self._check_inodes(name, 1, may_use_reserve=may_use_reserve)
+        self._check_bytes(name, size_bytes, arrived=arrived, may_use_reserve=may_use_reserve)
+
+    def _check_inodes(self, name: str, files: int, *, may_use_reserve: bool = False) -> None:
+        def fits() -> bool:
+            room_files = self.room_files(may_use_reserve=may_use_reserve)
+            return room_files is None or room_files >= files
+
+        if fits():
+            return
+        if self.evictor is not None:
+            self.evictor.clear()
+        if not fits():
+            raise NoRoom(f"{name} needs more inodes than are free and not reserved; free disk space by deleting files")
+
+    def _check_bytes(self, name: str, size_bytes: int, *, arrived: int = 0, may_use_reserve: bool = False) -> None:
         free_bytes = self.room_bytes() + self.free_bytes_min
         reserved_bytes = self.free_bytes_min // 2 if may_use_reserve else self.free_bytes_min
         if free_bytes - reserved_bytes < size_bytes - arrived:

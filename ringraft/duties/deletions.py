@@ -1,7 +1,7 @@
-"""The leader finishes deletions, and lets the files of deleted runs expire early.
+"""The leader finishes deletions, and frees the files of deleted runs and jobs.
 
 A deletion lists the files that its runs made and that nothing else referred to. What has an owner is taken out of that
-list anew for each collection, so a file that has found one since keeps its usual time.
+list anew for each collection, so a file that has found one since stays.
 """
 
 from __future__ import annotations
@@ -10,21 +10,21 @@ import asyncio
 import logging
 from array import array
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
+from ringraft.archive.outputs import split_hashes
 from ringraft.archive.store import ArchiveBusy
+from ringraft.base.disk_use import disk_bytes
 from ringraft.base.filenames import FileName
 from ringraft.client.admin import BACKUP_LOCK_PREFIX
 from ringraft.data import whole_files
-from ringraft.data.fingerprints import among, fingerprint
-from ringraft.data.store import IDLE_S
+from ringraft.data.fingerprints import among, fingerprint, sorted_table
 from ringraft.data.transfer import Transfers
 from ringraft.data.volumes import VolumeFiles
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.file_replication import COLLECT_EVERY_S, FileReplicator
-from ringraft.duties.retention import Archive, Released, longest_retention_s
+from ringraft.duties.retention import Archive, Released
 from ringraft.duties.run_files import FILES_AT_ONCE, RunFiles
-from ringraft.settings.tree import DataSettings
 from ringraft.state.commands import AdvanceDeletion
 from ringraft.state.model import Done
 from ringraft.state.payloads import SHA256_BYTES
@@ -37,6 +37,11 @@ EVERY_S: Final = 1.0
 DEADLINE_S: Final = 1800.0
 LIST_NAME: Final = FileName("deleted-files.list")
 """Such a file has only hashes, of 32 bytes each."""
+FOLLOWED_S: Final = 30 * 86_400.0
+"""A deletion is forgotten after this time, even if a voter is down or a file was used again."""
+RECOUNT_S: Final = 5.0
+RECOUNT_FACTOR: Final = 10
+"""While its files are going, what is left is counted again after that time, or this many times the time of a count."""
 LISTED_MAX: Final = 100_000
 """The most hashes in one list."""
 
@@ -54,11 +59,9 @@ class Deletions(Duty):
         archive: Archive,
         transfers: Transfers,
         replicator: FileReplicator,
-        settings: DataSettings,
     ) -> None:
         super().__init__(context)
         self._archive, self._transfers, self._replicator = archive, transfers, replicator
-        self._longest_s = longest_retention_s(settings)
         self._released: list[DeletionRecord] = []
         self._due_s = 0.0
         self._fault: str | None = None
@@ -83,7 +86,9 @@ class Deletions(Duty):
             return
         if not replicator.has_settled() or not await self._is_current():
             return
-        self._released, self._due_s = done, self._clock.monotonic_s() + COLLECT_EVERY_S
+        is_new = any(deletion not in self._released for deletion in done)
+        began_s = self._clock.monotonic_s()
+        self._released, self._due_s = done, began_s + COLLECT_EVERY_S
         self._fault = None
         try:
             owned = await self._owned_files()
@@ -98,6 +103,11 @@ class Deletions(Duty):
             if self._is_over(deletion, files):
                 await self._try(AdvanceDeletion(deletion.number, are_files_gone=True))
         replicator.released, replicator.release_fault = tuple(released), self._fault
+        if is_new:
+            replicator.hurry()
+        if replicator.is_hurried:
+            ended_s = self._clock.monotonic_s()
+            self._due_s = ended_s + max(RECOUNT_S, RECOUNT_FACTOR * (ended_s - began_s))
 
     def _note_fault(self, fault: str) -> None:
         log.warning("the files of deleted runs stay for now action=duty_waits fault=%s", fault)
@@ -114,7 +124,7 @@ class Deletions(Duty):
         if faults:
             self._note_fault(faults[0])
             return None
-        return await asyncio.to_thread(_sorted, keys)
+        return await asyncio.to_thread(sorted_table, keys)
 
     async def _files_of(
         self, deletion: DeletionRecord, owned: Sequence[int], earlier: Sequence[Released]
@@ -127,29 +137,22 @@ class Deletions(Duty):
             except whole_files.FAULTS as fault:
                 self._note_fault(f"a list of deleted files cannot be read ({fault})")
                 return None
-            for number, start in enumerate(range(0, len(content), SHA256_BYTES)):
-                sha256 = content[start : start + SHA256_BYTES]
-                keys.append(fingerprint(sha256))
-                size_bytes = self._replicator.size_of(sha256.hex())
-                sizes.append(-1 if size_bytes is None else size_bytes)
-                if number % FILES_AT_ONCE == 0:
-                    await asyncio.sleep(0)
+            for start in range(0, len(content), FILES_AT_ONCE * SHA256_BYTES):
+                files = split_hashes(content[start : start + FILES_AT_ONCE * SHA256_BYTES])
+                keys.extend(map(fingerprint, files))
+                stored = self._replicator.sizes_of([sha256.hex() for sha256 in files])
+                sizes.extend(-1 if size_bytes is None else size_bytes for size_bytes in stored)
+                await asyncio.sleep(0)
         return await asyncio.to_thread(_unowned, deletion, keys, sizes, owned, earlier)
 
     def _is_over(self, deletion: DeletionRecord, files: Released | None) -> bool:
-        """Return whether the files have gone from every voter, or have had their usual time anyway."""
+        """Return whether the files have gone from every voter, or ``FOLLOWED_S`` has passed."""
         age_s = (self._clock.wall_ms() - deletion.wall_ms) / 1000
-        if age_s > self._longest_s + IDLE_S:
+        if age_s > FOLLOWED_S:
             return True
         up = {name.lower() for name, site in self._replicator.sites().items() if site.is_up}
         knows_all = self._replicator.knows_every_file() and up >= self._tables.voters.keys()
         return files is not None and not files.stored_files and knows_all and age_s > COLLECT_EVERY_S
-
-
-def _sorted(keys: array[int]) -> Sequence[int]:
-    import numpy as np
-
-    return np.unique(np.asarray(keys)).data
 
 
 def _unowned(
@@ -164,5 +167,6 @@ def _unowned(
     is_counted = is_stored.copy()
     for other in earlier:
         is_counted &= ~among(other.keys, unique)
-    stored_bytes = int(unique_sizes[is_counted].sum())
-    return Released(unique[is_unowned].data, deletion.wall_ms, int(is_stored.sum()), stored_bytes)
+    counted: Any = unique_sizes[is_counted]
+    sums = int(counted.sum()), int(np.sum(disk_bytes(counted)))
+    return Released(unique[is_unowned].data, deletion.wall_ms, int(is_stored.sum()), *sums)

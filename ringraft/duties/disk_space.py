@@ -7,10 +7,12 @@ the pause and ends it.
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
+from ringraft.data.catalog import NodeReport
 from ringraft.data.plan import VOTER_COPIES_MIN
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.file_replication import FileReplicator
@@ -29,14 +31,33 @@ SAMPLES_MAX: Final = 1440
 ITEMS_PER_WORKER: Final = 8
 """The self-play items of one worker that may still finish once the pause begins."""
 RESERVE_BYTES_MIN: Final = 1 << 20
+RESERVE_FILES_MIN: Final = 16
+"""A training's model and state."""
 RESUME_FACTOR: Final = 1.5
 """Self-play resumes with this many times the room at which it pauses, so that it does not stop again at once."""
 
 Sample = tuple[float, int]
-"""(time, bytes of a node's files)."""
+"""(time, the bytes or the number of a node's files)."""
 
 
-def growth_bytes_per_s(samples: Sequence[Sample]) -> float:
+class Room(NamedTuple):
+    """Space on a disk, in bytes and in the files for which there are inodes."""
+
+    size_bytes: float
+    files: float
+
+    @classmethod
+    def of(cls, report: NodeReport) -> Room:
+        return cls(report.room_bytes, math.inf if report.room_files is None else report.room_files)
+
+    def times(self, factor: float) -> Room:
+        return Room(self.size_bytes * factor, self.files * factor)
+
+    def covers(self, other: Room) -> bool:
+        return self.size_bytes >= other.size_bytes and self.files >= other.files
+
+
+def growth_per_s(samples: Sequence[Sample]) -> float:
     """The lower of the rates in the two halves of the samples. One large upload is then no trend."""
     if len(samples) < SAMPLES_MIN:
         return 0.0
@@ -45,15 +66,22 @@ def growth_bytes_per_s(samples: Sequence[Sample]) -> float:
     return max(0.0, min(rates))
 
 
-def reserve_bytes(tables: Tables, spare_bytes: int, model_bytes: int) -> int:
-    """The room at which self-play pauses: enough for the items that run, and for a training's state and model."""
+def needed_room(tables: Tables, files: FileReplicator) -> Room:
+    """Return the room for the self-play items that run, and for a training's state and model."""
     items = ITEMS_PER_WORKER * max(1, sum(node.is_up and node.is_worker for node in tables.nodes.values()))
     newest = max(tables.datasets.values(), key=lambda one: one.next_wall_ms, default=None)
-    wanted = model_bytes
+    models = (files.catalog.holders(one.model.hex()) for one in tables.configs.values() if one.model)
+    size_bytes, count = max((one[0] for one in models if one), default=0), RESERVE_FILES_MIN
     if newest is not None:
-        before = datasets.window_start(tables, newest, (0, items, 0))
-        wanted += newest.state_bytes + newest.totals.since(before).size_bytes
-    return max(RESERVE_BYTES_MIN, min(spare_bytes, wanted))
+        played = newest.totals.since(datasets.window_start(tables, newest, (0, items, 0)))
+        size_bytes += newest.state_bytes + played.size_bytes
+        count += len(newest.state) + played.files
+    return Room(max(RESERVE_BYTES_MIN, size_bytes), count)
+
+
+def voters_needed(settings: DataSettings, voters_up: int) -> int:
+    """Return how many voters must have room. One that is down gets its share of the copies when it returns."""
+    return min(settings.copies, VOTER_COPIES_MIN, voters_up)
 
 
 class DiskSpace(Duty):
@@ -63,7 +91,8 @@ class DiskSpace(Duty):
         super().__init__(context)
         self._files = files
         self._settings = settings
-        self._samples: dict[str, deque[Sample]] = {}
+        self._samples: dict[str, deque[tuple[float, int, int]]] = {}
+        """By voter: the time, and the bytes and the number of its files."""
 
     async def run(self) -> None:
         """Take one measurement, and pause or resume self-play if needed."""
@@ -73,29 +102,37 @@ class DiskSpace(Duty):
         tables, now_s, reports = self._tables, self._clock.monotonic_s(), self._files.catalog.nodes
         # With an object store, a voter's files are only a cache.
         voters = [] if self._settings.store else [one for one in self._files.sites().values() if one.is_voter]
-        room = {one.node_id: one.room_bytes for one in voters if one.is_up}
+        room = {one.node_id: Room.of(reports[one.node_id]) for one in voters if one.is_up}
         self._samples = {name: self._samples.get(name) or deque(maxlen=SAMPLES_MAX) for name in room}
         for name, samples in self._samples.items():
             if reports[name].is_all:
-                samples.append((now_s, reports[name].size_bytes))
-        rates = {name: growth_bytes_per_s(samples) for name, samples in self._samples.items()}
-        self._files.full_in_s = {name: room[name] / rate for name, rate in rates.items() if rate}
+                samples.append((now_s, reports[name].disk_bytes, reports[name].files))
+        full_in_s = {name: self._full_in_s(name, room[name]) for name in room}
+        self._files.full_in_s = {name: left_s for name, left_s in full_in_s.items() if left_s < math.inf}
         if self._files.has_settled() and (op := self._change(tables, room)):
             await self._try(op)
 
-    def _change(self, tables: Tables, room: Mapping[str, int]) -> Op | None:
+    def _full_in_s(self, name: str, room: Room) -> float:
+        samples = self._samples[name]
+        bytes_per_s = growth_per_s([(at_s, size_bytes) for at_s, size_bytes, _ in samples])
+        files_per_s = growth_per_s([(at_s, files) for at_s, _, files in samples])
+        limits = (room.size_bytes, bytes_per_s), (room.files, files_per_s)
+        return min((left / rate for left, rate in limits if rate), default=math.inf)
+
+    def _change(self, tables: Tables, room: Mapping[str, Room]) -> Op | None:
         paused = tables.paused.get(GAMES)
         if (paused is not None and not paused.why) or not (room or self._settings.store):
             return None
-        models = (self._files.catalog.holders(one.model.hex()) for one in tables.configs.values() if one.model)
-        reserve = reserve_bytes(tables, self._settings.spare_bytes, max((one[0] for one in models if one), default=0))
-        wanted = reserve * (1 if paused is None else RESUME_FACTOR)
-        full = sorted(name for name, room_bytes in room.items() if room_bytes < wanted)
-        # A voter that is down does not pause self-play: its share of the copies is made when it returns.
-        if len(room) - len(full) >= min(self._settings.copies, VOTER_COPIES_MIN, len(room)):
+        needed = needed_room(tables, self._files)
+        reserve_bytes = max(RESERVE_BYTES_MIN, min(self._settings.spare_bytes, needed.size_bytes))
+        wanted = Room(reserve_bytes, needed.files).times(1 if paused is None else RESUME_FACTOR)
+        full = sorted(name for name in room if not room[name].covers(wanted))
+        if len(room) - len(full) >= voters_needed(self._settings, len(room)):
             return None if paused is None else ResumeType(GAMES, is_automatic=True)
         if paused is not None:
             return None
         why = f"there is no disk space for more games on {', '.join(full)}"
-        log.error("self-play is paused: %s action=disks_full reserve_bytes=%d", why, reserve)
+        if all(room[name].size_bytes >= wanted.size_bytes for name in full):
+            why += ", for lack of inodes"
+        log.error("self-play is paused: %s action=disks_full reserve_bytes=%d", why, reserve_bytes)
         return PauseType(GAMES, why)

@@ -20,9 +20,9 @@ from ringraft.state.model import COMPLETED, RUN_TYPE, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.records import CANCELLED, DONE, DatasetRecord, Item, needs_code
 from ringraft.state.tables import Tables
-from ringraft.state.training import datasets, generations, protection
-from ringraft.state.training.deletions import models_of_remains
+from ringraft.state.training import datasets, deletions, generations, protection
 from ringraft.state.training.exclusions import filter_of
+from ringraft.state.training.loops import origin_of
 from ringraft.state.training.pages import items_of
 from ringraft.state.training.volumes import volumes_of
 from ringraft.training.controller.kept_states import with_kept_window
@@ -74,15 +74,23 @@ class _Window(NamedTuple):
 NOTHING: Final = Reference(OTHER, "", ())
 
 
-async def referenced(tables: Tables, after_seq: int = -1) -> FileSet:
+async def referenced(tables: Tables, after_seq: int = -1, *, is_short: bool = False) -> FileSet:
     """Return the hashes of all ``references``."""
     found = FileSet()
-    async for one in references(tables, after_seq):
+    async for one in references(tables, after_seq, is_short=is_short):
         for first in range(0, len(one.files), FILES_AT_ONCE):
             if first:
                 await asyncio.sleep(0)
             found.update(one.files[first : first + FILES_AT_ONCE])
     return found
+
+
+def referenced_by(tables: Tables, work_ids: Iterable[str]) -> Iterator[str]:
+    """Yield the files of those of these items that have finished."""
+    for item in filter(None, map(tables.item, work_ids)):
+        if item.end is not None and not _has_deleted_files(tables, item):
+            for reference in _of_item(item):
+                yield from reference.files
 
 
 async def joined(found: FileSet, more: FileSet) -> FileSet:
@@ -94,13 +102,14 @@ async def joined(found: FileSet, more: FileSet) -> FileSet:
     return found
 
 
-async def references(tables: Tables, after_seq: int = -1) -> AsyncIterator[Reference]:
+async def references(tables: Tables, after_seq: int = -1, *, is_short: bool = False) -> AsyncIterator[Reference]:
     """Yield every reference, some more than once.
 
     The scan is time-sliced and includes items added while it runs. It skips items up to ``after_seq``.
+    While a disk ``is_short``, it also skips the completed items of loops, which would hold an hour of old games.
     """
     until_s = time.perf_counter() + SLICE_S
-    for one in _scan(tables, after_seq):
+    for one in _scan(tables, after_seq, is_short):
         if one.files:
             yield one
         if time.perf_counter() >= until_s:
@@ -133,7 +142,7 @@ def owned_files(tables: Tables, outputs: Iterable[JobOutput]) -> Iterator[tuple[
             yield Reference(CHECKPOINT, f"the checkpoint of item {output.key}", checkpoint), output.finished_wall_ms
 
 
-def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
+def _scan(tables: Tables, after_seq: int, is_short: bool) -> Iterator[Reference]:
     """Entries may be applied between two steps. A reference may then move from an item to a record, or the other way,
     so the records are read before the items and after them.
     """
@@ -141,6 +150,8 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
     trainings: dict[str, list[_Window]] = {}
     while page := list(islice(tables.items.after(after_seq), PAGE_ITEMS)):
         for item in page:
+            if _has_deleted_files(tables, item) or (is_short and _is_intermediate(item)):
+                continue
             yield from _of_item(item)
             if (window := _window_of(tables, item)) is not None:
                 trainings.setdefault(datasets.source_of(tables, datasets.key_of(item.spec.new)), []).append(window)
@@ -152,6 +163,22 @@ def _scan(tables: Tables, after_seq: int) -> Iterator[Reference]:
     for sample in list(tables.samples.values()):
         yield _possible(_hex(file.sha256 for item in sample.items for file in item.files))
     yield from _of_records(tables)
+
+
+def _is_intermediate(item: Item) -> bool:
+    """Whether it is a completed item of a run's loop or campaign. The run's records name what is still needed of it."""
+    if item.state is not COMPLETED or not deletions.run_of(item):
+        return False
+    origin = origin_of(item.spec)
+    return item.spec.minted is not None or (origin is not None and bool(origin.loop))
+
+
+def _has_deleted_files(tables: Tables, item: Item) -> bool:
+    if item.end is None or not (tables.deleted_outputs or tables.deleted_runs):
+        return False
+    if run := deletions.run_of(item):
+        return deletions.was_in_deleted_run(tables, run, item.spec.seq)
+    return deletions.has_deleted_outputs(tables, item)
 
 
 def _window_of(tables: Tables, item: Item) -> _Window | None:
@@ -299,7 +326,7 @@ def _of_records(tables: Tables) -> Iterator[Reference]:
             yield Reference(MODEL, f"an opponent in the league of {loop.key}", _hashes(agents))
             # The recorded league of a paused loop lacks the members that were named since.
             yield _possible(_hashes(settings_of(loop).league or ()))
-    for models in models_of_remains(tables):
+    for models in deletions.models_of_remains(tables):
         yield _possible(_hex(models))
     for deletion in list(tables.deletions.values()):
         yield _possible(_hex(deletion.lists))
@@ -322,7 +349,7 @@ def _of_item(item: Item) -> Iterator[Reference]:
     if item.progress:
         named += named_in(item.progress)
     if end is not None:
-        if artifacts := named_in(end.artifacts):
+        if (artifacts := named_in(end.artifacts)) and not _is_intermediate(item):
             yield Reference(ARTIFACT, f"an artifact of item {work_id}", _stored(unpacked(end.artifacts)))
         named += (*artifacts, *named_in(end.result))
     if named:

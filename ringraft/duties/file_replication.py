@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
+from itertools import chain
 from typing import Any, Final
 
 from ringraft.archive.store import ArchiveBusy
@@ -20,6 +22,7 @@ from ringraft.data.file_set import FileSet
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.plan import (
     REMOVALS_PLANNED_MAX,
+    SPARE_FILES,
     Plan,
     Planner,
     Removal,
@@ -27,12 +30,22 @@ from ringraft.data.plan import (
     StorageNode,
     has_enough_copies,
 )
+from ringraft.data.store import IDLE_S
 from ringraft.duties.duty import Duty, DutyContext
-from ringraft.duties.file_references import referenced
+from ringraft.duties.file_references import referenced, referenced_by
 from ringraft.duties.game_ages import GameAges
 from ringraft.duties.gpu_throughput import speeds, vram_gb
 from ringraft.duties.missing_files import Missing
-from ringraft.duties.retention import Archive, Released, Retention, default_retention_s, read_permanent, retention
+from ringraft.duties.retention import (
+    Archive,
+    Evicted,
+    Released,
+    Retention,
+    default_retention_s,
+    read_permanent,
+    released_retention_s,
+    retention,
+)
 from ringraft.membership.base import Member, MemberState
 from ringraft.responses.files import Announced, Replication
 from ringraft.settings.tree import DataSettings
@@ -52,6 +65,14 @@ ABSENCE_GRACE_S: Final = 600.0
 """The replicas on an absent node count for this long, because most nodes return and copying is expensive."""
 COLLECT_EVERY_S: Final = 600.0
 """Interval between garbage collections."""
+HURRY_S: Final = 60.0
+"""After a deletion or an eviction, the leader keeps collecting for this long, and on while many files are going."""
+HURRIED_EVERY_S: Final = 1.0
+"""Meanwhile the voters announce this often, and the leader collects as often as ``HURRIED_REST_FACTOR`` allows."""
+HURRIED_REST_FACTOR: Final = 3
+"""The pause after a hurried collection, as a multiple of the time that it took."""
+ROOM_FILES_SINCE: Final = 15
+"""Voters of earlier versions refuse an announcement that has ``room_files``."""
 DEADLINE_S: Final = 600.0
 """Timeout of one round. Scanning two million items takes a busy leader more than a minute."""
 TRAINERS_MAX: Final = 2
@@ -79,6 +100,10 @@ class FileReplicator(Duty):
         self._collected_s = self._clock.monotonic_s()
         self._collected_seq = -1
         """Sequence number of the newest item at the last garbage collection."""
+        self._collected_leases: list[str] = []
+        """The items that were leased then. They may complete with a file that was uploaded before."""
+        self._collected_files = 0
+        self._hurry_until_s = self._rest_until_s = -math.inf
         self._in_use: Set[str] | None = None
         """The referenced files as of the last garbage collection. Old ones among them are still copied."""
         self._lock = asyncio.Lock()
@@ -89,10 +114,13 @@ class FileReplicator(Duty):
         self.last_s: float | None = None
         self.retention = Retention.longest(settings)
         """As of the last full scan for references."""
+        self._retention_at_s = self._clock.monotonic_s()
         self.released: Sequence[Released] = ()
         """The files of deleted runs, as ``deletions`` has last found them."""
         self.release_fault: str | None = None
         """Why it could not find them all."""
+        self.evicted = Evicted()
+        """What ``eviction`` has taken from runs to make room."""
         self.ages = GameAges()
         self.volume_fault: str | None = None
         """Why the sealer last failed."""
@@ -129,7 +157,7 @@ class FileReplicator(Duty):
         """Run one round of replication and, when it is due, garbage collection."""
         if not self.leads():
             self._catalog, self.missing, self.retention = None, Missing(), Retention.longest(self._settings)
-            self._in_use = None
+            self._in_use, self.evicted = None, Evicted()
             self.ages.clear()
             return
         await self._recall_models()
@@ -139,6 +167,28 @@ class FileReplicator(Duty):
         else:
             await _in_slices(self.catalog.sweep())
 
+    def hurry(self) -> None:
+        """Free the space of the files that may go now, instead of at the next regular collection."""
+        self._hurry_until_s = self._clock.monotonic_s() + HURRY_S
+
+    @property
+    def is_hurried(self) -> bool:
+        return self._clock.monotonic_s() < self._hurry_until_s
+
+    @property
+    def freeing_bytes(self) -> int:
+        """The space that deletions are about to free. Files that are still there when the hurry ends do not count."""
+        now_ms = self._clock.wall_ms()
+        recent = (files for files in self.released if now_ms - files.deleted_wall_ms < 1000 * COLLECT_EVERY_S)
+        return sum(files.disk_bytes for files in recent) if self.is_hurried else 0
+
+    async def collect_if_hurried(self) -> None:
+        began_s = self._clock.monotonic_s()
+        if self.is_hurried and began_s >= self._rest_until_s and self.leads() and self.has_settled():
+            await self.carry_out(collect_garbage=True, is_patient=True)
+            ended_s = self._clock.monotonic_s()
+            self._rest_until_s = ended_s + HURRIED_REST_FACTOR * (ended_s - began_s)
+
     async def carry_out(self, *, collect_garbage: bool, is_patient: bool = False) -> Plan:
         """Plan file copies and queue them for nodes. With ``collect_garbage``, also plan deletions (a full scan).
 
@@ -146,6 +196,7 @@ class FileReplicator(Duty):
         """
         async with self._lock:
             catalog, newest = self.catalog, self._tables.items.newest_seq
+            leases = list(chain.from_iterable(self._tables.indexes.leases.values()))
             if collect_garbage:
                 # Cancel older deletions first: they could remove a replica that the new plan counts on.
                 catalog.cancel_removals()
@@ -153,8 +204,12 @@ class FileReplicator(Duty):
             found = await self._plan(collect_garbage=collect_garbage, is_patient=is_patient)
             if collect_garbage:
                 self._collected_s, self._collected_seq = self._clock.monotonic_s(), newest
+                self._collected_leases = leases
                 if len(found.removals) >= REMOVALS_PLANNED_MAX:
                     self._collected_s -= COLLECT_EVERY_S - REMOVAL_S
+                    if self.is_hurried and len(catalog) < self._collected_files:
+                        self.hurry()
+                self._collected_files = len(catalog)
             # If the epoch ended meanwhile, these orders go to a discarded catalog and reach no node.
             catalog.order(found, self._clock.monotonic_s())
             self.last, self.last_s = found, self._clock.monotonic_s()
@@ -217,7 +272,7 @@ class FileReplicator(Duty):
         except (ArchiveBusy, ProposalError) as fault:
             log.info("cannot record the former best models yet action=keeper_waits fault=%s", fault)
 
-    async def references(self, after_seq: int = -1) -> Set[str] | None:
+    async def references(self, after_seq: int = -1, *, is_short: bool = False) -> Set[str] | None:
         """Return the referenced files, or None if nothing may be deleted now.
 
         Items up to ``after_seq`` are skipped. A full scan also updates ``retention``.
@@ -228,13 +283,18 @@ class FileReplicator(Duty):
         if why_not_live(self._replica.machine.voter_table) or any(one.awaits_recall for one in tables.configs.values()):
             log.info("no files are deleted until the former best models are recalled action=keeper_waits")
             return None
-        found = await referenced(tables, after_seq)
-        if after_seq < 0:
+        began_s, began_wall_ms = self._clock.monotonic_s(), self._clock.wall_ms()
+        found = await referenced(tables, after_seq, is_short=is_short or len(self.evicted.keys) > 0)
+        if after_seq >= 0:
+            found.update(referenced_by(tables, self._collected_leases))
+        else:
             try:
                 self.retention = Retention.longest(self._settings)  # Frees the tables before the next are made.
                 by_kind = await retention(tables, self._archive, self.ages, self._settings, found)
-                early = tuple((files.keys, files.retention_s(self._clock.wall_ms())) for files in self.released)
-                self.retention = replace(by_kind, released=early)
+                early = tuple((files.keys, files.retention_s(began_wall_ms)) for files in self.released)
+                if len(self.evicted.keys):
+                    early += ((self.evicted.keys, released_retention_s(self.evicted.wall_ms, began_wall_ms)),)
+                self.retention, self._retention_at_s = replace(by_kind, released=early), began_s
             except ArchiveBusy as fault:
                 log.info("no files are deleted: the archive cannot be read action=keeper_waits fault=%s", fault)
                 return None
@@ -256,11 +316,12 @@ class FileReplicator(Duty):
         is_there = self.catalog.holders(sha256) is not None or self._is_stored(sha256)
         return is_there and sha256 not in (self._in_use or ())
 
-    def size_of(self, sha256: str) -> int | None:
-        """Return the size of a file that a node has announced or the store has, or else None."""
-        if (announced := self.catalog.holders(sha256)) is not None:
-            return announced[0]
-        return None if self.objects is None else self.objects.size(sha256)
+    def sizes_of(self, files: Sequence[str]) -> list[int | None]:
+        """Return the size of each file that a node has announced or the store has, or else None."""
+        sizes, objects = self.catalog.sizes(files), self.objects
+        if objects is None:
+            return sizes
+        return [objects.size(name) if size is None else size for name, size in zip(files, sizes, strict=True)]
 
     def has_settled(self) -> bool:
         """Return True if every live node has announced all its files, except those that have stopped announcing."""
@@ -288,7 +349,7 @@ class FileReplicator(Duty):
         return {
             name: StorageNode(
                 name,
-                announced.room_bytes,
+                0 if announced.room_files == 0 else announced.room_bytes,
                 is_voter=name.lower() in tables.voters,
                 is_trainer=name.lower() in trainers,
                 is_up=name.lower() in is_up,
@@ -327,6 +388,7 @@ class FileReplicator(Duty):
             "lacking": self.last.lacking,
             "waiting": self.last.waiting,
             "coming": sum(len(nodes) for nodes in catalog.in_transit(now_s).values()),
+            "freeing_bytes": self.freeing_bytes,
             "missing": len(self.missing.files),
             "awaits_check": self._awaits_check(),
             "planned_s": None if self.last_s is None else round(now_s - self.last_s, 3),
@@ -335,9 +397,11 @@ class FileReplicator(Duty):
                     "node_id": name,
                     "files": announced.files,
                     "size_bytes": announced.size_bytes,
+                    "disk_bytes": announced.disk_bytes,
                     "room_bytes": announced.room_bytes,
+                    "room_files": announced.room_files,
                     "full_in_s": round(self.full_in_s[name]) if name in self.full_in_s else None,
-                    "is_short": announced.room_bytes < self._rules.spare_bytes,
+                    "is_short": announced.room_bytes < self._rules.spare_bytes or _lacks_inodes(announced),
                     "is_up": sites[name].is_up,
                     "is_all": announced.is_all,
                     "is_trainer": sites[name].is_trainer,
@@ -395,7 +459,20 @@ class FileReplicator(Duty):
             "only_here": self.last.only_here.get(announcement["node_id"], []) if is_judged else None,
             "fetch": [{"sha256": one.sha256, "size_bytes": one.size_bytes, "from": one.source} for one in copies],
             "remove": removable,
+            "idle_s": self._idle_s(removable),
+            "again_s": HURRIED_EVERY_S if is_voter and self.is_hurried else None,
+            "takes_room_files": self._tables.version >= ROOM_FILES_SINCE,
         }
+
+    def _idle_s(self, files: Iterable[str]) -> dict[str, float]:
+        """Return for how long each of these files must have been unused, where that is less than ``IDLE_S``."""
+        planned_s = self._clock.monotonic_s() - self._retention_at_s
+        idle_s = {sha256: self.retention.of(sha256) + planned_s for sha256 in files}
+        return {sha256: round(seconds, 1) for sha256, seconds in idle_s.items() if seconds < IDLE_S}
+
+
+def _lacks_inodes(report: NodeReport) -> bool:
+    return report.room_files is not None and report.room_files < SPARE_FILES
 
 
 async def _in_slices(steps: Iterable[None]) -> None:

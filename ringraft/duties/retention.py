@@ -1,11 +1,10 @@
 """How long each file stays once nothing refers to it.
 
-Unless ``data.retention_s`` is set, the files of jobs (``archive.outputs``) and users' uploads stay for ever. Only the
-intermediate files of runs and the files without an owner expire.
+No file expires by age unless a retention is set. Files go when somebody deletes their owner (``deletions``), and a run
+that lacks space gives up its oldest games and rejected models (``eviction``).
 
 A file's kind is not stored with it. The datasets list the files of games (``game_ages``), and the archive knows
-the models and the checkpoints. A file of several kinds gets the longest of their times. The files of deleted runs go
-sooner (``deletions``).
+the models and the checkpoints. A file of several kinds gets the longest of their times.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from ringraft.archive.files import checkpoint_files
 from ringraft.archive.outputs import split_hashes, undeleted_outputs
-from ringraft.data.fingerprints import among, fingerprint, position
+from ringraft.data.fingerprints import among, fingerprint, position, sorted_table
 from ringraft.data.store import IDLE_S
 from ringraft.duties.game_ages import GameAges, Games
 from ringraft.settings.tree import DataSettings
@@ -32,10 +31,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-INTERMEDIATE_S: Final = 30 * 86_400.0
-"""Without ``data.retention_s``, the retention of the files that are neither a job's nor an upload."""
+RELEASED_IDLE_S: Final = 15.0
+"""A deleted or evicted file goes once it is unused for this long. Whoever uploads the same bytes refers to them by
+then, or is a worker that holds its own copy."""
+REPORTING_S: Final = 5.0
+"""A file seems younger to the leader than it is, by the time that its announcement has taken."""
 COPYING_S: Final = 300.0
-"""A deleted run's newest files may still be copied for this long. A later use is somebody else's."""
+"""A deleted run's newest files may still be copied for this long. Such copies go after ``IDLE_S``."""
 
 
 class Archive(Protocol):
@@ -50,11 +52,32 @@ class Released(NamedTuple):
     deleted_wall_ms: int
     stored_files: int
     stored_bytes: int
-    """Without the files that an earlier deletion has counted."""
+    disk_bytes: int
+    """Both are without the files that an earlier deletion has counted."""
 
     def retention_s(self, now_wall_ms: int) -> float:
-        """Return the age from which such a file has not been used since the deletion."""
-        return max(IDLE_S, (now_wall_ms - self.deleted_wall_ms) / 1000 - COPYING_S)
+        return released_retention_s(self.deleted_wall_ms, now_wall_ms)
+
+
+def released_retention_s(released_wall_ms: int, now_wall_ms: int) -> float:
+    """Return the age from which a file has not been used since it was deleted or evicted."""
+    since_s = (now_wall_ms - released_wall_ms) / 1000
+    return min(max(RELEASED_IDLE_S, since_s - REPORTING_S), max(IDLE_S, since_s - COPYING_S))
+
+
+class Evicted(NamedTuple):
+    """What one leader has taken from runs that lacked space."""
+
+    keys: Sequence[int] = ()
+    """The sorted fingerprints of the files that are to go now."""
+    positions: Mapping[str, int] = {}
+    """By run: the position in its dataset up to which games were taken."""
+    runs: frozenset[str] = frozenset()
+    files: int = 0
+    disk_bytes: int = 0
+    voter: str = ""
+    wall_ms: int = 0
+    """The voter that lacked space most recently, and when."""
 
 
 @dataclass(frozen=True)
@@ -68,14 +91,14 @@ class Retention:
     games_s: float = 0.0
     games: Games = field(default_factory=Games)
     released: tuple[tuple[Sequence[int], float], ...] = ()
-    """The ``keys`` and the ``retention_s`` of each ``Released``."""
+    """The ``keys`` and the ``retention_s`` of each ``Released``, and of the evicted files."""
     permanent: Sequence[int] = ()
     """The sorted fingerprints of the files that stay until they are deleted."""
 
     @classmethod
     def longest(cls, settings: DataSettings) -> Retention:
         """What is safe while the kinds of files are unknown."""
-        return cls(math.inf if settings.retention_s is None else longest_retention_s(settings))
+        return cls(max(_by_kind(settings).values()))
 
     def of(self, sha256: str) -> float:
         """The seconds after which the file expires, if nothing refers to it."""
@@ -91,7 +114,7 @@ class Retention:
     def _of_kind(self, sha256: str) -> float:
         if (is_within := self.games.is_within(sha256)) is None:
             return max(self.others.get(sha256, self.default_s), self._unknown_s)
-        return max(self.games_s * is_within, self.others.get(sha256, 0.0))
+        return max(self.games_s if is_within else 0.0, self.others.get(sha256, 0.0))
 
     def of_all(self, keys: NDArray[Any]) -> NDArray[Any]:
         """For each fingerprint, no more than what ``of`` returns for its file. Call it in a thread."""
@@ -130,12 +153,7 @@ def _by_kind(settings: DataSettings) -> dict[str, float]:
 
 
 def default_retention_s(settings: DataSettings) -> float:
-    return INTERMEDIATE_S if settings.retention_s is None else settings.retention_s
-
-
-def longest_retention_s(settings: DataSettings) -> float:
-    """Return the longest retention of any file that expires."""
-    return max(_by_kind(settings).values())
+    return math.inf if settings.retention_s is None else settings.retention_s
 
 
 def games_retention_s(settings: DataSettings) -> float:
@@ -190,6 +208,4 @@ async def read_permanent(
 
 
 def _sorted_fingerprints(files: Iterable[bytes]) -> Sequence[int]:
-    import numpy as np
-
-    return np.unique(np.asarray(array("Q", map(fingerprint, files)))).data
+    return sorted_table(array("Q", map(fingerprint, files)))

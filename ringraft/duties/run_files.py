@@ -17,14 +17,15 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import msgpack
 
 from ringraft.archive.row import item_of
+from ringraft.base.disk_use import disk_bytes
 from ringraft.data.checkpoints import Origin, state_origin
 from ringraft.data.files import Files
-from ringraft.data.fingerprints import among, fingerprint, position
+from ringraft.data.fingerprints import among
 from ringraft.data.store import NoSuchFile
 from ringraft.data.volumes import VolumeFault, VolumeFiles
 from ringraft.duties.file_references import STAGE_TYPES, named_in
@@ -57,7 +58,9 @@ ITEMS_AT_ONCE: Final = 500
 PINS: Final = "pins"
 UPLOADS: Final = "uploads"
 UNGROUPED: Final = "items without a group"
-ELSEWHERE: Final = "their usual time"
+ELSEWHERE: Final = "now"
+UNUSED: Final = "no run, job or upload"
+"""These two complete the phrases "they stay for" and "the files of"."""
 STANDING: Final = "schedules and campaigns"
 """These and ``code_of`` are no keys of runs, which end their variant with a number."""
 GAME_TYPES: Final = STAGE_TYPES | {"tournament"}
@@ -211,11 +214,10 @@ class RunFiles:
         written = self._state_files.get(state_origin(key, 0).work_id, [])
         return [sha256 for token, sha256 in written if token >= first_token]
 
-    async def sizes(self, batch: Batch) -> list[int | None]:
-        """Return the size of one copy of each file, or None if it is not stored."""
-        names = [sha256.hex() for sha256 in batch.files]
-        sizes = list(map(self._replicator.size_of, names))
-        if batch.is_old or None not in sizes:
+    async def sizes(self, names: Sequence[str], *, is_old: bool) -> list[int | None]:
+        """Return the size of one copy of each file, or None if it is not stored. ``is_old`` is as in ``Batch``."""
+        sizes = self._replicator.sizes_of(names)
+        if is_old or None not in sizes:
             return sizes
         # Nodes announce a new file only in their next round.
         return await asyncio.to_thread(
@@ -360,6 +362,16 @@ def _checkpoints_by_origin(files: Files) -> dict[str, list[tuple[int, bytes]]]:
 # -- sums --------------------------------------------------------------------------------------------------------
 
 
+class Taken(NamedTuple):
+    """What some files take of a disk."""
+
+    files: int
+    disk_bytes: int
+
+
+NOTHING_TAKEN: Final = Taken(0, 0)
+
+
 @dataclass(slots=True)
 class Space:
     """The bytes of some stored files, each counted once."""
@@ -368,6 +380,11 @@ class Space:
     files: int = 0
     shared_bytes: int = 0
     """Of those that another owner has too, or that came from elsewhere."""
+    disk_bytes: int = 0
+    freed: Taken = NOTHING_TAKEN
+    """Those that a deletion frees."""
+    alone: Taken = NOTHING_TAKEN
+    """Those, and the ones that it leaves unused."""
 
     @property
     def size_bytes(self) -> int:
@@ -375,29 +392,43 @@ class Space:
 
 
 class Ownership:
-    """Which owners have which stored files. Call ``add`` on the event loop, and the other methods in a thread."""
+    """Which owners have which stored files. Call ``add`` on the event loop, and the other methods in a thread.
+
+    A file's fingerprint is here Python's hash of its name, which the lookup in the catalog has computed already.
+    """
 
     def __init__(self) -> None:
         self.owners: dict[str, int] = {}
         """The number of each owner that has a stored file."""
-        self._keys, self._sizes, self._labels = array("Q"), array("Q"), array("I")
+        self._keys, self._sizes, self._labels = array("q"), array("Q"), array("I")
 
-    def add(self, batch: Batch, sizes: Sequence[int | None]) -> None:
-        for sha256, size_bytes in zip(batch.files, sizes, strict=True):
-            if size_bytes is not None:
-                number = self.owners.setdefault(batch.owner, len(self.owners))
-                self._keys.append(fingerprint(sha256))
-                self._sizes.append(size_bytes)
-                self._labels.append(2 * (number * len(Part) + batch.part) + batch.is_made)
+    def add(self, batch: Batch, names: Sequence[str], sizes: Sequence[int | None]) -> None:
+        """``names`` and ``sizes`` are those of the batch's files."""
+        stored_sizes = [size_bytes for size_bytes in sizes if size_bytes is not None]
+        if len(stored_sizes) < len(names):
+            names = [name for name, size_bytes in zip(names, sizes, strict=True) if size_bytes is not None]
+        if names:
+            number = self.owners.setdefault(batch.owner, len(self.owners))
+            self._keys.fromlist(list(map(hash, names)))
+            self._sizes.fromlist(stored_sizes)
+            self._labels.extend(array("I", [2 * (number * len(Part) + batch.part) + batch.is_made]) * len(names))
+
+    def unowned(self) -> Callable[[Sequence[str]], list[str]]:
+        """Return a filter for the files that no owner has so far. The event loop may call that."""
+        import numpy as np
+
+        owned = np.sort(_unsigned(self._keys))
+        return lambda names: _not_among(owned, names)
 
     def _rows(self, party_of: Callable[[NDArray[Any]], NDArray[Any]]) -> tuple[NDArray[Any], ...]:
         """Return each file of each party of owners, sorted by fingerprint.
 
-        The columns are the fingerprint, the size, the party, the part, and whether deleting that party frees the file.
+        The columns are the fingerprint, the size, the party, the part, whether no other party has the file, and
+        whether deleting that party frees it.
         """
         import numpy as np
 
-        keys, (labels, is_made) = np.asarray(self._keys), np.divmod(np.asarray(self._labels), 2)
+        keys, (labels, is_made) = _unsigned(self._keys), np.divmod(np.asarray(self._labels), 2)
         parties, parts = party_of(labels // len(Part)), labels % len(Part)
         order = np.lexsort((parts, parties, keys))
         is_first = np.ones(len(order), bool)
@@ -406,17 +437,30 @@ class Ownership:
         order = order[is_first]
         keys = keys[order]
         is_shared = among(keys[1:][np.diff(keys) == 0], keys)
-        return keys, np.asarray(self._sizes)[order], parties[order], parts[order], is_made & ~is_shared
+        return keys, np.asarray(self._sizes)[order], parties[order], parts[order], ~is_shared, is_made & ~is_shared
 
     def by_owner(self) -> dict[str, Space]:
         import numpy as np
 
-        _, sizes, owners, parts, is_freed = self._rows(lambda owners: owners)
+        _, sizes, owners, parts, is_alone, is_freed = self._rows(lambda owners: owners)
         count = len(self.owners)
         by_part = np.bincount(owners * len(Part) + parts, sizes, count * len(Part)).reshape(count, len(Part))
-        files, shared = np.bincount(owners, minlength=count), np.bincount(owners, sizes * ~is_freed, count)
+        shared, on_disk = np.bincount(owners, sizes * ~is_freed, count), np.asarray(disk_bytes(cast(int, sizes)))
+
+        def taken(is_counted: NDArray[Any]) -> list[Taken]:
+            files, space = np.bincount(owners, is_counted, count), np.bincount(owners, on_disk * is_counted, count)
+            return list(map(Taken, map(int, files), map(int, space)))
+
+        total, freed, alone = taken(np.ones(len(owners), bool)), taken(is_freed), taken(is_alone)
         return {
-            owner: Space(list(map(int, by_part[number])), int(files[number]), int(shared[number]))
+            owner: Space(
+                by_part=list(map(int, by_part[number])),
+                files=total[number].files,
+                shared_bytes=int(shared[number]),
+                disk_bytes=total[number].disk_bytes,
+                freed=freed[number],
+                alone=alone[number],
+            )
             for owner, number in self.owners.items()
         }
 
@@ -425,11 +469,11 @@ class Ownership:
         import numpy as np
 
         is_other = np.array([owner not in owners for owner in self.owners], bool)
-        others = np.sort(np.asarray(self._keys)[is_other[np.asarray(self._labels) // (2 * len(Part))]]).data
-        kept = bytearray()
-        for start in range(0, len(files), SHA256_BYTES):
-            if position(others, fingerprint(sha256 := bytes(files[start : start + SHA256_BYTES]))) is None:
-                kept += sha256
+        others = np.sort(_unsigned(self._keys)[is_other[np.asarray(self._labels) // (2 * len(Part))]])
+        kept, step = bytearray(), FILES_AT_ONCE * SHA256_BYTES
+        for start in range(0, len(files), step):
+            names = files[start : start + step].hex(" ", SHA256_BYTES).split()
+            kept += bytes.fromhex("".join(_not_among(others, names)))
         return kept
 
     def without(self, deleted: Collection[str]) -> tuple[Space, dict[str, int]]:
@@ -440,11 +484,24 @@ class Ownership:
         import numpy as np
 
         count, is_deleted = len(self.owners), np.array([owner in deleted for owner in self.owners], bool)
-        keys, sizes, parties, parts, is_freed = self._rows(lambda owners: np.where(is_deleted[owners], count, owners))
+        rows = self._rows(lambda owners: np.where(is_deleted[owners], count, owners))
+        keys, sizes, parties, parts, _, is_freed = rows
         is_theirs = parties == count
         is_freed &= is_theirs
         freed = Space(list(map(int, np.bincount(parts, sizes * is_freed, len(Part)))), int(is_freed.sum()))
+        freed.disk_bytes = int(np.sum(disk_bytes(cast(int, sizes[is_freed]))))
         freed.shared_bytes = int(sizes[is_theirs & ~is_freed].sum())
         is_kept = np.where(is_theirs, ~is_freed & ~among(keys[~is_theirs], keys), among(keys[is_theirs], keys))
         kept = np.bincount(parties, sizes * is_kept, count + 1)
         return freed, {owner: int(size) for owner, size in zip((*self.owners, ELSEWHERE), kept, strict=True) if size}
+
+
+def _unsigned(keys: array[int]) -> NDArray[Any]:
+    import numpy as np
+
+    return np.asarray(keys).view(np.uint64)
+
+
+def _not_among(table: NDArray[Any], names: Sequence[str]) -> list[str]:
+    is_among = among(table, _unsigned(array("q", map(hash, names))))
+    return [names[place] for place in (~is_among).nonzero()[0]]

@@ -24,6 +24,7 @@ from ringraft.state.commands import ExpireVolume, SealGames
 from ringraft.state.model import Done
 from ringraft.state.records import DatasetRecord, VolumeRecord
 from ringraft.state.training import volumes
+from ringraft.state.training.datasets import played_from
 from ringraft.state.training.pages import items_of, rows_of
 
 log = logging.getLogger(__name__)
@@ -137,7 +138,7 @@ class Sealer(Duty):
         until_s, faults = self._clock.monotonic_s() + TURN_S, []
         due_ms = self._clock.wall_ms() - 1000 * games_retention_s(self._settings)
         due_ms = max(due_ms, self._files.retention.games.cutoff_wall_ms)
-        for volume in [one for one in self._live() if one.newest_wall_ms <= due_ms]:
+        for volume in [one for one in self._live() if one.newest_wall_ms <= due_ms or self._is_evicted(one)]:
             if self._clock.monotonic_s() >= until_s or not self._files.knows_every_file():
                 break
             try:
@@ -147,6 +148,13 @@ class Sealer(Duty):
                 faults.append(str(fault))
             await asyncio.sleep(0)
         return faults
+
+    def _is_evicted(self, volume: VolumeRecord) -> bool:
+        """Whether an eviction has passed all of a volume's games, and none of them was imported."""
+        dataset = self._tables.datasets.get(volume.key)
+        if dataset is None or volume.before.items < played_from(dataset):
+            return False
+        return volume.after.items <= self._files.evicted.positions.get(volume.key, 0)
 
     async def _is_gone(self, volume: VolumeRecord) -> bool:
         """Whether none of a volume's games is left to expire, or the volume itself is lost."""

@@ -12,6 +12,7 @@ from typing import Any
 
 import psutil
 
+from ringraft.base.disk_use import inodes_percent
 from ringraft.gpu_models import with_memory
 from ringraft.membership.machines import WORK_IDS_MAX, is_idle
 from ringraft.worker.machine import container, nvml_process
@@ -105,7 +106,7 @@ class Load:
             self._figures = {
                 "cpu_percent": self._cpu.percent(),
                 "memory_percent": container.memory().percent,
-                "disk_percent": psutil.disk_usage(str(self._data_dir)).percent,
+                "disk_percent": max(psutil.disk_usage(str(self._data_dir)).percent, inodes_percent(self._data_dir)),
             }
             self._figures_due_s = now_s + pace_s
         return self._figures, detect(self._capabilities, all_gpus=self._all_gpus).gpus

@@ -16,7 +16,8 @@ from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.transfers import StoreTransfers
 from ringraft.data.transfer import Transfers
 from ringraft.data.volumes import VolumeFiles
-from ringraft.duties import deletions, opener, sealer
+from ringraft.duties import deletions, eviction, opener, sealer
+from ringraft.duties.file_replication import DEADLINE_S, HURRIED_EVERY_S
 from ringraft.duties.store_upkeep import ROUND_S, TASK_S, StoreUpkeep
 from ringraft.node.voter import Voter
 from ringraft.rescue.live import Backups
@@ -60,9 +61,12 @@ def start_sealer(
     duty = sealer.Sealer(voter.duty_context, volumes, voter.replicator, settings.data, directory)
     loops.every("sealer", settings.data.sync_s, duty.run, deadline_s=sealer.DEADLINE_S)
     loops.every("opener", opener.EVERY_S, opener.Opener(voter.duty_context, volumes).run, deadline_s=sealer.DEADLINE_S)
-    deleting = deletions.Deletions(voter.duty_context, voter.archive, transfers, voter.replicator, settings.data)
+    deleting = deletions.Deletions(voter.duty_context, voter.archive, transfers, voter.replicator)
     loops.every("deletions", deletions.EVERY_S, deleting.advance, deadline_s=deletions.DEADLINE_S)
     loops.every("deleted_files", deletions.EVERY_S, deleting.release, deadline_s=deletions.DEADLINE_S)
+    loops.every("freeing", HURRIED_EVERY_S, voter.replicator.collect_if_hurried, deadline_s=DEADLINE_S)
+    evicting = eviction.Eviction(voter.duty_context, voter.archive, transfers, voter.replicator, settings.data)
+    loops.every("eviction", settings.data.sync_s, evicting.run, deadline_s=deletions.DEADLINE_S)
 
 
 def start_store(

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from ringraft.base.byte_sizes import format_bytes
 from ringraft.base.outcomes import first_few
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.setup_wait import setup_wait_in
 from ringraft.data.objects.trial import KEEPS_VERSIONS, VERSIONS_FIX
+from ringraft.data.plan import SPARE_FILES
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed, then_check
 from ringraft.state.commands import AdvanceDeletion
 from ringraft.state.model import Rejected
@@ -34,8 +36,9 @@ FILES_WARNED: Final = 0.75
 NAMES_SHOWN: Final = 3
 SEE_STATUS: Final = "see ringraft data status"
 FEWER_FILES: Final = f"lower data.games_retention_s, play more games in each item, or delete jobs' files; {SEE_STATUS}"
+EVICTION_SHOWN_MS: Final = 86_400_000
 FREE_SPACE: Final = (
-    "enlarge the voters' disks, set data.games_bytes_max or data.store, or delete runs and jobs' files; "
+    "enlarge the voters' disks, set data.store, or delete runs and jobs' files; "
     "see the largest, and the command that deletes them, with: ringraft data usage"
 )
 PAGE: Final = "files"
@@ -57,27 +60,60 @@ def filling_disks(tables: Tables, status: Status) -> Iterator[Problem]:
     forecasts = [(one["full_in_s"], one["node_id"]) for one in status["nodes"] if one["full_in_s"] is not None]
     left_s, name = min(forecasts, default=(WARNING_S, ""))
     if (paused := tables.paused.get(GAMES)) is not None and paused.why:
-        cause, fix = f"self-play is paused: {paused.why}", f"it resumes by itself if you {FREE_SPACE}"
+        cause, fix = f"self-play is paused: {paused.why}", f"it resumes by itself if you {_how_to_free(status)}"
         notice = Notice("disk", "The disks of the voters are full", (*FORECAST_KEYS, "disks:full"))
         yield Problem(Kind.DISKS_FULL, "", ERROR, cause, fix, PAGE, paused.since_wall_ms, notice)
     elif left_s < WARNING_S:
         severity, keys = (ERROR, FORECAST_KEYS) if left_s < URGENT_S else (WARNING, FORECAST_KEYS[:1])
         cause = f"the disk of {name} will be full in {_about(left_s)} at the present growth of its files"
         notice = Notice("disk", "A disk is filling up", keys, 0.0 if left_s < URGENT_S else FORECAST_LASTS_S)
-        yield Problem(Kind.DISK_FILLING, name, severity, cause, FREE_SPACE, PAGE, notice=notice)
+        yield Problem(Kind.DISK_FILLING, name, severity, cause, _how_to_free(status), PAGE, notice=notice)
 
 
 def short_disks(tables: Tables, status: Status) -> Iterator[Problem]:
     for node in status["nodes"]:
         name = node["node_id"]
         is_voter = name.lower() in tables.voters
-        is_mostly_full = node["room_bytes"] < ROOM_WARNED * (node["room_bytes"] + node["size_bytes"])
+        is_mostly_full = lacks_inodes(node) or _is_mostly_used(node["room_bytes"], node["disk_bytes"])
         # Only a voter without a store keeps files for good. The other disks are caches.
         if node["is_up"] and (node["is_short"] or (is_mostly_full and is_voter and not status["store"])):
-            fix, after_s = (FREE_SPACE, 0.0) if is_voter else (f"free space there; {SEE_STATUS}", WORKER_DISK_S)
+            fix, after_s = f"free space there; {SEE_STATUS}", WORKER_DISK_S
+            if is_voter:
+                fix, after_s = _how_to_free(status), 0.0
             notice = Notice("disk", f"The disk of {name} is nearly full", (f"disk:{name.lower()}",), after_s)
             cause = f"{name} has {node['room_bytes'] >> 20:,} MiB left for files"
+            if lacks_inodes(node):
+                cause += f", and inodes for only {counted(node['room_files'], 'more file')}"
             yield Problem(Kind.DISK_SHORT, name, WARNING, cause, fix, PAGE, notice=notice)
+
+
+def lacks_inodes(node: Status) -> bool:
+    """Whether a node of ``status`` will run out of inodes soon."""
+    room_files = node["room_files"]
+    return room_files is not None and (room_files < SPARE_FILES or _is_mostly_used(room_files, node["files"]))
+
+
+def _is_mostly_used(room: int, used: int) -> bool:
+    return room < ROOM_WARNED * (room + used)
+
+
+def _how_to_free(status: Status) -> str:
+    if status["freeing_bytes"]:
+        return f"wait a minute, in which a deletion frees {format_bytes(status['freeing_bytes'])}; {SEE_STATUS}"
+    return FREE_SPACE
+
+
+def evicted_files(
+    runs: Sequence[str], files: int, disk_bytes: int, voter: str, last_wall_ms: int, now_wall_ms: int
+) -> Iterator[Problem]:
+    """This leader has evicted so many files of these runs, the last of them because ``voter`` lacked space."""
+    if files and now_wall_ms - last_wall_ms < EVICTION_SHOWN_MS:
+        cause = (
+            f"the oldest games and rejected models of {listed(runs)} are being deleted, because {voter} is short of "
+            f"space: {counted(files, 'file')} with {format_bytes(disk_bytes)} so far"
+        )
+        notice = Notice("disk", "Old games are deleted to make room")
+        yield Problem(Kind.FILES_EVICTED, "", WARNING, cause, f"to keep the rest, {FREE_SPACE}", PAGE, notice=notice)
 
 
 def too_many_files(status: Status, untracked: int) -> Iterator[Problem]:

@@ -11,6 +11,8 @@ class Space(TypedDict):
 
     files: int
     bytes: int
+    disk_bytes: int
+    """What they take on a disk, in whole blocks and with their names."""
     games_bytes: int
     models_bytes: int
     states_bytes: int
@@ -22,6 +24,7 @@ class OwnSpace(Space):
     """The part that something else refers to, or that came from elsewhere."""
     freed_bytes: int
     """The rest, which deleting only this run or group frees."""
+    freed_disk_bytes: int
 
 
 class RunSpace(OwnSpace):
@@ -49,6 +52,10 @@ class DataUsage(TypedDict):
     items: list[RunSpace]
     groups: list[GroupSpace]
     """The 200 largest."""
+    unused: Space
+    """The files of no run, job or upload that nobody has used for an hour."""
+    advice: list[str]
+    """The commands that free the most of what is not in use. Empty while an earlier deletion is freeing space."""
     counted_at: Time | None
     """Null until the first count has ended."""
     is_counting: bool
@@ -81,7 +88,7 @@ class DeletedSubmission(TypedDict):
 
 class Kept(TypedDict):
     owner: str
-    """A run, `pins`, `uploads`, a group, a game's code, a folder of the store, or `their usual time`."""
+    """A run, `pins`, `uploads`, a group, a game's code, a folder of the store, or `now` for what is left unused."""
     bytes: int
     why: str
 

@@ -55,6 +55,12 @@ class Announced(TypedDict):
     trainers: list[str]
     fetch: list[Fetch]
     remove: list[str]
+    idle_s: dict[str, float]
+    """A file to remove stays if it was used within this time, or within an hour if it is not listed here."""
+    again_s: float | None
+    """While space is being freed, when to announce again."""
+    takes_room_files: bool
+    """Whether every voter knows that field of an announcement."""
     only_here: list[str] | None
     has_store: bool
 
@@ -89,7 +95,11 @@ class NodeFiles(TypedDict):
     node_id: str
     files: int
     size_bytes: int
+    disk_bytes: int
+    """What the files take on the disk, in whole blocks and with their names."""
     room_bytes: int
+    room_files: int | None
+    """For how many more files the node has inodes. Null if their number is not fixed, or not known."""
     is_short: bool
     is_up: bool
     is_all: bool
@@ -123,6 +133,8 @@ class Replication(TypedDict):
     lacking: int
     waiting: int
     coming: int
+    freeing_bytes: int
+    """The space on each node that deletions are about to free."""
     planned_s: float | None
     nodes: list[NodeFiles]
     awaits_check: bool

@@ -16,6 +16,7 @@ from tests.integration.cluster import Cluster
 from tests.waiting import eventually
 
 FLAGS = ("--set", "data.sync_s=0.3", "--set", "data.spare_bytes=0", "--set", "data.free_bytes_min=0")
+FLAGS += ("--set", "data.retention_s=2592000")
 
 
 @pytest.fixture(scope="module")

@@ -579,17 +579,29 @@ async def test_an_expired_file_stays_while_the_state_or_a_kept_backup_refers_to_
     assert len(await one.keys("backups")) == 4
 
 
-async def test_an_upload_never_expires_and_once_unpinned_stays_while_a_kept_backup_has_it(leader, monkeypatch):
-    monkeypatch.setattr("ringraft.duties.retention.INTERMEDIATE_S", -5)
+async def test_no_file_expires_and_an_unused_one_stays_while_a_kept_backup_has_it(leader, monkeypatch):
+    for name in ("duties.retention.IDLE_S", "api.files.inventory.IDLE_S"):
+        monkeypatch.setattr(f"ringraft.{name}", -5)
     one = await leader(retention_s=None)
+    node = one.node
+    node.replicator.objects = one.store
+    await node.replicator.take({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": []})
+    context = DutyContext(node.replica, node.consensus, one.cluster.clock, node.replicator.leads)
+
+    async def delete_unused():
+        await one.client.post("/training/delete", {"unused": True})
+        await Deletions(context, node.archive, node.transfers, node.replicator).release()
+        await one.round()
+
     upload, loose = await one.put(noise(100)), await one.put(noise(100))
     await one.client.post("/data/uploads", {"sha256": upload})
     await one.round()
+    assert (await one.has(upload), await one.has(loose)) == (True, True)
+    await delete_unused()
     assert (await one.has(upload), await one.has(loose)) == (True, False)
     await one.client.post("/data/unpin", {"sha256": upload})
     await one.round()
-    assert await one.has(upload)
-    await one.round()
+    await delete_unused()
     assert not await one.has(upload)
 
 
@@ -903,7 +915,7 @@ async def test_a_deleted_runs_files_leave_the_store_once_no_kept_backup_has_them
     context = DutyContext(node.replica, node.consensus, one.cluster.clock, node.replicator.leads)
     node.replicator.objects = one.store
     await node.replicator.take({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": []})
-    await Deletions(context, node.archive, node.transfers, node.replicator, node.replicator._settings).release()
+    await Deletions(context, node.archive, node.transfers, node.replicator).release()
     await one.round()
     assert await one.has(own)
     await one.round()

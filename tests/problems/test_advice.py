@@ -132,17 +132,20 @@ async def faulty_workers(run):
 
 @example(
     "files_missing", "disk_filling", "disks_full", "disk_short", "too_many_files", "older_games", "store_failing",
-    "store_keeps_versions", "too_few_copies", "files_unchecked", "store_shared", "deletion_stalled",
+    "store_keeps_versions", "too_few_copies", "files_unchecked", "store_shared", "deletion_stalled", "files_evicted",
 )  # fmt: skip
 async def stored_files(run):
-    tables, disk = run.tables, {"full_in_s": 60, "is_short": True, "room_bytes": 0, "size_bytes": 9}
+    tables, disk = run.tables, {"full_in_s": 60, "is_short": True, "room_bytes": 0, "disk_bytes": 9}
+    disk |= {"room_files": 5, "files": 9}
     status = {
         "nodes": [disk | {"node_id": name, "is_up": name != "n2"} for name in ("n1", "n2", "w1")],
         "store": {"fault": "access is denied", "keeps_versions": True, "folder": "a-c"},
-        "files": 9, "files_max": 10, "waiting": 1, "awaits_check": True,
+        "files": 9, "files_max": 10, "waiting": 1, "awaits_check": True, "freeing_bytes": 0,
     }  # fmt: skip
     yield files.missing_files(1, ["a pin"], ["n2"])
     yield [*files.filling_disks(tables, status), *files.short_disks(tables, status), *files.replication(status)]
+    yield files.short_disks(tables, status | {"freeing_bytes": 9})
+    yield files.evicted_files(["hex8_2p"], 1, 9, "n1", 0, 0)
     yield [*files.too_many_files(status, 0), *files.too_many_files(status, 1)]
     commit(run, ops.PauseType("selfplay", "the disks are full"))
     yield listed(run, "disks_full")

@@ -93,6 +93,10 @@ def of_files(service: Service, tables: Tables) -> Iterator[Problem]:
     needed_as = [one.by for one in missing.references[: files.NAMES_SHOWN + 1]]
     yield from files.missing_files(len(missing.files), needed_as, missing.down)
     yield from files.filling_disks(tables, status)
+    evicted = replicator.evicted
+    yield from files.evicted_files(
+        sorted(evicted.runs), evicted.files, evicted.disk_bytes, evicted.voter, evicted.wall_ms, service.wall_ms()
+    )
     yield from files.too_many_files(status, replicator.untracked)
     yield from files.waiting_items(tables)
     yield from nodes.once_per_pool(tables, files.short_disks(tables, status), service.node.settings.notify)

@@ -8,14 +8,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Collection
-from itertools import islice
+from itertools import islice, product
+from typing import Final
 
 from ringraft.api.files.sync import leader_replicator
 from ringraft.api.server.route import Call
 from ringraft.data.objects import backups
 from ringraft.data.objects.bucket import StoreFault
+from ringraft.data.objects.index import SHARDS
+from ringraft.data.store import IDLE_S
 from ringraft.data.volumes import VolumeFiles
-from ringraft.duties.run_files import FILES_AT_ONCE, Batch, Ownership, Part, RunFiles
+from ringraft.duties.file_references import references
+from ringraft.duties.run_files import FILES_AT_ONCE, UNUSED, Batch, Ownership, Part, RunFiles
+
+UNUSED_MAX: Final = 200_000
+"""One count finds about this many unused files at most, which bounds its memory."""
 
 
 class Count:
@@ -45,7 +52,47 @@ class Count:
             yield batch
 
     async def _add(self, batch: Batch) -> None:
-        self.ownership.add(batch, await self.files.sizes(batch))
+        names = list(map(bytes.hex, batch.files))
+        self.ownership.add(batch, names, await self.files.sizes(names, is_old=batch.is_old))
+
+    async def add_unused(self) -> list[bytes]:
+        """After ``batches``, give the files that nothing has or refers to the owner ``UNUSED``, and return them.
+
+        A file that was used within ``IDLE_S`` may be a part of an upload in progress. Raises ArchiveBusy.
+        """
+        if self.files.unread:
+            return []
+        names = await self._idle_without_owner()
+        if names:
+            async for reference in references(self._node.replica.machine.tables):
+                names.difference_update(reference.files)
+        permanent = await self._replicator.permanent_files() if names else ()
+        unused: list[bytes] = []
+        left = iter(names)
+        while some := list(islice(left, FILES_AT_ONCE)):
+            files = [bytes.fromhex(name) for name in some if name not in permanent]
+            await self._add(Batch(UNUSED, Part.RECORDS, files, is_made=True, is_old=True))
+            unused += files
+            await asyncio.sleep(0)
+        return unused
+
+    async def _idle_without_owner(self) -> set[str]:
+        unowned, names = await asyncio.to_thread(self.ownership.unowned), set[str]()
+        catalog, now_s, store = self._replicator.catalog, self._node.clock.monotonic_s(), self._node.objects
+        for shard in catalog.names():
+            names.update(name for name in unowned(shard) if catalog.age_s(name, now_s) > IDLE_S)
+            if len(names) >= UNUSED_MAX:
+                return names
+            await asyncio.sleep(0)
+        if store is None:
+            return names
+        now_wall_s = self._node.clock.wall_ms() / 1000
+        for index, number in product(list(store.indexes.values()), range(SHARDS)):
+            async for some in index.search(number, now_wall_s, lambda keys: 0.0 * keys + IDLE_S):
+                names.update(unowned([name for name, entry in some if now_wall_s - entry.used_wall_s > IDLE_S]))
+                if len(names) >= UNUSED_MAX:
+                    return names
+        return names
 
     async def _add_backups(self) -> list[str]:
         """Add the files of the backups that nothing will replace. Returns the other clusters' folders."""

@@ -47,6 +47,7 @@ ANNOUNCEMENT = Object(
         ),
         "is_all": Field(Boolean(), "The node has now announced all its files.", required=True),
         "room_bytes": Field(Integer(0), "The node's free space for files.", required=True),
+        "room_files": Field(Integer(0), "The files that its free inodes allow, if the leader `takes_room_files`."),
         "files": Field(Array(STORED_FILE, FILES_ANNOUNCED_MAX), "New files."),
         "gone": Field(Array(SHA256.type, FILES_ANNOUNCED_MAX), "Announced files that the node no longer has."),
         "faults": Field(Array(FAULT, FAULTS_ANNOUNCED_MAX), "Downloads that failed."),
@@ -163,8 +164,7 @@ def routes() -> list[Route]:
               answers=[Answer(200, "The planned copies and removals. They are not executed.", SyncPlan)],
               problems=("conflict",), consistency=at_leader,
               doc="Each file is kept on `data.copies` nodes, two of them voters. A file that nothing refers to is "
-                  "deleted after its retention. The files of jobs and uploads have none unless `data.retention_s` "
-                  "is set."),
+                  "deleted after its retention, if one is set."),
         Route("POST", "/sync/plan", execute, plan_roles, "Copy and remove files now, as planned", "data",
               answers=[Answer(200, "The files that nodes are told to fetch and to remove.", SyncPlan)],
               problems=("conflict",), consistency=at_leader, body=Object({}), body_required=False, body_example={},

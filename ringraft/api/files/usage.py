@@ -18,11 +18,16 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field
-from ringraft.duties.run_files import UNGROUPED, Part, Space
+from ringraft.duties.file_replication import FileReplicator
+from ringraft.duties.run_files import UNGROUPED, UNUSED, Part, Space, Taken, entry_context
+from ringraft.problems.files import lacks_inodes
 from ringraft.responses import deletion
 from ringraft.responses.deletion import DataUsage, GroupSpace, RunSpace
+from ringraft.state.commands import DeleteRuns
 from ringraft.state.records import NO_COST
+from ringraft.state.tables import Tables
 from ringraft.state.training.decide.cost import plus
+from ringraft.state.training.decide.deletion import why_not
 from ringraft.state.training.runs import all_runs
 from ringraft.state.view import cost_view, rfc3339
 
@@ -69,9 +74,21 @@ class Counts(Generic[T]):
             task.cancel()
 
 
+class _Choice(NamedTuple):
+    """Something that a person could delete."""
+
+    space: Space
+    arguments: str
+    """Those of ``ringraft delete``."""
+    run: str | None = None
+    group: str | None = None
+
+
 class _UsageCount(NamedTuple):
     rows: list[RunSpace]
     groups: list[GroupSpace]
+    unused: Space
+    choices: list[_Choice]
     warnings: list[str]
     wall_ms: int
     due_s: float
@@ -90,6 +107,7 @@ def space_view(space: Space) -> deletion.Space:
     return {
         "files": space.files,
         "bytes": space.size_bytes,
+        "disk_bytes": space.disk_bytes,
         "games_bytes": space.by_part[Part.GAMES],
         "models_bytes": space.by_part[Part.MODELS],
         "states_bytes": space.by_part[Part.STATES],
@@ -99,7 +117,38 @@ def space_view(space: Space) -> deletion.Space:
 
 def _sizes(space: Space) -> deletion.OwnSpace:
     freed_bytes = space.size_bytes - space.shared_bytes
-    return {**space_view(space), "shared_bytes": space.shared_bytes, "freed_bytes": freed_bytes}
+    return {
+        **space_view(space),
+        "shared_bytes": space.shared_bytes,
+        "freed_bytes": freed_bytes,
+        "freed_disk_bytes": space.freed.disk_bytes,
+    }
+
+
+def _advice(tables: Tables, replicator: FileReplicator, choices: list[_Choice]) -> list[str]:
+    """Return the commands that free the most of what the voters lack: inodes, or else bytes."""
+    if replicator.freeing_bytes:
+        return []
+    voters = (node for node in replicator.status()["nodes"] if node["node_id"].lower() in tables.voters)
+    counts_files = any(map(lacks_inodes, voters))
+
+    def amount(taken: Taken) -> int:
+        return taken.files if counts_files else taken.disk_bytes
+
+    for choice in sorted(choices, key=lambda choice: -amount(choice.space.alone)):
+        if choice.space.alone.files and _can_be_deleted(tables, choice):
+            commands = [f"ringraft delete {choice.arguments}"]
+            if 2 * amount(choice.space.freed) < amount(choice.space.alone):
+                commands.append("ringraft delete --unused")
+            return commands
+    return []
+
+
+def _can_be_deleted(tables: Tables, choice: _Choice) -> bool:
+    if choice.run is not None:
+        return choice.run in all_runs(tables) and not why_not(tables, DeleteRuns((choice.run,)), entry_context(tables))
+    members = () if choice.group is None else tables.indexes.groups.get(choice.group, ())
+    return all(item.end is not None for item in filter(None, map(tables.item, members)))
 
 
 async def _count(call: Call) -> None:
@@ -109,16 +158,23 @@ async def _count(call: Call) -> None:
     async for batch in count.batches():
         if batch.is_made:
             with_outputs.add(batch.owner)
+    await count.add_unused()
     spaces = defaultdict(Space, await asyncio.to_thread(count.ownership.by_owner))
-    runs.sort(key=lambda run: -spaces[run].size_bytes)
+    runs.sort(key=lambda run: -spaces[run].disk_bytes)
     rows: list[RunSpace] = [{"run": run, **_sizes(spaces[run])} for run in runs]
     names: dict[str, str | None] = {UNGROUPED: None, **count.files.groups}
-    owners = (owner for owner in names if owner in with_outputs and spaces[owner].files)
-    largest = heapq.nlargest(GROUPS_SHOWN, owners, key=lambda owner: spaces[owner].size_bytes)
+    owners = (owner for owner in names if spaces[owner].alone.files or owner in with_outputs)
+    largest = heapq.nlargest(GROUPS_SHOWN, owners, key=lambda owner: spaces[owner].disk_bytes)
+    largest = [owner for owner in largest if spaces[owner].files]
     groups: list[GroupSpace] = [{"group": names[owner], **_sizes(spaces[owner])} for owner in largest]
     holds = [f"{owner} holds files: {why}" for owner, why in count.holds.items() if spaces[owner].files]
     due_s = began_s + REST_FACTOR * (clock.monotonic_s() - began_s)
-    call.request.app[USAGE].last = _UsageCount(rows, groups, [*count.warnings(), *holds], wall_ms, due_s)
+    choices = [_Choice(spaces[UNUSED], "--unused"), *(_Choice(spaces[run], run, run=run) for run in runs)]
+    for owner in largest:
+        group = names[owner]
+        choices.append(_Choice(spaces[owner], "--item ID" if group is None else f"--group {group}", group=group))
+    warnings = [*count.warnings(), *holds]
+    call.request.app[USAGE].last = _UsageCount(rows, groups, spaces[UNUSED], choices, warnings, wall_ms, due_s)
 
 
 async def usage(call: Call) -> DataUsage:
@@ -132,6 +188,8 @@ async def usage(call: Call) -> DataUsage:
     return {
         "items": [] if last is None else [row for row in last.rows if row["run"] in runs],
         "groups": [] if last is None else last.groups,
+        "unused": space_view(Space() if last is None else last.unused),
+        "advice": [] if last is None else _advice(tables, replicator, last.choices),
         "counted_at": None if last is None else rfc3339(last.wall_ms),
         "is_counting": last is before and None in state.counts,
         "deleted": {

@@ -335,6 +335,6 @@ def routes() -> list[Route]:
         Route("POST", "/datasets/{dataset}/delete", change, (Role.ADMIN,), "Delete a dataset", "training",
               answers=[Answer(200, "Repeat the request while the status is `deleting`.", DatasetDeleted)],
               problems=("not_found", "conflict"), path_fields=NAMED, writes=True,
-              doc="Its files of games and its trainer's state then expire. Its models and ratings stay."),
+              doc="Its files of games and its trainer's state are then unused. Its models and ratings stay."),
         *exclusions.routes(),
     ]  # fmt: skip

@@ -26,8 +26,8 @@ from ringraft.client.admin import BACKUP_LOCK_S
 from ringraft.data import whole_files
 from ringraft.data.store import IDLE_S
 from ringraft.duties.deletions import LIST_NAME, LISTED_MAX, running_backups
-from ringraft.duties.file_replication import COLLECT_EVERY_S
-from ringraft.duties.run_files import ELSEWHERE, PINS, UPLOADS, Space, Submission, code_of, entry_context
+from ringraft.duties.file_replication import COLLECT_EVERY_S, HURRY_S
+from ringraft.duties.run_files import ELSEWHERE, PINS, UNUSED, UPLOADS, Space, Submission, code_of, entry_context
 from ringraft.games.arguments import TRAINING
 from ringraft.responses.deletion import DeletedRun, DeletedSubmission, Kept, RunsDeleted
 from ringraft.run_key import RunKey
@@ -59,6 +59,7 @@ BODY: Final = Object(
         "game": Field(ID, "Instead of `runs`: a game, with all its runs, ratings and code."),
         "groups": Field(Array(ID, OUTPUTS_MAX, 1), "Instead of `runs`: groups whose finished items lose their files."),
         "items": Field(Array(ID, OUTPUTS_MAX, 1), "Instead of `runs`: the ids of such items."),
+        "unused": Field(Boolean(), "Instead of `runs`: the files of no run, job or upload, unused for an hour."),
         "submitters": Field(
             Array(NAME, NAMES_MAX, 1),
             "With `groups`: whose items. Default: a group's only submitter, or else the caller.",
@@ -66,7 +67,7 @@ BODY: Final = Object(
         "dry_run": Field(Boolean(), "Say what would go, and change nothing."),
     }
 )
-SUBJECTS: Final = ("runs", "game", "groups", "items")
+SUBJECTS: Final = ("runs", "game", "groups", "items", "unused")
 KEPT_SHOWN: Final = 200
 DELETE: Final = Verb("training/delete", Role.ADMIN, True, False, Checker(BODY))
 
@@ -92,6 +93,8 @@ async def delete(call: Call) -> RunsDeleted:
     """The command brings its own audit entry, so a dry run and a poll leave none. A refusal gets one here."""
     if sum(name in call.body for name in SUBJECTS) != 1:
         raise Problem("invalid_field", f"give exactly one of {', '.join(SUBJECTS)}")
+    if call.body.get("unused") is False:
+        raise Problem("invalid_field", "unused is false, so there is nothing to delete; set it to true")
     if "submitters" in call.body and "groups" not in call.body:
         raise Problem("invalid_field", "submitters chooses among the items of groups; give groups too, or leave it out")
     try:
@@ -126,7 +129,10 @@ async def _delete(call: Call) -> RunsDeleted:
     )
     if inventory is None:
         return answer | {"status": "counting"}
-    if op.outputs:
+    if op.outputs == (UNUSED,):
+        if not inventory.freed.files:
+            return answer | {"already_deleted": [UNUSED], "warnings": list(inventory.warnings)}
+    elif op.outputs:
         for output, submissions in inventory.outputs.items():
             if not submissions:
                 answer["already_deleted"].append(output)
@@ -180,6 +186,8 @@ async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
 
 
 def _outputs_in(call: Call) -> tuple[str, ...]:
+    if "unused" in call.body:
+        return (UNUSED,)
     groups, items = call.body.get("groups", ()), call.body.get("items", ())
     return tuple(sorted({*map(deletions.group_owner, groups), *map(deletions.item_owner, items)}))
 
@@ -297,10 +305,14 @@ async def _take_inventory(call: Call, op: DeleteRuns, is_dry_run: bool) -> Inven
     made_by: dict[str, bytearray] = defaultdict(bytearray)
     async for batch in count.batches(op.outputs):
         # Which submitters' parts of a group go is known only at the end.
-        if batch.is_made and (batch.owner in deleted or batch.owner.endswith(op.outputs)):
-            made_by[batch.owner] += b"" if is_dry_run else b"".join(batch.files)
-    outputs, warnings = {}, count.warnings()
-    for named in op.outputs:
+        if batch.owner in deleted or batch.owner.endswith(op.outputs):
+            made_by[batch.owner] += b"".join(batch.files) if batch.is_made and not is_dry_run else b""
+    outputs: dict[str, list[Submission]] = {}
+    warnings = count.warnings()
+    if UNUSED in op.outputs:
+        made_by[UNUSED], outputs[UNUSED] = bytearray().join(await count.add_unused()), []
+        deleted.add(UNUSED)
+    for named in sorted(set(op.outputs) - {UNUSED}):
         chosen, on_spared = _choose_outputs(call, named, count.files.submissions.get(named, {}))
         warnings += on_spared
         for output, submissions in chosen.items():
@@ -407,11 +419,11 @@ def _run_view(tables: Tables, key: str) -> DeletedRun:
 def _why_kept(tables: Tables, owner: str, keys: tuple[str, ...]) -> str:
     """Return what another owner needs of the runs, or an empty string."""
     if owner == PINS:
-        return "they are pinned; 'ringraft data unpin' lets them expire"
+        return "they are pinned; after 'ringraft data unpin', 'ringraft delete --unused' frees them"
     if owner == UPLOADS:
-        return "they were uploaded; 'ringraft data unpin' lets them expire"
+        return "they were uploaded; after 'ringraft data unpin', 'ringraft delete --unused' frees them"
     if owner == ELSEWHERE:
-        return "they came from elsewhere, and expire once they are unused"
+        return "they are code, inputs or imports; 'ringraft delete --unused' frees them afterwards"
     reasons = []
     parent = generations.ancestry_of(tables, owner).forked_from
     if parent is not None and parent[0] in keys:
@@ -426,8 +438,10 @@ def _why_kept(tables: Tables, owner: str, keys: tuple[str, ...]) -> str:
 
 
 def _freed_wall_ms(call: Call, op: DeleteRuns) -> int:
-    """Return when the files have gone. A file stays while its item is in the queue, and for an hour after its use."""
+    """Return when the files have gone. In an object store, a file stays for an hour after its use."""
     tables, settings, now_ms = call.node.replica.machine.tables, call.node.settings, call.node.clock.wall_ms()
+    if settings.data.store is None:
+        return round(now_ms + 1000 * (HURRY_S / 2 + settings.data.sync_s))
     used_ms = [loop.changed_wall_ms for loop in tables.loops.values() if loop.key in op.keys]
     used_ms += [tables.costs[key].changed_log_ms - tables.log_ms + now_ms for key in op.keys if key in tables.costs]
     used_ms += [tables.datasets[key].next_wall_ms for key in op.keys if key in tables.datasets]
@@ -435,9 +449,8 @@ def _freed_wall_ms(call: Call, op: DeleteRuns) -> int:
     used_ms += [tables.games[op.game].added_wall_ms] if op.game in tables.games else []
     used_ms += [now_ms] if unfinished_items(tables, op.keys) else []
     used_ms += [item.end.wall_ms for item in _items_in_queue(call) if item.end is not None]
-    free_ms: float = max(now_ms, max(used_ms, default=now_ms) + max(1000 * IDLE_S, tables.limits.retention_ms))
-    if settings.data.store is not None:
-        free_ms += 1000 * settings.backup.keep * settings.backup.every_s
+    free_ms: float = max(now_ms, max(used_ms, default=now_ms) + 1000 * IDLE_S)
+    free_ms += 1000 * settings.backup.keep * settings.backup.every_s
     return round(free_ms + 1000 * (COLLECT_EVERY_S + settings.data.sync_s))
 
 
@@ -479,6 +492,6 @@ def routes() -> list[Route]:
             body_forms=tuple(map(_body_form, SUBJECTS)),
             body_example={"runs": ["hex8:baseline"], "dry_run": True},
             doc="Refused while a loop, campaign, schedule or item uses them. "
-            "Only files that they made, and that nothing else refers to, go early.",
+            "Only files that they made, and that nothing else refers to, are freed.",
         ),
     ]

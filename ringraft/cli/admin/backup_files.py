@@ -24,7 +24,6 @@ from ringraft.client.lock import Lock
 from ringraft.client.nodes import Nodes
 from ringraft.client.transfer import get_file
 from ringraft.duties.file_references import CHECKPOINT, KINDS, Reference, lacking, owned_files, references
-from ringraft.duties.retention import INTERMEDIATE_S
 from ringraft.rescue.backup import archived_items, head_of
 from ringraft.rescue.file_copies import FileCopies
 from ringraft.rescue.restore import machine_of
@@ -33,6 +32,7 @@ from ringraft.state.tables import Tables
 
 REFERENCES_SHOWN: Final = 10
 LOCK_WAIT_S: Final = 3.0
+EARLIER_RETENTION_S: Final = 30 * 86_400.0
 RETENTION_SETTINGS: Final = ("data.retention_s", "data.models_retention_s")
 KIND_NAMES: Final = {
     "checkpoint": "checkpoints", "state": "trainers' states", "bundle": "games' code", "best_model": "models",
@@ -156,7 +156,7 @@ def _shortest_retention_s(config: Config) -> float:
     """Return the age from which a job's file may have expired. Before release 0.10, all did after 30 days."""
     settings = config["settings"]
     given_s = (settings[key]["value"] for key in RETENTION_SETTINGS if key in settings)
-    return float(min((INTERMEDIATE_S, *filter(None, given_s))))
+    return float(min((EARLIER_RETENTION_S, *filter(None, given_s))))
 
 
 async def has_store(client: Client) -> bool:

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import psutil
 
+from ringraft.base.disk_use import inodes_percent
 from ringraft.cli.doctor.finding import Finding, fail, ok, warn
 from ringraft.config import Settings
 from ringraft.fleet.onhost.access import closed_above
@@ -117,7 +118,9 @@ def disk_findings(directory: Path) -> Iterator[Finding]:
     """Check the free space and the fsync time of the data directory's disk."""
     found = psutil.disk_usage(str(directory))
     observed = f"{found.free / 2**30:.1f} GiB free ({100 - found.percent:.0f} %)"
-    if found.free < FREE_BYTES_MIN or 100 - found.percent < FREE_PERCENT_MIN:
+    if (used_percent := inodes_percent(directory)) > found.percent:
+        observed += f", and {100 - used_percent:.0f} % of the inodes"
+    if found.free < FREE_BYTES_MIN or 100 - max(found.percent, used_percent) < FREE_PERCENT_MIN:
         yield fail("disk", str(directory), observed, "free some space, or move node.data_dir; a full disk stops writes")
     else:
         yield ok("disk", str(directory), observed)

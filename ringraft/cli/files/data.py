@@ -51,11 +51,12 @@ def _print_plan(found: Answer) -> None:
 
 def _print_status(found: Answer) -> None:
     rows = (
-        (one["node_id"], one["files"], size(one["size_bytes"]), size(one["room_bytes"]), format_duration(one["told_s"]),
+        (one["node_id"], one["files"], size(one.get("disk_bytes", one["size_bytes"])), size(one["room_bytes"]),
+         one.get("room_files"), format_duration(one["told_s"]),
          "down" if not one["is_up"] else "low on space" if one["is_short"] else "ok")
         for one in found["nodes"]
     )  # fmt: skip
-    print_table(("NODE", "FILES#", "SIZE#", "FREE#", "LAST REPORT#", "STATE"), rows)
+    print_table(("NODE", "FILES#", "ON DISK#", "FREE#", "ROOM FOR FILES#", "LAST REPORT#", "STATE"), rows)
     lacking = f"{found['lacking']} with too few copies, {found['coming']} being copied"
     if found["files"] or not found.get("store"):
         echo_err(f"{plural(found['files'], 'file')} on the nodes' disks, {lacking}")
@@ -73,32 +74,31 @@ def _print_status(found: Answer) -> None:
             echo_err(store["fault"])
 
 
-def _largest_deletion(usage: Answer) -> str | None:
-    """Return the command that frees the most space, if any does."""
-    choices = [(row["freed_bytes"], row["run"]) for row in usage["items"]]
-    for row in usage.get("groups", ()):
-        choices.append((row["freed_bytes"], f"--group {row['group']}" if row["group"] else "--item ID"))
-    freed_bytes, subject = max(choices, default=(0, ""))
-    return f"ringraft delete {subject}" if freed_bytes else None
+def _totals(row: Answer) -> tuple[object, ...]:
+    on_disk, freed = row.get("disk_bytes", row["bytes"]), row.get("freed_disk_bytes", row["freed_bytes"])
+    return size(row["shared_bytes"]), row["files"], size(on_disk), size(freed)
 
 
 def _print_usage(answer: Answer) -> None:
-    fields = ("games_bytes", "models_bytes", "states_bytes", "records_bytes", "bytes", "shared_bytes", "freed_bytes")
-    rows = [(row["run"], *(size(row[name]) for name in fields)) for row in answer["items"]]
-    headings = ("RUN", "GAMES#", "MODELS#", "STATES#", "RECORDS#", "TOTAL#", "SHARED#", "FREED IF DELETED#")
-    print_table(headings, rows, empty="there are no runs")
+    parts = ("games_bytes", "models_bytes", "states_bytes", "records_bytes")
+    totals = ("SHARED#", "FILES#", "ON DISK#", "FREED IF DELETED#")
+    rows = [(row["run"], *(size(row[name]) for name in parts), *_totals(row)) for row in answer["items"]]
+    print_table(("RUN", "GAMES#", "MODELS#", "STATES#", "RECORDS#", *totals), rows, empty="there are no runs")
     if groups := answer.get("groups"):
-        rows = [(row["group"] or "(none)", *(size(row[name]) for name in fields[-3:])) for row in groups]
         echo("")
-        print_table(("GROUP", *headings[-3:]), rows)
-    if command := _largest_deletion(answer):
-        echo_err(f"this frees the most, and asks first: {command}", wrap=False)
+        print_table(("GROUP", *totals), [(row["group"] or "(none)", *_totals(row)) for row in groups])
+    if (unused := answer.get("unused")) and unused["files"]:
+        echo_err(f"{size(unused['disk_bytes'])} in {plural(unused['files'], 'file')} belong to no run, job or upload")
+    if commands := answer.get("advice"):
+        echo_err(f"this frees the most, and asks first: {' && '.join(commands)}", wrap=False)
     warn(answer["warnings"])
     deleted = answer["deleted"]
     if deleted["deleting"]:
         echo_err(f"being deleted: {', '.join(deleted['deleting'])}")
     if deleted["waiting_bytes"]:
-        echo_err(f"{size(deleted['waiting_bytes'])} of deleted runs had not been freed yet when the leader last looked")
+        echo_err(
+            f"{size(deleted['waiting_bytes'])} of deleted files had not been freed yet when the leader last looked"
+        )
     if deleted["dollars"] is not None:
         echo_err(f"the deleted runs had cost ${deleted['dollars']:,.2f}")
 
@@ -114,7 +114,8 @@ commands.read(
     "usage",
     Files.usage,
     "Show the space that each run and group takes.\n\nThe sizes are of one copy of each file. SHARED is what something "
-    "else refers to or what came from elsewhere, so that 'ringraft delete' frees only the rest.",
+    "else refers to or what came from elsewhere, so that 'ringraft delete' frees only the rest. ON DISK and "
+    "FREED IF DELETED count whole blocks.",
     _print_usage,
     example="data usage",
 )
@@ -123,7 +124,7 @@ commands.read("where", Files.where, "List the nodes that have a file.", _print_p
 commands.write("pin", Files.pin, "Protect a file from garbage collection.", "{sha256} is {status}",
                example="data pin \"$SHA256\" --note 'opening book'",
                options=[SHA256, click.option("--note", help="A description of the file.")])  # fmt: skip
-commands.write("unpin", Files.unpin, "Let a pinned file, upload, former best model or kept state expire.",
+commands.write("unpin", Files.unpin, "Stop keeping a pinned file, upload, former best model or kept state.",
                "{sha256} is {status}", example='data unpin "$SHA256"', options=[SHA256],
                loss=losses.of_pin)  # fmt: skip
 commands.read(

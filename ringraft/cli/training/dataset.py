@@ -182,7 +182,7 @@ async def export(target: Target, run: RunKey, to: Path) -> None:
         done["records"] and f"{plural(done['records'], 'file')} of game records",
     ]
     old_models = f"{plural(done['expired_models'], 'older model')} had expired" if done["expired_models"] else ""
-    expired = f"{plural(done['expired'], 'older file')} had expired (data.games_retention_s)" if done["expired"] else ""
+    expired = f"{plural(done['expired'], 'older file')} had expired or made room" if done["expired"] else ""
     excluded = f"left out {plural(done['excluded'], 'excluded file')}" if done["excluded"] else ""
     render(done, f"{', '.join(filter(None, parts))} in {to}", expired, old_models, excluded)
     if done["missing"]:
@@ -233,7 +233,7 @@ async def import_(target: Target, run: RunKey, replace: bool, any_game: bool, **
 async def delete(target: Target, run: RunKey, yes: bool) -> None:
     """Forget the games and the trainer's states.
 
-    Their files then expire, and no rollback brings them back. The models and ratings stay.
+    No rollback brings them back, and "delete --unused" frees their files. The models and ratings stay.
     Cancel the dataset's loops and campaigns first. "ringraft delete" deletes the whole run.
 
     \b

@@ -108,7 +108,7 @@ async def export_to(client: Client, name: str, to: Path) -> dict[str, Any]:
     names = ("files", "bytes", "expired", "missing", "excluded", "records", "versions", "results", "expired_models")
     counts = {name: export.counts[name] for name in names} | {"generations": len(generations), "models": len(models)}
     totals: dict[str, Any] = {name: found[name] for name in ("dataset", "games", "rows")}
-    totals["games"] -= found["excluded"]["games"] if counts["excluded"] else 0
+    totals["games"] = export.counts["games"]
     if removed := export.credentials.removed:
         export.warnings.append(f"left out as credentials: {', '.join(sorted(removed))}")
     return totals | counts | {"state": has_state, "directory": str(to), "warnings": export.warnings}
@@ -327,7 +327,9 @@ class _Export:
                 paths = await self._save_games([file for files in listed for file in files], advance)
                 for item, files in zip(page["items"], listed, strict=True):
                     line = {name: value for name, value in item.items() if name != "position"}
-                    print(json.dumps(line | {"files": [paths[file] for file in files if file in paths]}), file=lines)
+                    saved = [paths[file] for file in files if file in paths]
+                    print(json.dumps(line | {"files": saved}), file=lines)
+                    self.counts["games"] += item["games"] * len(saved) // max(1, len(files))
                 first = page["next"]
 
     async def _save_games(self, files: Sequence[_GameFile], advance: Callable[[], None]) -> dict[_GameFile, str]:

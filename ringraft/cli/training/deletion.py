@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from ringraft.responses.deletion import RunsDeleted
 
 PARTS = {"games_bytes": "games", "models_bytes": "models", "states_bytes": "states", "records_bytes": "records"}
+DISK_SHOWN_FACTOR = 1.1
+"""Small files take much more of a disk than their sizes say. From this factor on, that is shown too."""
 
 
 @click.command()
@@ -39,6 +41,7 @@ PARTS = {"games_bytes": "games", "models_bytes": "models", "states_bytes": "stat
 @click.option("--group", "groups", multiple=True, metavar="NAME", help="Instead of runs, the files of this group.")
 @click.option("--item", "items", multiple=True, metavar="ID", help="Instead of runs, the files of this item.")
 @click.option("--submitter", "submitters", multiple=True, metavar="NAME", help="With --group: whose files go.")
+@click.option("--unused", is_flag=True, help="Instead of runs, the files that belong to no run, job or upload.")
 @DRY_RUN
 @YES
 @cluster_command
@@ -50,6 +53,7 @@ async def delete(
     groups: tuple[str, ...],
     items: tuple[str, ...],
     submitters: tuple[str, ...],
+    unused: bool,
     dry_run: bool,
     yes: bool,
 ) -> None:
@@ -65,10 +69,13 @@ async def delete(
       ringraft delete hex8:wide hex8:narrow --dry-run
       ringraft delete --group sweep1
     """
-    if sum(map(bool, (runs, groups, items))) != 1 or (not runs and (all_variants or all_seeds)):
-        raise click.UsageError("name runs, or instead give either --group or --item")
+    if sum(map(bool, (runs, groups, items, unused))) != 1 or (not runs and (all_variants or all_seeds)):
+        raise click.UsageError("name runs, or instead give either --group or --item, or --unused")
     if submitters and not groups:
         raise click.UsageError(f"--submitter {submitters[0]} chooses among a group's items; give --group too")
+    if unused:
+        await _confirm_and_delete(target.client, Files(target.client).delete_unused, dry_run=dry_run, yes=yes)
+        return
     if not runs:
         send = partial(Files(target.client).delete_outputs, groups=groups, items=items, submitters=submitters)
         await _confirm_and_delete(target.client, send, dry_run=dry_run, yes=yes)
@@ -187,6 +194,8 @@ def _lines(answer: RunsDeleted) -> Iterator[str]:
         return
     parts_of_runs = {} if outputs else PARTS
     by_part = ", ".join(f"{label} {size(freed[name])}" for name, label in parts_of_runs.items() if freed[name])
+    if freed.get("disk_bytes", 0) > DISK_SHOWN_FACTOR * freed["bytes"]:
+        by_part = "; ".join(filter(None, (by_part, f"{size(freed['disk_bytes'])} on disk")))
     at = _local_time(answer["freed_at"])
     amount = f"{size(freed['bytes'])} in {plural(freed['files'], 'file')}" + (f" ({by_part})" if by_part else "")
     yield f"{amount} {'would' if is_plan else 'will'} be freed on each node that has a copy, by {at}"

@@ -41,11 +41,10 @@ OLD_GAMES = {"game0", "game1", "game2", "game3"}
 @pytest.mark.parametrize(
     ("settings", "age_days", "expired"),
     [
-        ({}, 29, set()),
-        ({}, 31, {*OLD_GAMES, "model1", "other"}),
+        ({}, 3650, set()),
         ({"retention_s": 30 * DAY_S}, 31, {*OLD_GAMES, "model1", "saved", "other"}),
         ({"checkpoints_retention_s": DAY_S}, 2, {"saved"}),
-        ({"games_retention_s": DAY_S}, 2, OLD_GAMES),
+        ({"games_retention_s": DAY_S}, 3650, OLD_GAMES),
         ({"models_retention_s": DAY_S, "checkpoints_retention_s": 3 * DAY_S}, 2, {"model1"}),
         (
             {"retention_s": DAY_S, "games_retention_s": 9 * DAY_S, "checkpoints_retention_s": 9 * DAY_S},
@@ -225,7 +224,7 @@ async def test_a_voter_that_jobs_have_mostly_filled_is_a_warning_without_any_tre
 
 async def test_models_that_were_promoted_before_the_upgrade_are_kept_as_far_as_the_archive_knows(cluster, monkeypatch):
     monkeypatch.setattr("tests.api.fake_node.COMMAND_VERSION", 6)
-    await cluster.start()
+    await cluster.start(retention_s=30 * DAY_S)
     cluster.do(ops.PromoteModel(HEX, bytes.fromhex(name_of(0))))
     for number in (1, 2, 3):
         cluster.finish("plan", {"promote": {"model": name_of(number), "over": name_of(number - 1)}})

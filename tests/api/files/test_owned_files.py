@@ -50,13 +50,13 @@ def train_by_hand(voters, count):
 @pytest.mark.parametrize(
     ("settings", "expired"),
     [
-        ({}, {"input"}),
-        ({"games_retention_s": DAY_S}, {"input"}),
-        ({"models_retention_s": DAY_S}, {"input", "model0"}),
+        ({}, set()),
+        ({"games_retention_s": DAY_S}, set()),
+        ({"models_retention_s": DAY_S}, {"model0"}),
         ({"retention_s": 30 * DAY_S}, {"input", "model0", "output", "upload"}),
     ],
 )
-async def test_outputs_and_uploads_expire_only_after_a_retention_that_is_set(start, settings, expired):
+async def test_inputs_outputs_and_uploads_expire_only_after_a_retention_that_is_set(start, settings, expired):
     voters = await start(**settings)
     voters.store("input")
     voters.job("output", inputs=["input"])
@@ -78,8 +78,8 @@ async def test_the_files_of_a_failed_job_stay(start):
     assert await expiring(voters) == set()
 
 
-async def test_a_loops_intermediate_files_expire_after_30_days(start):
-    voters = await start()
+async def test_a_loops_logs_expire_after_a_retention_that_is_set(start):
+    voters = await start(retention_s=30 * DAY_S)
     await voters.post("/loop/start", {"board_type": "hex8", "endless": True})
     [work_id] = voters.do(ops.Claim("w", ("selfplay",), 1, None, None)).value["claimed"]
     voters.store("games", "log")
@@ -102,7 +102,9 @@ async def test_files_go_when_their_owner_deletes_or_unpins_them(start):
     await voters.delete(runs=["hex8"])
     assert await voters.collect() == {"unwanted", "model0"}
     await voters.post("/data/unpin", {"sha256": name_of("upload")})
-    assert await expiring(voters) == {"upload"}
+    assert await expiring(voters) == set()
+    await voters.delete(unused=True)
+    assert await voters.collect() == {"upload"}
 
 
 async def test_an_upload_beyond_the_limit_is_refused_and_pushes_out_no_other(start, monkeypatch):

@@ -34,7 +34,7 @@ from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
 from tests.api.files.content import DATA, sha256, store_file
 from tests.waiting import until
 
-SETTINGS = {"data.spare_bytes": 0, "data.sync_s": 10.0}
+SETTINGS = {"data.spare_bytes": 0, "data.sync_s": 10.0, "data.retention_s": 30 * 86_400.0}
 OLD_S = 31 * 86_400.0
 
 
@@ -221,8 +221,8 @@ async def test_a_copy_that_was_just_used_stays(cluster: Cluster, tmp_path: Path)
     await cluster.round()
     age(cluster, name)
     assert await cluster.nodes["n1"].files.use(name)
-    assert not await cluster.nodes["n1"].files.expire(name)
-    assert await cluster.nodes["n2"].files.expire(name)
+    assert not await cluster.nodes["n1"].files.expire([name], {})
+    assert await cluster.nodes["n2"].files.expire([name], {})
     assert cluster.holders(name) == ["n1", "n3"]
 
 
@@ -242,7 +242,7 @@ async def test_uploading_an_old_file_again_resets_its_age(cluster: Cluster, tmp_
         assert (await api.get("/sync/plan"))[1]["removals_count"] == 3
         status, taken, _ = await api.request("PUT", f"/data/file/{name}", data=DATA)
         assert (status, taken["is_whole"]) == (200, True)
-        assert not await cluster.nodes["n3"].files.expire(name), "a removal that was already planned is ignored"
+        assert not await cluster.nodes["n3"].files.expire([name], {}), "a removal that was already planned is ignored"
         await cluster.announcers["n3"].announce()
         assert (await api.get("/sync/plan"))[1]["removals_count"] == 0
 

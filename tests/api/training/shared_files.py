@@ -80,7 +80,7 @@ class Voters(Cluster):
     def deletions(self):
         node = self.nodes[self.leader]
         context = DutyContext(node.replica, node.consensus, self.clock, self.files.leads)
-        return Deletions(context, node.archive, node.transfers, self.files, node.settings.data)
+        return Deletions(context, node.archive, node.transfers, self.files)
 
     async def collect(self):
         """Remove the files that the leader lets go, and return their labels."""

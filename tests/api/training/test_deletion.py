@@ -238,7 +238,7 @@ async def cluster(monkeypatch, tmp_path):
 def duty_of(cluster):
     node = cluster.nodes[cluster.leader]
     context = DutyContext(node.replica, node.consensus, cluster.clock, cluster.files.leads)
-    return Deletions(context, node.archive, node.transfers, cluster.files, node.settings.data)
+    return Deletions(context, node.archive, node.transfers, cluster.files)
 
 
 async def expiring(cluster, **ages_s):

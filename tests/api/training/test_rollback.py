@@ -600,6 +600,9 @@ async def test_a_rollback_to_a_lost_state_is_refused_and_old_games_are_a_warning
     status, problem, _ = await run.api.post("/models/toy/rollback", {"to": 2})
     assert (status, problem["detail"]) == (409, Naming("generation 2", "1, 3"))
     run.api.node.clock.advance_ms(30 * 86_400_000)
+    assert (await run.post("/models/toy/rollback", to=1, dry_run=True))["warnings"] == []
+    node = run.api.node
+    node.settings = replace(node.settings, data=replace(node.settings.data, games_retention_s=86_400))
     assert (await run.post("/models/toy/rollback", to=1))["warnings"] == [Naming("data.games_retention_s")]
 
 

@@ -47,10 +47,12 @@ async def test_a_groups_files_are_deleted_but_not_an_upload_and_a_deleted_parent
         output = node.files.store.put([bytes(2048)], 2048, "output").sha256
         artifacts = [{"name": sha256, "sha256": sha256} for sha256 in (upload, output)]
         await finish(api, {"work_type": "job", "group": "sweep"}, result={}, artifacts=artifacts)
-        assert (await run("data", "usage"))[1:] == (Naming("sweep", "3 KiB"), Naming("ringraft delete --group sweep"))
+        assert (await run("data", "usage"))[1:] == (Naming("sweep", "16 KiB"), Naming("ringraft delete --group sweep"))
         assert (await run("delete", "hex5:a", "--group", "sweep"))[0] == 2
         stdout = (await run("delete", "--group", "sweep", "--yes"))[1]
-        assert stdout == Naming("files of the group sweep", "1 KiB stay for uploads", "2 KiB in 1 file will")
+        assert stdout == Naming(
+            "files of the group sweep", "1 KiB stay for uploads", "2 KiB in 1 file (8 KiB on disk) will"
+        )
         assert (await run("delete", "--group", "sweep"))[1] == Naming("files of the group sweep are already deleted")
         assert (await run("model", "promote", "hex5:trial", output[:12]))[2] == Naming("work show ID --json")
 

@@ -255,8 +255,8 @@ def test_voters_that_are_down_workers_out_of_service_and_disks_are_conditions():
     voters = {name: row(name, 7) for name in ("n1", "n2", "n3")}
     tables = SimpleNamespace(worker_faults=faults, voters=voters, nodes={}, paused={}, log_ms=0)
     up = [machine("n1"), machine("n2"), machine("n3", state=MemberState.DEAD)]
-    short = {"is_short": True, "room_bytes": 1 << 29, "size_bytes": 1 << 30, "full_in_s": 99_999}
-    disks = {"nodes": [{"node_id": "n1", "is_up": True, **short}]}
+    short = {"is_short": True, "room_bytes": 1 << 29, "disk_bytes": 1 << 30, "room_files": None, "full_in_s": 99_999}
+    disks = {"nodes": [{"node_id": "n1", "is_up": True, **short}], "freeing_bytes": 0}
     present = [*nodes.workers_out_of_service(tables, up), *nodes.voters_down(tables, up, (), SETTINGS)]
     queue, present = Told(), [*present, *files.filling_disks(tables, disks), *files.short_disks(tables, disks)]
     workers, disk, voter, forecast = (one for step_s in (0, 30, 3570) for one in queue.after(step_s * 1000, present))
