@@ -321,6 +321,19 @@ class LoopSettings:
         affects=(Stage.TRAIN,),
         since=0,
     )
+    play_ahead: bool = setting(
+        Field(
+            Boolean(),
+            "Play on during a training and its gate. With false, self-play waits for them, so that each promoted model "
+            "plays the next games. Default: {default}.",
+        ),
+        default=True,
+        traits=LEARNING,
+        unused_in=(LoopKind.WITHOUT_SELFPLAY, LoopKind.TRAINER_PLAYS),
+        affects=(Stage.TRAIN,),
+        since=15,
+        summary=Summary("false makes self-play wait for each training and gate"),
+    )
     max_lag: int | None = setting(
         Field(
             Nullable(Integer(0, LAG_MAX)),
@@ -443,6 +456,11 @@ class LoopSettings:
         if trainer_plays:
             return kind, LoopKind.TRAINER_PLAYS
         return (kind, LoopKind.WITHOUT_SELFPLAY) if self.games_from else (kind,)
+
+    @property
+    def is_in_lockstep(self) -> bool:
+        """Whether self-play waits during each training and gate."""
+        return not self.play_ahead or self.max_lag == 0
 
     @property
     def league_names(self) -> list[str]:

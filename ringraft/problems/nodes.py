@@ -252,7 +252,7 @@ def idle_gpus(
 ) -> Iterator[Problem]:
     """The GPUs that are paid for and idle. Receivers are told again when their number has doubled.
 
-    ``lockstep`` names a running loop with ``max_lag=0``, if there is one. ``reserved`` has the item for which a
+    ``lockstep`` names a running loop whose self-play waits, if any. ``reserved`` has the item for which a
     worker (lower-case id) makes room.
     """
     count, cost, names, holders = 0, 0.0, [], []
@@ -270,7 +270,8 @@ def idle_gpus(
         cause = f"{title} for {span} or more, at ${cost:.2f} an hour: {listed(names)}"
         fix, notice = "add work, or give the machines back: ringraft node list", Notice("idle_gpus", title, keys)
         if lockstep:
-            fix = f"max_lag=0 holds self-play back; if older games will do, run ringraft loop set {lockstep} max_lag=1"
+            fix = "if older games will do, change the play_ahead=false or max_lag=0 that holds self-play back; "
+            fix += f"see ringraft loop status {lockstep} -o wide"
         for name in names:
             if large := (reserved or {}).get(name.lower()):
                 fix = f"{name} makes room for {large}: wait, or add a worker; see ringraft work list --node {name}"

@@ -286,6 +286,8 @@ def _void_text(final: Report) -> str:
 def _held_back_text(report: Report) -> str:
     if report.get("settings", {}).get("max_lag") == 0:
         return "starts no more games until the next model (max_lag=0)"
+    if report.get("settings", {}).get("play_ahead") is False:
+        return "starts no more games until the next model (play_ahead=false)"
     if report.get("awaits_first_model"):
         return "starts no more games until the first model"
     return "waits for the next training (lead_games)"

@@ -86,7 +86,7 @@ def _games_left_in_lead(tables: TrainingTables, play: CampaignOrder, play_tally:
     """
     loop = tables.loops[play.loop]
     endless, is_first = loop.order, awaits_first_model(tables, loop)
-    if endless is None or not (endless.lead_games or endless.max_lag == 0 or is_first):
+    if endless is None or not (endless.lead_games or endless.is_in_lockstep or is_first):
         return None
     cycle = cycle_of(tables, endless.train, tables.tallies[loops.campaign_id(endless.train)])
     playing_games = play_tally.open
@@ -127,7 +127,8 @@ def cycle_of(tables: TrainingTables, train: CampaignOrder, tally: TallyRecord) -
     # The second training needs a best model to start from, so it always waits for the first model's gate.
     gates_max = 1 if loop.has_opening else loop.order.gates_max
     max_lag = loop.order.max_lag
-    cycle = cycle._replace(lead_games=loop.order.lead_games, gates=loop.gates, gates_max=gates_max, max_lag=max_lag)
+    cycle = cycle._replace(lead_games=loop.order.lead_games, gates=loop.gates, gates_max=gates_max)
+    cycle = cycle._replace(is_in_lockstep=loop.order.is_in_lockstep)
     if max_lag is None or cycle.is_training or cycle.waits_for_gate:
         return cycle
     # After a rollback, an import or a new ``max_lag``, or beside a campaign, some of the new games may be too old.
@@ -269,8 +270,9 @@ def idle_because(tables: TrainingTables, campaign: CampaignRecord) -> str:
         return why
     if is_held_back(tables, order):
         endless = tables.loops[order.loop].order
-        if endless is not None and endless.max_lag == 0:
-            return "its loop has max_lag=0, so it waits for the next training and its gate"
+        if endless is not None and endless.is_in_lockstep:
+            setting = "max_lag=0" if endless.max_lag == 0 else "play_ahead=false"
+            return f"its loop has {setting}, so it waits for the next training and its gate"
         if awaits_first_model(tables, tables.loops[order.loop]):
             return "the games for its loop's first training are played or being played, and it waits for that model"
         return "its loop's lead_games are played or being played, and it waits for the next training"

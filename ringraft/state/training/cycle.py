@@ -23,7 +23,8 @@ class Cycle(NamedTuple):
     gates_max: int = 1
     trainings_left: int | None = None
     """The stopping rule: the generations whose training has not begun. None for an endless loop."""
-    max_lag: int | None = None
+    is_in_lockstep: bool = False
+    """Whether self-play waits during each training and gate, as with ``play_ahead=false`` or ``max_lag=0``."""
     has_aging_games: bool = False
     """Whether games are being played that would exceed ``max_lag`` in any training but the next, which awaits them."""
     awaits_first_model: bool = False
@@ -34,7 +35,7 @@ class Cycle(NamedTuple):
         """The games that may start now; None if there is no limit."""
         if self.trainings_left == 0:
             return 0
-        if self.max_lag == 0 or self.awaits_first_model:
+        if self.is_in_lockstep or self.awaits_first_model:
             # A training or a gate is about to replace the model that would play.
             if self.is_training or self.gates:
                 return 0

@@ -220,6 +220,12 @@ class EndlessOrder:
     """The most ``Lag`` of a game that its trainings get. None is no limit."""
     awaits_first_model: Annotated[bool, Since(13, is_hint=True)] = False
     """Whether self-play without a model stops at the games of one training."""
+    play_ahead: Annotated[bool, Since(15)] = True
+
+    @property
+    def is_in_lockstep(self) -> bool:
+        """Whether self-play waits during each training and gate."""
+        return not self.play_ahead or self.max_lag == 0
 
 
 @record

@@ -53,8 +53,10 @@ def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> Endless
         return EndlessOrder(play, train, gate, opening, gates_max)
     if settings.max_lag is not None and settings.max_lag < gates_max:
         gates_max = 1  # Otherwise every judged model would be too old to play.
+    if not settings.play_ahead:
+        gates_max = 1
     order = EndlessOrder(play, train, gate, opening, gates_max, settings.lead_games, settings.max_lag)
-    return replace(order, awaits_first_model=settings.given.get("lead_games") != 0)
+    return replace(order, awaits_first_model=settings.given.get("lead_games") != 0, play_ahead=settings.play_ahead)
 
 
 def _gate_config(loop: Loop) -> dict[str, Any]:

@@ -144,7 +144,7 @@ def _faults(
         batch = f"but self-play plays {game.parallel_games['selfplay']} games at once"
         yield "games_per_item", f"{batch}, so such items leave a GPU partly idle; give games_per_item={full_games}"
 
-    plays_in_rounds = not settings.endless or settings.max_lag == 0
+    plays_in_rounds = not settings.endless or settings.is_in_lockstep
     games = settings.num_games
     # A round's last item has the rest of its games. A small rest leaves its worker idle for most of the round.
     busy_places = max(1, math.floor(games / item_games + 1 - SMALL_ITEM_SHARE))

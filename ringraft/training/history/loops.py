@@ -72,8 +72,9 @@ def _read_settings(settings: bytes, changes: bytes) -> LoopSettings:
 
 
 def is_in_lockstep(record: LoopRecord) -> bool:
-    """Whether the loop runs with ``max_lag=0``, so that its self-play and its trainings take turns."""
-    if record.state != ACTIVE or settings_of(record).max_lag != 0:
+    """Whether the loop runs, and its self-play and its trainings take turns."""
+    settings = settings_of(record)
+    if record.state != ACTIVE or not settings.is_in_lockstep or settings.games_from:
         return False
     return not config_of(record).get("trainer_plays")
 

@@ -39,7 +39,7 @@ def engines_view(usage: UsageRecord) -> LoopEngines | None:
 def pace_view(tables: Tables, loop: LoopRecord) -> LoopPace | None:
     """Return None unless self-play and training run side by side, and both are measured."""
     order, usage = loop.order, tables.loop_usage[loop.loop_id]
-    if order is None or loop.state != ACTIVE or order.max_lag == 0 or not (usage.play_marks and usage.attempts_ms):
+    if order is None or loop.state != ACTIVE or order.is_in_lockstep or not (usage.play_marks and usage.attempts_ms):
         return None
     games_before, played_before_ms = usage.play_marks[0]
     games, played_ms = usage.games - games_before, usage.busy_ms[PLAY] - played_before_ms

@@ -151,7 +151,7 @@ class LoopStep:
         progress.has_unplayed_games = False
 
     def _cycle(self) -> Cycle:
-        """Return the rule of every loop for this one, which plays a generation ahead if ``max_lag`` allows it."""
+        """Return the rule of every loop for this one, which plays a generation ahead unless it is in lockstep."""
         games = self._settings.num_games
         generations_left = self._settings.generations - self._progress.generations_done
         return Cycle(
@@ -159,7 +159,7 @@ class LoopStep:
             new_games=games if self._has_games or not self._plays else self._kept_games,
             lead_games=games,
             trainings_left=max(generations_left, 1 if self._has_begun else 0),
-            max_lag=self._settings.max_lag,
+            is_in_lockstep=self._settings.is_in_lockstep,
         )
 
     def _wait_for(self, items: Sequence[Item], next_step: str) -> Step:

@@ -174,6 +174,7 @@ CHANGEABLE = {
     "window_games": st.sampled_from([2, 12]),
     "lead_games": st.sampled_from([6, 12, 0]),
     "max_lag": st.sampled_from([1, 0, 2, None]),
+    "play_ahead": st.booleans(),
     "gate": st.booleans(),
     "league_share": st.sampled_from([1, 0.5]),
     "league_size": st.sampled_from([2, 0]),
