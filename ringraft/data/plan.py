@@ -61,6 +61,8 @@ class StorageNode:
     is_trainer: bool = False
     is_up: bool = True
     """False for a node that went down recently. Its copies still count, but it gets no orders."""
+    is_trusted: bool = True
+    """False for a worker with an untrusted token. It gets no copies, because any file may be a job's."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +248,8 @@ class _Placer:
         self._links = dict(links)
         self._room = {name: site.room_bytes - rules.spare_bytes for name, site in sites.items() if site.is_up}
         self.voters = {name for name, site in sites.items() if site.is_voter}
-        self._copies = min(rules.copies, len(sites))
+        self._trusted = {name for name, site in sites.items() if site.is_trusted}
+        self._copies = min(rules.copies, len(self._trusted))
         self._voter_copies = min(rules.copies, VOTER_COPIES_MIN, len(self.voters))
         self._lacks: dict[frozenset[str], bool] = {}
         self._largest: dict[frozenset[str], int] = {}
@@ -269,7 +272,7 @@ class _Placer:
         """Whether, before any copy is placed, a node that would help has room for the file, and a source is up."""
         holders = file.holders | file.in_transit if file.in_transit else file.holders
         if (largest := self._largest.get(holders)) is None:
-            allowed = self._room.keys() if len(holders & self._sites.keys()) < self._copies else self.voters
+            allowed = self._trusted if len(holders & self._sites.keys()) < self._copies else self.voters
             rooms = [self._room.get(name, -1) for name in allowed - holders] if self.lacks(holders) else []
             largest = self._largest[holders] = max(rooms, default=-1)
         return file.size_bytes <= largest and not self._room.keys().isdisjoint(file.holders)
@@ -284,7 +287,7 @@ class _Placer:
             if len(holders & self.voters) < self._voter_copies:
                 found = self._place(file, holders, sources, self.voters)
             if found is None and len(holders & self._sites.keys()) < self._copies:
-                found = self._place(file, holders, sources, self._room.keys())
+                found = self._place(file, holders, sources, self._trusted)
             if found is None:
                 return
             source, to = found

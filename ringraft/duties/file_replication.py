@@ -49,6 +49,7 @@ from ringraft.duties.retention import (
 from ringraft.membership.base import Member, MemberState
 from ringraft.responses.files import Announced, Replication
 from ringraft.settings.tree import DataSettings
+from ringraft.state.cluster.decide.enrolment import trust_of
 from ringraft.state.commands import RecallModels
 from ringraft.state.encoding.versions import why_not_live
 from ringraft.state.pools.machines import is_given_back
@@ -353,6 +354,7 @@ class FileReplicator(Duty):
                 is_voter=name.lower() in tables.voters,
                 is_trainer=name.lower() in trainers,
                 is_up=name.lower() in is_up,
+                is_trusted=name.lower() in tables.voters or trust_of(tables, name) is not False,
             )
             for name, announced in self.catalog.nodes.items()
         }

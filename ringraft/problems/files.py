@@ -20,6 +20,7 @@ from ringraft.state.training.datasets import unlisted
 from ringraft.state.training.decide.deletion import advance
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.volumes import UNSEALED_FILES_MAX
+from ringraft.state.waiting.standing import quoted_wait
 
 WARNING_S: Final = 7 * 86_400
 """A disk that will be full within this time is a problem."""
@@ -194,7 +195,7 @@ def waiting_items(tables: Tables) -> Iterator[Problem]:
     if waiting := [item for item in leased.values() if item.waiting and not setup_wait_in(item.waiting)]:
         first = min(waiting, key=lambda item: item.spec.seq)
         others = f" and {len(waiting) - 1} more are" if len(waiting) > 1 else " is"
-        cause = f"item {first.spec.work_id}{others} {first.waiting}"
+        cause = f"item {first.spec.work_id}{others} {quoted_wait(first)}"
         yield Problem(Kind.ITEMS_WAITING, "", WARNING, cause, f"see ringraft work why {first.spec.work_id}", PAGE)
 
 

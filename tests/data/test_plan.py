@@ -179,3 +179,9 @@ def test_no_copy_is_planned_of_a_file_that_the_voters_may_not_have_announced_yet
     found = plan(files, sites(), RULES, links={}, unannounced_s=30)
     assert targets(found) == [("old", "n1"), ("old", "n2")]
     assert found.only_here == {"w1": ["new", "old"]}
+
+
+def test_an_untrusted_worker_gets_no_copy_and_none_is_missed():
+    nodes = {"n1": site("n1"), "w1": site("w1", is_trusted=False), "w2": site("w2")}
+    found = plan([a_file("a", "n1"), a_file("b", "w1"), a_file("c", "n1", "w2")], nodes, RULES, links={})
+    assert (sorted(targets(found)), found.lacking, found.waiting) == ([("a", "w2"), ("b", "n1")], 2, 0)

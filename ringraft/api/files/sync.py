@@ -7,7 +7,6 @@ from contextlib import suppress
 from ringraft.api.files import store as object_store
 from ringraft.api.files.routes import SHA256
 from ringraft.api.server.route import Answer, Call, Consistency, Route
-from ringraft.api.server.trust import trust_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.problem_kinds import Kind
@@ -21,6 +20,7 @@ from ringraft.data.transfer import SEARCH_S
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.problems.problem import ERROR, FILE_KINDS
 from ringraft.responses.files import Announced, FileProblem, SyncPlan, SyncStatus, Whereabouts
+from ringraft.state.cluster.decide.enrolment import trust_of
 
 VOTER_KINDS = (Kind.RELEASE_NOT_PACKED, Kind.JOIN_REFUSED)
 AGE_S_MAX = 100 * 366 * 86_400

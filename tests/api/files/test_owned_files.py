@@ -195,6 +195,6 @@ async def test_a_restore_lists_the_tokens_that_it_may_have_revived(start, tmp_pa
     await backup(voters, tmp_path, "create", "monday")
     restore = ("restore", "monday", "--node-id", "n1", "--data-dir")
     said = (await backup(voters, tmp_path, *restore, "first")).stderr
-    assert said == Naming("review 1 token", f"{0:012}", "alice", "token revoke")
+    assert said == Naming("suspended 1 token", f"{0:012}", "alice", "token confirm")
     listed = json.loads((await backup(voters, tmp_path, *restore, "second", "--json")).stdout)["tokens_to_review"]
     assert listed == [{"token_id": f"{0:012}", "role": "developer", "name": "alice", "node_id": None}]

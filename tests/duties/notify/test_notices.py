@@ -74,6 +74,15 @@ class Told(Queue):
         self.done(ops.StartLoop("loop-1", b"\x80", EndlessOrder(play, train, b"\x80", b"\x80")))
 
 
+@pytest.mark.parametrize("is_open", [0, 1])
+def test_a_notice_quotes_the_error_of_a_job_only_if_jobs_are_open_to_readers(is_open):
+    queue = Told(opens_jobs_to_readers=is_open)
+    queue.done(ops.Add(new_item(work_id="job", work_type="ringraft.run", group="sweep")))
+    queue.end("cannot log in with hunter2")
+    (notice,) = queue.after(10_000)
+    assert notice.text.endswith("job: cannot log in with hunter2" if is_open else "job: see ringraft work show job")
+
+
 def test_a_thousand_failures_are_one_notice_with_the_commonest_error_also_after_they_are_retired():
     queue = Told(claim_items_max=1000, retention_ms=1000)
     queue.add(1000)
