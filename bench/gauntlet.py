@@ -16,7 +16,7 @@ import random
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final, NamedTuple
 
 from rich.console import Console
@@ -50,9 +50,10 @@ class Case:
     slots: int = 1
     slowdown: float = 1.0
     """Every third slot needs this many times as long."""
-    crash_share: float = 0.0
+    crash_share: float = field(default=0.0, repr=False)
     """The share of the candidate's losses in which it takes the match down, which is then tried again."""
-    games_per_item: int | None = None
+    games_per_item: int | None = field(default=None, repr=False)
+    """Neither is a part of the seed."""
 
 
 CASES: Final = (
@@ -151,7 +152,7 @@ def simulate(case: Case, rng: random.Random) -> Simulated:
 
 
 def measure(case: Case, runs: int) -> dict[str, Any]:
-    rng = random.Random(f"{case.name} {case.elo} {case.crash_share}")
+    rng = random.Random(str(case))
     results = [simulate(case, rng).result for _ in range(runs)]
     return asdict(case) | {
         "passed": sum(result["passed"] for result in results) / runs,

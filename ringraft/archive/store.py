@@ -319,15 +319,17 @@ class Archive:
         )
         return [self._render_body(body) for body in bodies], following
 
-    async def plans(self, planner: str, *, cursor: str | None, limit: int) -> tuple[list[WorkItem], str | None]:
+    async def plans(
+        self, planner: str, *, cursor: str | None, limit: int, prefix: str = ""
+    ) -> tuple[list[WorkItem], str | None]:
         """The first item of each multi-step job that ``planner`` (such as ``gauntlet``) ran, paged like ``history``.
 
-        Raises ArchiveBusy, BadCursor.
+        Their lower-case ids start with ``prefix``. Raises ArchiveBusy, BadCursor.
         """
         after = parse_cursor(cursor) if cursor is not None else None
         marker = msgpack.packb("planner") + msgpack.packb(planner)
         bodies, following = await self.read(
-            lambda connection: _page_of(connection, _first_steps(connection, marker, after, limit + 1), limit)
+            lambda connection: _page_of(connection, _first_steps(connection, marker, prefix, after, limit + 1), limit)
         )
         return [self._render_body(body) for body in bodies], following
 
@@ -604,13 +606,13 @@ def _body(connection: sqlite3.Connection, key: str) -> bytes | None:
 
 
 def _first_steps(
-    connection: sqlite3.Connection, marker: bytes, before: kinds.Place | None, count: int
+    connection: sqlite3.Connection, marker: bytes, prefix: str, before: kinds.Place | None, count: int
 ) -> list[kinds.Place]:
     older = "AND (finished_wall_ms, key) < (?, ?)" if before else ""
     return connection.execute(
-        f"SELECT finished_wall_ms, key FROM item WHERE work_type = 'plan' AND {IS_FIRST_STEP} {older} "
-        "ORDER BY finished_wall_ms DESC, key DESC LIMIT ?",
-        (marker, marker, *(before or ()), count),
+        f"SELECT finished_wall_ms, key FROM item WHERE work_type = 'plan' AND substr(key, 1, ?) = ? "
+        f"AND {IS_FIRST_STEP} {older} ORDER BY finished_wall_ms DESC, key DESC LIMIT ?",
+        (len(prefix), prefix, marker, marker, *(before or ()), count),
     ).fetchall()
 
 

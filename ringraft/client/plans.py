@@ -107,6 +107,10 @@ class Gauntlets(StreamingPlans["training.GauntletRow", "training.Gauntlet"]):
 
     kind = "gauntlet"
 
+    async def tests(self, limit: int | None = None) -> list[training.GauntletRow]:
+        """Like ``all``, without the gates of loops and campaigns."""
+        return await self._all("/gauntlet/list", limit, gates=False)
+
 
 class Tunings(StreamingPlans["training.TuningRow", "training.Tuning"]):
     """Tunings of an agent's options with SPSA."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from ringraft.base.git_commit import GIT
 from ringraft.base.item_fields import REQUIREMENTS
 from ringraft.base.schema import (
     ID,
@@ -75,7 +76,17 @@ _BUILD_FIELDS: Final = {
 PLAN_BUILDS: Final = Field(
     Map(
         Object(
-            {**_BUILD_FIELDS, "agent": Field(NAMED_AGENT, "A model or a fixed agent, in place of a source.")},
+            {
+                **_BUILD_FIELDS,
+                "agent": Field(NAMED_AGENT, "A model or a fixed agent, in place of a source."),
+                "git": Field(GIT, "The commit of its source, for its status."),
+                "files": Field(
+                    Map(String(320, 1), OPTIONS_MAX, OPTION_NAME), "The files added to its source, for its status."
+                ),
+                "bench_line": Field(
+                    String(SIGNATURE_CHARS_MAX, 1), "The `signature`, if the game has `build.bench_line`."
+                ),
+            },
             one_of=("source", "agent"),
         ),
         BUILDS_MAX,

@@ -17,6 +17,8 @@ SIGNATURES: Final = "signatures"
 """The key of a match's result with the signature that each build had on its worker."""
 BUILD_FAILED: Final = "the build {} failed"
 HASH_DIGITS: Final = 8
+NOTES: Final = ("git", "files")
+"""The fields of a plan's build that only tell people where its source comes from. Items do not get them."""
 
 Builds = Mapping[str, Mapping[str, Any]]
 
@@ -36,13 +38,37 @@ def sources_of(config: Mapping[str, Any]) -> dict[str, str]:
 
 def for_item(builds: Builds, agents: Iterable[Any]) -> dict[str, Builds]:
     """Return the field of an item's config that defines those of its agents that are builds."""
-    own = {name: builds[name] for name in agents if name in builds}
+    own = {name: without_notes(builds[name]) for name in agents if name in builds}
     return {FIELD: own} if own else {}
 
 
-def with_lasting_names(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a plan's config in which each build's name ends with a hash of its source or agent and its options."""
-    names = {name: f"{name}-{_hash(build)}" for name, build in builds_of(config).items()}
+def for_status(builds: Builds) -> dict[str, Builds]:
+    return {FIELD: builds} if builds else {}
+
+
+def without_notes(build: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in build.items() if name not in NOTES}
+
+
+def with_bench_line(build: Mapping[str, Any], *, is_checked: bool) -> dict[str, Any]:
+    """Return a request's build whose ``bench_line`` has become its signature, if the game asks for that."""
+    fields = dict(build)
+    if (bench_line := fields.pop("bench_line", None)) and is_checked:
+        fields.setdefault("signature", bench_line)
+    return fields
+
+
+def content_of(build: Mapping[str, Any]) -> list[Any]:
+    """Return all that decides how a build plays."""
+    return [build.get("source"), build.get("agent"), build.get("options") or {}]
+
+
+def with_lasting_names(config: Mapping[str, Any], params: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a plan's config in which each build's name ends with a hash of its content and of the match's ``params``.
+
+    Those may be its clock, and an engine with more time is another player.
+    """
+    names = {name: f"{name}-{_hash(build, params)}" for name, build in builds_of(config).items()}
     if not names:
         return dict(config)
     renamed = {**config, FIELD: {names[name]: build for name, build in config[FIELD].items()}}
@@ -52,6 +78,6 @@ def with_lasting_names(config: Mapping[str, Any]) -> dict[str, Any]:
     return renamed
 
 
-def _hash(build: Mapping[str, Any]) -> str:
-    content = [build.get("source"), build.get("agent"), build.get("options") or {}]
+def _hash(build: Mapping[str, Any], params: Mapping[str, Any]) -> str:
+    content = [*content_of(build), params] if params else content_of(build)
     return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()[:HASH_DIGITS]

@@ -233,9 +233,10 @@ _BUILD: Final = Object(
         ),
         "bench": Field(
             Anything(),
-            "It runs before each item, with the build's directory as `{build}`, "
+            "It runs before items, with the build's directory as `{build}`, "
             'and prints `{"signature": …, "speed": …}`.',
         ),
+        "bench_line": Field(Boolean(), "With true, `Bench: N` in a commit's message is its build's signature."),
         "reference_speed": Field(
             Number(0, 1e15, above=True), "The `speed` of a machine on which `{clock_scale}` is 1."
         ),
@@ -365,6 +366,7 @@ class Build:
     command: tuple[str, ...]
     bench: tuple[str, ...] | None
     reference_speed: float | None
+    bench_line: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -512,6 +514,7 @@ def declaration_of(game: Manifest) -> Declaration:
         seats=game.rounds.seats if game.rounds else 0,
         round_games=game.round_games,
         has_build=game.build is not None,
+        checks_bench_line=game.build is not None and game.build.bench_line,
         option_stages=tuple(name for name, stage in game.stages.items() if _takes_options(game, stage)),
     )
 
@@ -579,7 +582,7 @@ def parse(data: bytes) -> Manifest:
 
 def _build(fields: Mapping[str, Any]) -> Build:
     bench = _command(fields["bench"]) if "bench" in fields else None
-    return Build(_command(fields["command"]), bench, fields.get("reference_speed"))
+    return Build(_command(fields["command"]), bench, fields.get("reference_speed"), fields.get("bench_line", False))
 
 
 def _has_rounds(game: Mapping[str, Any]) -> bool:
@@ -604,7 +607,7 @@ def _features(root: Mapping[str, Value], game: Mapping[str, Any]) -> Iterator[st
     sizes = [_map_at(game, stage).get("parallel_games") for stage in PLACEHOLDERS]
     if max(size or 0 for size in (*sizes, _map_at(game, "loop").get("games_per_item"))) > GAMES_MAX:
         yield releases.LARGE_ITEMS
-    for section in ("loop", *PLACEHOLDERS):
+    for section in ("loop", "build", *PLACEHOLDERS):
         yield from (f"{section}.{name}" for name in _map_at(root, section))
     for stage in PLACEHOLDERS.keys() & game.keys():
         for argument in _command(game[stage]["command"]):
@@ -789,6 +792,8 @@ def _build_faults(build: Mapping[str, Any], match: Mapping[str, Any]) -> Iterato
             yield f"build.{name}", f"unknown placeholder {{{unknown[:64]}}}; it has only {{{BUILD_PLACEHOLDERS[name]}}}"
     if build and (not match or match.get("warm") is True):
         yield "build", "needs a match that is not warm, which gets a build's directory as {candidate} or {opponent}"
+    if build.get("bench_line") is True and "bench" not in build:
+        yield "build.bench_line", "needs a bench to compare with; add build.bench, or leave it out"
     used = _named_placeholders(match) or set()
     if CLOCK_SCALE in used and not {"bench", "reference_speed"} <= build.keys():
         yield "match.command", f"has {{{CLOCK_SCALE}}}; add bench and reference_speed under build, or leave it out"

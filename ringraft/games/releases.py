@@ -21,7 +21,9 @@ ADDED_IN: Final[dict[int, tuple[str, ...]]] = {
         "build", "match.{candidate_options}", "match.{opponent_options}", "match.{agents_options}",
         "match.{clock_scale}", "tune.{options}",
     ),
-    11: ("train.state", SHARED_COMMAND, LARGE_ITEMS),
+    11: (
+        "train.state", SHARED_COMMAND, LARGE_ITEMS, "build.bench_line",
+    ),
 }  # fmt: skip
 """The fields and placeholders that each later release added, such as ``gate``, ``train.files`` or ``train.{state}``.
 

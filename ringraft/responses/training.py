@@ -459,6 +459,10 @@ class Build(TypedDict, total=False):
     agent: str
     options: Json
     signature: str
+    git: Json
+    """The ``commit`` of its source, and whether that ``has_changes``."""
+    files: dict[str, str]
+    """The files that were added to its source, each by its name and the start of its SHA-256."""
 
 
 class SequentialTest(TypedDict):
@@ -481,6 +485,11 @@ class GauntletFigures(Score, NamedAgents, total=False):
     errors: int
     rounds: int
     priority: int
+    params: Json
+    """The parameters of its matches, such as the clock."""
+    opponents: list[Opponent]
+    test: SequentialTest
+    builds: dict[str, Build]
 
 
 class GauntletRow(PlanRow, GauntletFigures):
@@ -488,9 +497,6 @@ class GauntletRow(PlanRow, GauntletFigures):
 
 
 class Gauntlet(PlanStatus, GauntletFigures, total=False):
-    opponents: list[Opponent]
-    test: SequentialTest
-    builds: dict[str, Build]
     signatures: dict[str, str]
     """By build: the signature that most workers have reported."""
     faults: dict[str, dict[str, int]]
@@ -541,6 +547,7 @@ class TuningFigures(NamedAgents, total=False):
     num_games: int
     errors: int
     priority: int
+    params: Json
 
 
 class TuningRow(PlanRow, TuningFigures):
@@ -568,6 +575,7 @@ class Tuning(PlanStatus, TuningFigures, total=False):
 
 class TournamentFigures(NamedAgents, total=False):
     format: Literal["swiss", "round_robin"]
+    params: Json
     matches: int
     played: int
 

@@ -41,7 +41,7 @@ def output_of(name, *arguments):
 
 def results(name, num_games, **params):
     report = check.check(EXAMPLES / name, check.Options(print, print, num_games, params))
-    assert ([step for step in report.steps if step.state != "ok"], report.warnings) == ([], [])
+    assert ([step for step in report.steps if step.state != "ok" and step.name != "build"], report.warnings) == ([], [])
     return {step.name: step.result for step in report.steps}
 
 

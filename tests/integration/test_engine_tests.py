@@ -20,7 +20,7 @@ name: duel
 build: {command: [sh, "{game}/build.sh"], bench: [sh, bench.sh, "{build}"], reference_speed: 3000}
 match:
   command: [python3, -S, match.py, "{candidate}", "{candidate_options}", "{opponent}", "{opponent_options}",
-            "{first_game}", "{num_games}", "{clock_scale}"]
+            "{first_game}", "{num_games}", "{clock_scale}", "{out}/games.pgn", "game"]
 """
 MATCH = """
 import json, random, subprocess, sys
@@ -32,6 +32,7 @@ for game in range(first, first + games):
     opening = random.Random(game // 2).gauss(0, 200) * (-1) ** game
     won.append(int(random.Random(f"game {game}").random() < 1 / (1 + 10 ** (-(lead + opening) / 400))))
 pairs = [sum(won[at : at + 2]) for at in range(0, games, 2)]
+open(sys.argv[8], "w").writelines(f"{sys.argv[9]} {game}\\n" for game in range(first, first + games))
 print(json.dumps({"wins": sum(won), "draws": 0, "losses": games - sum(won), "pairs": pairs, "clock": sys.argv[7]}))
 """
 ENGINE = """
@@ -122,9 +123,33 @@ def test_a_worker_whose_build_has_another_signature_plays_no_game(author):
     assert author.run("gauntlet", "start", "duel", "candidate=git:mian", code=2).stderr == Naming("git:mian")
 
 
+@pytest.mark.parametrize("candidate", ["git:HEAD", "dir:."])
+def test_a_patch_that_is_not_there_is_refused(author, candidate):
+    source = author.checkout / "engine.c"
+    source.write_text(ENGINE % ("1000" if candidate == "dir:." else "1100"))
+    try:
+        ran = author.run("gauntlet", "start", "duel", f"candidate={candidate}", "opponents=git:main", code=1)
+    finally:
+        source.write_text(ENGINE % "1000")
+    assert ran.stderr == Naming("would play itself") and ("not committed" in ran.stderr) == (candidate != "dir:.")
+
+
+def test_a_test_names_its_commits_and_brings_the_games_that_it_counted(author):
+    words = ("candidate=git:main,Margin=100#1000", "opponents=git:crippled", "--wait")
+    status = author.answer("gauntlet", "start", "duel", *words)
+    names = status["candidate"], status["opponents"][0]["opponent"]
+    own, other = (status["builds"][name]["git"]["commit"][:12] for name in names)
+    shown = author.run("gauntlet", "status", status["id"]).stdout
+    assert shown == Naming(own, "signature 1000, Margin=100", other, "pentanomial") and len(shown.splitlines()) < 15
+    assert author.run("gauntlet", "list").stdout == Naming(status["id"], f"{status['opponents'][0]['llr']:.2f}")
+    author.run("gauntlet", "games", status["id"], "--to", path := author.game.parent / "test.pgn")
+    names, numbers = zip(*(line.split() for line in path.read_text().splitlines()), strict=True)
+    assert set(names) == {"game"} and [*map(int, numbers)] == [*range(status["games"])]
+
+
 def test_a_tuning_mends_a_spoilt_parameter_and_its_estimate_passes_a_test(author):
-    parameters = 'parameters={"Margin": {"start": 180, "min": 0, "max": 400}}'
-    words = ("candidate=git:main", parameters, "num_games=3000", "games_per_item=100", "rate=0.004", "--wait")
+    parameters = "parameters=Margin, int, 180, 0, 400, 20, 0.004"
+    words = ("candidate=git:main", parameters, "num_games=3000", "games_per_item=100", "--wait")
     shown = author.run("spsa", "start", "duel", *words).stdout
     (estimate,) = (line.split()[1] for line in shown.splitlines() if line.startswith("estimate"))
     assert int(estimate.removeprefix("Margin=")) == pytest.approx(100, abs=20)

@@ -24,7 +24,7 @@ from ringraft.archive.store import BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.endings import ArgumentError
-from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
+from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Integer, Object
 from ringraft.client.plans import ENDED
 from ringraft.games import builds
 from ringraft.games.arguments import NEEDS, PLAN_PRIORITY
@@ -60,11 +60,12 @@ from ringraft.training import catalog
 from ringraft.training.history.deleted import is_deleted_plan
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
 from ringraft.training.plan_item import WORK_TYPE, plan_item
-from ringraft.training.planners import cmaes, gauntlet, spsa, tournament
+from ringraft.training.planners import cmaes, gauntlet, parameters, spsa, tournament
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import Reporter
 from ringraft.training.requests import agent_names, game_catalog, match_conditions, model_names, variants
+from ringraft.training.requests import builds as build_requests
 from ringraft.training.requests.item_warnings import missing_extra_hint
 from ringraft.training.requests.loop_names import IDS_SHOWN, PREFIX_DIGITS_MIN
 
@@ -77,6 +78,8 @@ STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.", required=True)
 NEWER_FIELDS = frozenset({builds.FIELD, "elo_model", "parameters", "priority"})
 """A leader of release 0.9 would ignore them."""
+PLAYED_WITH = "played_with"
+"""The key of a test's config that has its match's parameters with the defaults, which a later version may change."""
 NOUNS = {"cmaes": "CMA-ES search", "spsa": "tuning"}
 _NAMED = {"id": PLAN_ID}
 STEERING = {
@@ -103,6 +106,8 @@ class Kind:
     """Returns what to tell at the start of a plan with this config."""
     amend: Callable[[Json], Json] = lambda report: report
     """Corrects a report that an earlier release has written."""
+    listed: Callable[[Json], Json] = lambda report: {}
+    """Returns the lists and objects of a status that its row has too."""
 
     @property
     def noun(self) -> str:
@@ -132,7 +137,7 @@ class Plans:
         config = self._config(call.node.replica.machine.tables, name_of_game, body)
         is_match = self._kind.work_types[0] in MATCH_TYPES
         if is_match:
-            config = match_conditions.for_match(call.node.replica.machine.tables, self._key(config), config)
+            config = self._for_matches(call.node.replica.machine.tables, config)
         ensure_key(call, Forwarded.of(call))
         digest = hashlib.sha256(f"{call.principal.name}\n{call.key}".encode()).hexdigest()
         name = self._prefix + digest[:ID_DIGITS]
@@ -143,6 +148,15 @@ class Plans:
             warnings += await exclude_if_unequal(call, self._key(config), config, name)
             warnings += await name_after_files(call, self._variant(config), config)
         return {"status": "started", "id": name, "warnings": warnings}
+
+    def _for_matches(self, tables: Tables, config: Body) -> Body:
+        """Add what the matches of a plan need, and what they are played with."""
+        config = match_conditions.for_match(tables, self._key(config), config)
+        config = build_requests.with_cores(tables, self._variant(config), config)
+        params = match_conditions.match_params(game_catalog.of_config(tables, config), config)
+        if params and params != config.get("params") and self._kind.name in STREAMING_PLANNERS:
+            config[PLAYED_WITH] = params
+        return dict(sorted(config.items()))
 
     def _variant(self, config: Mapping[str, Any]) -> str:
         return catalog.of_plan(config, self._kind.default_game).variant(config)
@@ -174,7 +188,7 @@ class Plans:
         variant = RunKey.of(key).variant
         if tables.version < TESTS_SINCE and (newer := sorted(NEWER_FIELDS & body.keys())):
             raise Problem("upgrading", f"{newer[0]} works once every voter is upgraded; see `ringraft node members`")
-        body = _with_builds(tables, body, key, faults)
+        body = build_requests.resolved(tables, game, body, key, faults)
         body = agent_names.resolved(tables, body, variant)
         faults += agent_names.malformed(body)
         body = model_names.resolved(tables, body, key, faults, is_open=is_open)
@@ -182,6 +196,10 @@ class Plans:
             raise self._refusal(tables, game, body, variant, faults)
         config = {**game.plan_fields, **body, "planner": self._kind.name}
         faults = _as_params(game, config) + _parameter_faults(game, self._kind, config)
+        faults += parameters.type_faults(config.get("parameters", {}))
+        if tables.version < parameters.TYPES_SINCE and parameters.has_newer_fields(config.get("parameters", {})):
+            fix = "see `ringraft node members`"
+            raise Problem("upgrading", f"a parameter's type and rate work once every voter is upgraded; {fix}")
         faults = catalog.faults_of(game, {**body, "params": config.get("params")}, self._stages(config)) + faults
         if faults:
             raise self._refusal(tables, game, body, variant, faults)
@@ -230,7 +248,7 @@ class Plans:
         # A plan whose games stream may have taken many thousands of steps.
         start = await self._recent_step(call, name) if self._kind.name in STREAMING_PLANNERS else None
         report = await self._report(call, name, start or item)
-        return cast(Plan, report | self._agent_names(call, item, report))
+        return cast(Plan, report | self._params(item) | self._agent_names(call, item, report))
 
     async def steer(self, call: Call) -> PlanChanged:
         """Pause or resume a plan, or change the priority of its games."""
@@ -261,6 +279,12 @@ class Plans:
         recent, _ = await call.node.archive.history(work_type=WORK_TYPE, group=name, limit=3, cursor=None)
         return next((step for step in recent if self._is_own(step) and result_of(step)), None)
 
+    def _params(self, first: Step) -> Json:
+        """Return the field ``params`` of a plan of matches, unless it has none."""
+        params = first["config"].get(PLAYED_WITH, first["config"].get("params"))
+        is_match = self._kind.work_types[0] in MATCH_TYPES
+        return {"params": params} if is_match and params and isinstance(params, dict) else {}
+
     def _agent_names(self, call: Call, first: Step, report: Json) -> Json:
         """Return the field ``agent_names`` of a plan, unless none of its models has a name."""
         opponents = [row["opponent"] for row in report.get("opponents", ())]
@@ -278,7 +302,7 @@ class Plans:
         if PREFIX_DIGITS_MIN <= len(digits) < ID_DIGITS:
             start, unstarted = f"{word or self._kind.name}-{digits}", self._unstarted(call)
             await call.node.replica.wait_archived()
-            started, _ = await call.node.archive.plans(self._kind.name, cursor=None, limit=LIST_MAX)
+            started, _ = await call.node.archive.plans(self._kind.name, cursor=None, limit=LIST_MAX, prefix=start)
             own = filter(self._is_own, (*started, *unstarted))
             found = {one["work_id"]: one for one in own if one["work_id"].startswith(start)}
         if len(found) > 1:
@@ -293,11 +317,13 @@ class Plans:
         """Return a page of plans of this kind, newest first. Within the page, unfinished ones come first."""
         cursor, archive = call.query.get("cursor"), call.node.archive
         # Read before the archive, so that a first step that finishes in between is not missed.
+        prefix = "" if call.query.get("gates", True) else self._prefix
         unstarted = self._unstarted(call) if cursor is None else []
+        unstarted = [step for step in unstarted if step["work_id"].startswith(prefix)]
         await call.node.replica.wait_archived()
         try:
             limit = min(call.query.get("limit", LIST_DEFAULT), LIST_MAX)
-            started, following = await archive.plans(self._kind.name, cursor=cursor, limit=limit)
+            started, following = await archive.plans(self._kind.name, cursor=cursor, limit=limit, prefix=prefix)
             firsts = {item["work_id"]: item for item in (*started, *unstarted) if self._is_own(item)}
             rows = [await self._row(call, item) for item in firsts.values() if not self._is_deleted(call, item)]
         except BadCursor:
@@ -339,29 +365,20 @@ class Plans:
         ]
 
     async def _row(self, call: Call, first: Step) -> PlanRow:
-        """One row of the list of plans: the fields of the plan's status that are neither lists nor objects."""
+        """One row of the list of plans: mostly the fields of its status that are neither lists nor objects."""
         name = first["work_id"]
         start = await self._recent_step(call, name)
         report = await self._report(call, name, start or call.node.replica.machine.item(name) or first)
         requested = {key: first["config"].get(key) for key in ("board_type", "num_players", "name")}
         names = self._agent_names(call, first, report)
-        return cast(PlanRow, {**requested, **scalars(report), **names, "created_at": first["created_at"]})
+        figures = scalars(report) | self._kind.listed(report) | self._params(first)
+        return cast(PlanRow, {**requested, **figures, **names, "created_at": first["created_at"]})
 
     async def _report(self, call: Call, name: str, item: Step) -> Json:
         machine = call.node.replica.machine
         standing = Standing(set_aside=set_aside(machine.tables))
         report = await report_of(name, item, self._kind.report, standing, machine.item, partial(find_item, call))
         return self._kind.amend(report)
-
-
-def _with_builds(tables: Tables, body: Mapping[str, Any], key: str, faults: list[Fault]) -> Body:
-    """Return a request whose builds have hashes in place of the names of models, and then their lasting names."""
-    defined = {name: dict(build) for name, build in builds.builds_of(body).items()}
-    for name, build in defined.items():
-        if "agent" in build:
-            named = agent_names.resolved(tables, {"model": build["agent"]}, RunKey.of(key).variant)
-            build["agent"] = model_names.resolved(tables, named, key, faults, f"/builds/{name}")["model"]
-    return builds.with_lasting_names({**body, builds.FIELD: defined} if defined else body)
 
 
 def _parameter_faults(game: Description, kind: Kind, config: Body) -> list[Fault]:
@@ -407,9 +424,16 @@ def _match_body(own: Object) -> Object:
     return agent_names.taking_names(with_needs(own))
 
 
+def _test_figures(report: Json) -> Json:
+    """A list of tests needs no traces, which are most of a status."""
+    figures = {name: report[name] for name in ("test", builds.FIELD) if name in report}
+    rows = [{name: row[name] for name in row if name != "trace"} for row in report.get("opponents", ())]
+    return figures | ({"opponents": rows} if rows else {})
+
+
 GAUNTLET = Kind(
     "gauntlet", _match_body(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",),
-    warn=lambda _, config: gauntlet.start_warnings(config),
+    warn=lambda _, config: gauntlet.start_warnings(config), listed=_test_figures,
 )  # fmt: skip
 KINDS = (
     GAUNTLET,
@@ -471,10 +495,13 @@ def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = (), named: F
     starts, reads = SUMMARIES[kind.name]
     is_loop = kind.name == "loop"
     limit = Field(Integer(1, PAGE_MAX), f"The page size: {LIST_DEFAULT} by default, and capped at {LIST_MAX}.")
+    query = {**PAGING, "limit": limit}
+    if kind.name == "gauntlet":
+        query["gates"] = Field(Boolean(), "With false, only those that `/gauntlet/start` has started.")
     return [
         Route("GET", f"/{kind.name}/list", plans.list_plans, (Role.READER,), f"List {kind.name} plans", "training",
               answers=[Answer(200, "Newest first; within a page, unfinished ones come first.", page)],
-              problems=("rate_limited",), consistency=Consistency.STALE, query={**PAGING, "limit": limit},
+              problems=("rate_limited",), consistency=Consistency.STALE, query=query,
               shows_scheduler=is_loop),
         Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
               answers=[Answer(200, "It was started.", PlanStarted)],

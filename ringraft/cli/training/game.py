@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import codecs
 import sys
+import tempfile
 from copy import deepcopy
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -41,8 +42,9 @@ def game() -> None:
 @games_option
 @param_option
 @click.option("--board", "boards", multiple=True, metavar="NAME", help="Check only this board. Repeatable.")
+@click.option("--build", metavar="SOURCE", help="Also compile, bench and play git:REF or dir:PATH of an engine.")
 @with_output_options
-def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple[str, ...]) -> None:
+def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple[str, ...], build: str | None) -> None:
     """Run a game's setup and stages locally, as a worker would.
 
     No cluster is needed. The programs' output goes to stderr. Exit 1 if a stage fails or its output is invalid.
@@ -54,6 +56,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
     Examples:
       ringraft game check ./nim --games 2
     """
+    from ringraft.cli.training.builds import pack_build
     from ringraft.training.ratings.seating import check_seats
     from ringraft.worker.games import check as checking
 
@@ -81,7 +84,11 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], boards: tuple
         check_seats=check_seats,
         keep_in=cache_directory("check"),
     )
-    report = checking.check(directory, options)
+    with tempfile.TemporaryDirectory(prefix="ringraft-build-") as scratch:
+        if build is not None:
+            archive = Path(scratch, "source.tar")
+            options = replace(options, engine=checking.Engine(archive, pack_build(build, archive)))
+        report = checking.check(directory, options)
     if printed:
         _print_timing(report, printed[0])
     else:

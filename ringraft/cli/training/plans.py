@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.git_commit import describe_commit
 from ringraft.base.outcomes import elo_text, even_text, unfinished_text
 from ringraft.cli.support import completion, losses
 from ringraft.cli.support.confirmation import announce
@@ -39,7 +40,7 @@ from ringraft.cli.support.request import Cell, Commands, Option, Rows, fields_an
 from ringraft.cli.support.run_argument import add_field, model_of, parse_run, split_run
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training import builds
+from ringraft.cli.training import builds, gauntlet_games, spsa_lines
 from ringraft.cli.training.agents import agent_text, interval_columns, points_columns, short_agent, with_lead
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
@@ -64,6 +65,14 @@ BRIEF = ("id", "state", "best")
 SETUPS_SHOWN = 3
 FIGURES_EVERY_S = 10.0
 """How often ``--wait`` writes a plan's figures to a log. A terminal always has the newest."""
+FINE_ELO_RANGE = 40
+"""An interval narrower than this is shown to a tenth of an Elo."""
+HIDDEN_OF_TESTS = (
+    "builds", "signatures", "test", "wins", "draws", "losses", "errors", "first_error", "void", "rounds", "num_players",
+    "next",
+)  # fmt: skip
+"""The fields of a gauntlet's status that are shown within other lines, or not at all."""
+GATES = click.option("--gates", is_flag=True, help="Also list the gates of loops and campaigns, and runs' matches.")
 
 Report = Mapping[str, Any]
 Advance = Callable[[Report], tuple[int, int | None, str]]
@@ -126,6 +135,8 @@ class Kind:
     """Names a plan by its status, if the id alone says too little."""
     figures: Callable[[Report], list[str]] = lambda report: []
     """The lines that ``--wait`` shows below its progress bar."""
+    read_words: Callable[[Sequence[str]], Sequence[str]] = lambda words: words
+    """Rewrites those arguments of ``start`` that have a format of their own."""
 
     def tables(self, report: Report) -> tuple[Rows, ...]:
         return self.rows(self.shown(report)) if callable(self.rows) else self.rows
@@ -144,7 +155,7 @@ def group_of(kind: Kind) -> click.Group:
     @start_options(kind)
     @cluster_command
     async def start(target: Target, words: tuple[str, ...], wait: bool) -> int:
-        named, defined = await builds.with_builds(target, words)
+        named, defined = await builds.with_builds(target, kind.read_words(words))
         body = await request_of(target.client, kind, tuple(named))
         if defined:
             body["builds"] = {**body.get("builds", {}), **defined}
@@ -194,10 +205,12 @@ def listing_group(kind: Kind) -> click.Group:
 
     @group.command("list", help=with_examples(f"List {nouns}, unfinished and recent ones first.", f"{name} list"))
     @click.option("--limit", type=click.IntRange(1, 10_000), default=20, show_default=True, help="Maximum rows.")
+    @options([GATES] if kind.subject is Gauntlets else [])
     @cluster_command
     @watchable
-    async def list_plans(target: Target, limit: int) -> None:
-        found = (await kind.subject(target.client).all(limit))[:limit]
+    async def list_plans(target: Target, limit: int, gates: bool = True) -> None:
+        listed = kind.subject(target.client).all(limit) if gates else Gauntlets(target.client).tests(limit)
+        found = (await listed)[:limit]
         columns = ("ID", "STATE", *kind.columns, "?AGE#", "ERROR~")
         rows = (_row(kind, row) for row in found)
         render({"items": found}, lambda _: print_table(columns, rows, empty=f"no {nouns}"))
@@ -433,6 +446,8 @@ def _name_cell(field: str) -> Callable[[Report], str | None]:
 
 
 def _opponents_table(shown: Report) -> tuple[Rows, ...]:
+    if "opponents" not in shown:
+        return ()
     columns: dict[str, Cell] = {
         "OPPONENT": agent_cell("opponent"),
         "!DECISION": "decision",
@@ -455,14 +470,40 @@ def _pentanomial_text(row: Report) -> str:
     return " ".join(map(str, row.get("pentanomial", ())))
 
 
-def _test_fields(report: Report) -> dict[str, str]:
-    """Describe the sequential test against the opponent that is furthest from letting the candidate pass."""
+def _closest(report: Report) -> Report | None:
+    """Return the row of the opponent that is furthest from letting the candidate pass."""
     rows = [row for row in report.get("opponents", ()) if row["games"] and "games_left" in row]
-    if not rows:
+    return min(rows, key=lambda row: row["llr"], default=None)
+
+
+def _closest_cell(text_of: Callable[[Report], str]) -> Cell:
+    return lambda report: None if (row := _closest(report)) is None else text_of(row) or None
+
+
+def _test_elo_text(row: Report) -> str:
+    value, low, high = (row["elo"][part] for part in ("value", "low", "high"))
+    return f"{value:+.1f} ({low:+.1f} to {high:+.1f})" if high - low < FINE_ELO_RANGE else elo_text(row["elo"], unit="")
+
+
+def _bounds_text(report: Report) -> str | None:
+    test = report.get("test")
+    return f"[{test['elo0']:g}, {test['elo1']:g}] in {test['elo_model']} Elo" if test else None
+
+
+def _params_text(report: Report) -> str | None:
+    """A parameter that is empty, such as the clock of a test by nodes, is left out."""
+    params = {name: value for name, value in report.get("params", {}).items() if value not in ("", None)}
+    return ", ".join(builds.options_text({name: value}) for name, value in params.items()) or None
+
+
+def _test_fields(report: Report) -> dict[str, str]:
+    """Describe the sequential test against the closest opponent."""
+    if (row := _closest(report)) is None:
         return {}
-    row = min(rows, key=lambda row: row["llr"])
     low, high = row["bounds"]
-    fields = {"LLR": f"{row['llr']:.2f} ({low:.2f}, {high:.2f})", "Elo": elo_text(row["elo"], unit="")}
+    fields = {"LLR": f"{row['llr']:.2f} ({low:.2f}, {high:.2f})", "Elo": _test_elo_text(row)}
+    if "llr_range" in row:
+        fields["LLR"] += ", or {:.2f} to {:.2f} with the games that have no result".format(*row["llr_range"])
     if len(report["opponents"]) > 1:
         fields = {"closest": agent_text(row["opponent"], report.get(NAMES, {}).get(row["opponent"])), **fields}
     if "pentanomial" in row:
@@ -479,15 +520,31 @@ def _gauntlet_progress(report: Report) -> tuple[int, int | None, str]:
     return games, games + left if left else None, "playing"
 
 
-def _builds_shown(report: Report) -> dict[str, Any]:
-    """Return a status with a line for each build."""
-    shown = {key: value for key, value in report.items() if key not in ("builds", "signatures", "trace")}
-    for name, build in report.get("builds", {}).items():
-        signature = build.get("signature") or report.get("signatures", {}).get(name)
+def _build_text(report: Report, name: str) -> str:
+    """Say what a build was made of."""
+    build = report["builds"][name]
+    if "git" in build:
+        origin = f"commit {describe_commit(build['git'])}"
+    else:
         origin = f"source {short_agent(build['source'])}" if "source" in build else short_agent(build["agent"])
-        parts = (origin, signature and f"signature {signature}", builds.options_text(build.get("options", {})))
-        shown[f"build {name}"] = ", ".join(filter(None, parts))
-    return shown
+    signature = build.get("signature") or report.get("signatures", {}).get(name)
+    files, options = (builds.options_text(build.get(field, {})) for field in ("files", "options"))
+    return ", ".join(filter(None, (origin, signature and f"signature {signature}", files, options)))
+
+
+def _faults_text(report: Report) -> str | None:
+    by_agent = (
+        f"{short_agent(agent)}: " + ", ".join(f"{count:,} {kind}" for kind, count in counts.items())
+        for agent, counts in report.get("faults", {}).items()
+    )
+    return "; ".join(by_agent) or None
+
+
+def _builds_shown(report: Report) -> dict[str, Any]:
+    """Return a status with a line for its parameters, for its faults and for each build."""
+    shown = {key: value for key, value in report.items() if key not in ("builds", "signatures", "trace")}
+    shown |= {"params": _params_text(report), "faults": _faults_text(report)}
+    return shown | {f"build {name}": _build_text(report, name) for name in report.get("builds", {})}
 
 
 def _search_shown(report: Report) -> Report:
@@ -496,12 +553,22 @@ def _search_shown(report: Report) -> Report:
 
 
 def _gauntlet_shown(report: Report) -> Report:
-    """``errors`` counts the games without a result: the void ones, and those of failed items."""
-    hidden = ("errors", "first_error", "void", "test", "rounds")
-    shown = {key: value for key, value in _builds_shown(report).items() if key not in hidden}
-    if test := report.get("test"):
-        shown["bounds"] = f"[{test['elo0']:g}, {test['elo1']:g}] in {test['elo_model']} Elo"
-    shown |= _test_fields(report)
+    """Return a block to paste into a pull request. ``errors`` counts the void games, and those of failed items."""
+    rows, defined = report.get("opponents", []), report.get("builds", {})
+    shown = {key: report.get(key) for key in ("id", "state", "decision", "passed", "board_type")}
+    shown["params"] = _params_text(report)
+    players = {"candidate": report.get("candidate", "")} | ({"opponent": rows[0]["opponent"]} if len(rows) == 1 else {})
+    for role, agent in players.items():
+        shown[role] = f"{agent}: {_build_text(report, agent)}" if agent in defined else agent
+    shown |= {f"build {name}": _build_text(report, name) for name in defined if name not in players.values()}
+    shown |= {"bounds": _bounds_text(report), **_test_fields(report)}
+    if "wins" in report:
+        shown["games"] = "{games:,} ({wins:,} won, {draws:,} drawn, {losses:,} lost)".format_map(report)
+    shown["faults"] = _faults_text(report)
+    hidden = {*shown, *HIDDEN_OF_TESTS, *(("priority",) if report["state"] in ENDED else ())}
+    if defined and len(rows) == 1 and "points" not in rows[0] and output_format() is OutputFormat.TABLE:
+        hidden.add("opponents")  # The table would only repeat these lines.
+    shown |= {key: value for key, value in report.items() if key not in hidden}
     if name := _name_cell("candidate")(report):
         shown["candidate's name"] = name
     shown["note"] = even_text(report.get("num_players")) or None
@@ -520,12 +587,16 @@ GAUNTLET = Kind(
     f"of agents. {AGENTS} {builds.HELP}",
     "hex8@40 'opponents=[\"random\"]' --wait",
     _gauntlet_progress,
-    {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games"},
+    {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games",
+     "LLR#": _closest_cell(lambda row: f"{row['llr']:.2f}"), "ELO#": _closest_cell(_test_elo_text),
+     "?PARAMS": _params_text, "+OPPONENT": _closest_cell(lambda row: short_agent(row["opponent"])),
+     "+BOUNDS": _bounds_text, "+PENTANOMIAL": _closest_cell(_pentanomial_text)},
     _opponents_table,
     shown=_gauntlet_shown, form=FORM, add_run=_add_candidate,
     figures=lambda report: [f"{name} {text}" for name, text in _test_fields(report).items()],
 )  # fmt: skip
 gauntlet = group_of(GAUNTLET)
+gauntlet.add_command(gauntlet_games.games)
 tournament = group_of(Kind(
     Tournaments, "tournament", "Play several agents against each other.",
     f"The main keys are agents and format. {AGENTS} {builds.HELP}",
@@ -548,10 +619,12 @@ cmaes = group_of(Kind(
 ))  # fmt: skip
 spsa = group_of(Kind(
     Tunings, "tuning", "Tune an agent's options by games, with SPSA.",
-    f"The main keys are candidate, parameters and num_games. {AGENTS} {builds.HELP}",
+    "The main keys are candidate, parameters and num_games. parameters is JSON, or @FILE with lines of "
+    f"{spsa_lines.FORM}. {AGENTS} {builds.HELP}",
     'uci_chess candidate=git:main \'parameters={"Margin": {"start": 90, "min": 0, "max": 300}}\'',
     lambda report: (report.get("games", 0), report.get("num_games"), "playing"),
     {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "GAMES#": _fraction("games", "num_games")},
     (Rows("parameters", {"PARAMETER": "name", "VALUE#": "value", "START#": "start", "MIN#": "min", "MAX#": "max"}),),
     shown=_search_shown, figures=lambda report: [builds.options_text(report.get("estimate", {}))],
+    read_words=spsa_lines.with_parameters,
 ))  # fmt: skip

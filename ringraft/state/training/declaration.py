@@ -62,6 +62,8 @@ class Declaration:
     """By work type, a hash of all that its stage depends on. A stage that does not name its files is left out."""
     has_build: bool = False
     """Whether an agent can be compiled from an engine's source."""
+    checks_bench_line: bool = False
+    """Whether the bench in a commit's message is the signature of its build."""
     option_stages: tuple[str, ...] = ()
     """The stages whose commands get options."""
 

@@ -68,7 +68,7 @@ class Game:
     def report_fields(self) -> dict[str, Any]:
         """What the status of a test or a tuning says of them."""
         fields = {"board_type": self.board_type, "num_players": self.players, "priority": self.priority}
-        return fields | builds.for_item(self.builds, self.builds)
+        return fields | builds.for_status(self.builds)
 
     def item(self, work_id: str, group: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:
         """Build a work item for one of the game's stages. Fields of ``config`` that are None are left out."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
-from ringraft.base.schema import Field, Map, Number, Object
+from ringraft.base.schema import Choice, Fault, Field, Map, Number, Object
 from ringraft.games.arguments import OPTION_NAME
 
 PARAMETERS_MAX: Final = 128
@@ -15,21 +15,28 @@ STEPS_IN_RANGE: Final = 20
 """By default a parameter's step is this part of its range, as in Stockfish's own tunings."""
 SHOWN_DIGITS: Final = 6
 _VALUE: Final = Number(-1e9, 1e9)
-PARAMETERS: Final = Map(
-    Object(
-        {
-            "start": Field(_VALUE, "Its first value.", required=True),
-            "min": Field(_VALUE, "Its lowest value.", required=True),
-            "max": Field(_VALUE, "Its highest value.", required=True),
-            "step": Field(
-                Number(0, 1e9, above=True),
-                f"A change that makes a small difference. Default: 1/{STEPS_IN_RANGE} of the range.",
-            ),
-        }
+TYPES_SINCE: Final = 15
+"""The command version since which a parameter may have a ``type`` and a ``rate``."""
+_FIELDS: Final = {
+    "type": Field(
+        Choice(("int", "float")),
+        "It is needed if its start and bounds are whole, and its step is not, or would be below 1.",
     ),
-    PARAMETERS_MAX,
-    OPTION_NAME,
-)
+    "start": Field(_VALUE, "Its first value.", required=True),
+    "min": Field(_VALUE, "Its lowest value.", required=True),
+    "max": Field(_VALUE, "Its highest value.", required=True),
+    "step": Field(
+        Number(0, 1e9, above=True),
+        f"A change that makes a small difference. Default: 1/{STEPS_IN_RANGE} of the range.",
+    ),
+}
+_RATE: Final = Field(Number(0, 1e9, above=True), "Its own `rate`. Default: the tuning's.")
+PARAMETERS: Final = Map(Object(_FIELDS), PARAMETERS_MAX, OPTION_NAME)
+SPSA_PARAMETERS: Final = Map(Object({**_FIELDS, "rate": _RATE}), PARAMETERS_MAX, OPTION_NAME)
+_RANGE: Final = ("start", "min", "max")
+
+Given = Mapping[str, Mapping[str, Any]]
+"""The fields of each parameter, by its name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +47,7 @@ class Parameter:
     high: float
     step: float
     is_whole: bool
-    """Whether its start, its bounds and any stated step are whole numbers, so that its values are too."""
+    rate: float | None
 
     def clipped(self, value: float) -> float:
         return min(self.high, max(self.low, value))
@@ -49,7 +56,32 @@ class Parameter:
         return round(value) if self.is_whole else float(f"{value:.{SHOWN_DIGITS}g}")
 
 
-def parameters_of(given: Mapping[str, Mapping[str, float]]) -> list[Parameter]:
+def has_newer_fields(given: Given) -> bool:
+    return any("type" in fields or "rate" in fields for fields in given.values())
+
+
+def type_faults(given: Given) -> list[Fault]:
+    """Refuse a request's parameters that may be of either type, or that cannot be of theirs."""
+    faults = []
+    for name, fields in given.items():
+        is_range_whole = all(fields[key] == int(fields[key]) for key in _RANGE)
+        # JSON does not tell 1.0 from 1, so 0 to 1 may well mean fractions.
+        is_narrow = "step" not in fields and fields["max"] - fields["min"] < STEPS_IN_RANGE
+        if "type" not in fields and is_range_whole and (is_narrow or not _is_whole(fields)):
+            faults.append(Fault(f"/parameters/{name}", 'may be of either type; add "type": "int" or "type": "float"'))
+        if fields.get("type") == "int" and any(fields[key] != int(fields[key]) for key in ("min", "max")):
+            bounds = f"{fields['min']:g} and {fields['max']:g}"
+            faults.append(Fault(f"/parameters/{name}", f"is an int with the bounds {bounds}; give whole numbers"))
+    return faults
+
+
+def _is_whole(fields: Mapping[str, Any]) -> bool:
+    if "type" in fields:
+        return bool(fields["type"] == "int")
+    return all(value == int(value) for key, value in fields.items() if key != "rate")
+
+
+def parameters_of(given: Given) -> list[Parameter]:
     """Return the parameters of a request, in the order of their names. Raises ArgumentError."""
     parameters = []
     for name, fields in sorted(given.items()):
@@ -57,9 +89,9 @@ def parameters_of(given: Mapping[str, Mapping[str, float]]) -> list[Parameter]:
         if not low <= start <= high or low == high:
             fix = "give a start from min to max, and a min below max"
             raise ArgumentError(f"parameters: {name} has start {start:g}, min {low:g} and max {high:g}; {fix}")
-        is_whole = all(value == int(value) for value in fields.values())
+        is_whole = _is_whole(fields)
         step = fields.get("step", max((high - low) / STEPS_IN_RANGE, 1 if is_whole else 0))
-        parameters.append(Parameter(name, start, low, high, step, is_whole))
+        parameters.append(Parameter(name, start, low, high, step, is_whole, fields.get("rate")))
     return parameters
 
 

@@ -29,7 +29,7 @@ from ringraft.games.arguments import (
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners import gate, streams
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.parameters import PARAMETERS, Parameter, estimate, parameters_of
+from ringraft.training.planners.parameters import SPSA_PARAMETERS, Given, Parameter, estimate, parameters_of
 from ringraft.training.planners.standing import NO_STANDING, Standing, Stream
 from ringraft.training.planners.steps import TALLY, ConfigPart, Finished, Step
 from ringraft.training.seeds import derived_seed
@@ -54,7 +54,7 @@ BODY: Final = Object(
         "params": PARAMS,
         "candidate": Field(NAMED_AGENT, "The agent to tune: a build, a model or a fixed agent.", required=True),
         "builds": PLAN_BUILDS,
-        "parameters": Field(PARAMETERS, "The options to tune, by their names.", required=True),
+        "parameters": Field(SPSA_PARAMETERS, "The options to tune, by their names.", required=True),
         "num_games": Field(Integer(2, PLAN_GAMES_MAX), f"The games to play. Default: {GAMES:,}."),
         "games_per_item": Field(
             Integer(2, GAMES_MAX),
@@ -74,7 +74,7 @@ BODY: Final = Object(
 
 class Settings(ConfigPart):
     candidate: str
-    parameters: Mapping[str, Mapping[str, float]]
+    parameters: Given
     num_games: int = GAMES
     games_per_item: int = 0
     rate: float = RATE
@@ -115,7 +115,7 @@ class Tuning:
         size = settings.games_per_item or standing.item_games.get("match", ROTATIONS_PER_ITEM * game.players)
         settings.games_per_item = game.players * math.ceil(size / game.players)
         progress.values = progress.values or [parameter.start for parameter in parameters]
-        build = game.builds.get(settings.candidate, {"agent": settings.candidate})
+        build = builds.without_notes(game.builds.get(settings.candidate, {"agent": settings.candidate}))
         return cls(str(progress.search or work_id), settings, progress, game, parameters, build)
 
     def seed(self, *parts: object) -> int:
@@ -127,10 +127,11 @@ class Tuning:
         scale = (self.settings.num_games / (first_game + self.game.players)) ** STEP_DECAY
         return [draws.choice((-1, 1)) * scale * parameter.step for parameter in self.parameters]
 
-    def gain(self, first_game: int) -> float:
-        """Return that item's gain, in units of the square of a parameter's final step."""
+    def gain(self, parameter: Parameter, first_game: int) -> float:
+        """Return a parameter's gain in that item."""
         games, played = self.settings.num_games, first_game + self.game.players
-        return self.settings.rate * math.pow((1 + STABILITY_SHARE) / (STABILITY_SHARE + played / games), GAIN_DECAY)
+        decay = math.pow((1 + STABILITY_SHARE) / (STABILITY_SHARE + played / games), GAIN_DECAY)
+        return (parameter.rate or self.settings.rate) * parameter.step**2 * decay
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> Step:
@@ -197,8 +198,9 @@ def _record(tuning: Tuning, done: Finished) -> None:
         # With two players, this is the wins minus the losses.
         lead = 2 * tally.games * (tally.by_points.score_among(players) - 1 / players)
         terms = zip(tuning.parameters, progress.values, tuning.steps(first_game), strict=True)
-        gain = tuning.gain(first_game)
-        progress.values = [one.clipped(value + gain * one.step**2 / step * lead) for one, value, step in terms]
+        progress.values = [
+            one.clipped(value + tuning.gain(one, first_game) / step * lead) for one, value, step in terms
+        ]
     point = [progress.games, *(float(f"{value:.5g}") for value in progress.values)]
     progress.trace = streams.traced(progress.trace, point, min(TRACE_POINTS_MAX, TRACE_VALUES_MAX // len(point)))
 

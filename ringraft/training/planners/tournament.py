@@ -22,6 +22,7 @@ from ringraft.state.training.match_counts import count_places, pairs_field
 from ringraft.training.catalog import AGENT, TOURNAMENT_GAME
 from ringraft.training.plan_item import plan_item
 from ringraft.training.planners.game import Game
+from ringraft.training.planners.gate import SCORE_FAULTS
 from ringraft.training.planners.pairing import (
     AGENTS_MAX,
     Match,
@@ -107,6 +108,8 @@ class Progress(ConfigPart):
     promoted: str | None = None
     turns: int = 1
     """The matches of a Swiss pairing. It was one in tournaments that release 0.9 started."""
+    crashes: int = 0
+    """The attempts that ended without a result."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,7 +237,7 @@ def _next(tournament: Tournament, schedule: Mapping[int, Match], played: list[Pl
 
 
 def _results(tournament: Tournament, done: Finished, schedule: Mapping[int, Match]) -> tuple[list[Played], list[Match]]:
-    """Return the matches with a result, and the scheduled ones without one."""
+    """Return the matches with a result, and the scheduled ones without one. Add their crashes to the progress."""
     played = {
         number: Played(schedule[number], tuple(share / tournament.shares for share in shares))
         for number, shares in tournament.progress.played
@@ -243,6 +246,7 @@ def _results(tournament: Tournament, done: Finished, schedule: Mapping[int, Matc
     for number in tournament.progress.open:
         ended = done.get(f"{tournament.name}.m{number}.{tournament.progress.tries}")
         points = _points(ended, tournament.game.players)
+        tournament.progress.crashes += 0 if ended is None else len(ended.crashes)
         if ended is None or points is None or ended.finished_wall_ms >= set_aside.get(ended.node, math.inf):
             failed.append(schedule[number])
         else:
@@ -286,13 +290,16 @@ def _tallies(tournament: Tournament, played: list[Played]) -> dict[str, Tally]:
 def table(tournament: Tournament, played: list[Played]) -> dict[str, Any]:
     """Return the standings and the progress."""
     tallies, players = _tallies(tournament, played), tournament.game.players
+    crashes = tournament.progress.crashes
+    warning = f"{crashes:,} attempts had no result, and playing again favours agents that crash; {SCORE_FAULTS}"
     return {
+        **({"warning": warning} if crashes else {}),
         "board_type": tournament.game.board_type,
         "num_players": tournament.game.players,
         "format": "swiss" if tournament.is_swiss else "round_robin",
         "matches": tournament.matches,
         "played": len(played),
-        **builds.for_item(tournament.game.builds, tournament.game.builds),
+        **builds.for_status(tournament.game.builds),
         "given_up": list(tournament.progress.given_up),
         "standings": [
             {

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.base.schema import shown
 from ringraft.games.arguments import MODEL_FIELDS
+from ringraft.games.builds import builds_of
 from ringraft.games.description import Description, Params
 from ringraft.run_key import RunKey
 from ringraft.state.model import NewItem
@@ -23,6 +24,7 @@ from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.games import TRAINING
 from ringraft.state.training.outliers import MATCH_TYPES
 from ringraft.state.training.runs import runs_of
+from ringraft.training.catalog import BUNDLE
 from ringraft.training.history.experiments import newest_loop, params_of
 from ringraft.training.history.loops import settings_of
 from ringraft.training.ratings.results import model_of
@@ -63,6 +65,17 @@ def _newest_campaign(tables: Tables, key: str, work_types: Sequence[str]) -> Cam
     return None
 
 
+def match_params(game: Description, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values, with the defaults, of the parameters that a registered game's match may use."""
+    params = {**game.params, **params_of(config)} if game.source == BUNDLE else params_of(config)
+    return {name: params[name] for name in sorted(params) if game.match_params is None or name in game.match_params}
+
+
+def _agents_in(config: Mapping[str, Any]) -> list[Any]:
+    values = [config[field] for field in MODEL_FIELDS if field in config]
+    return [one for value in values for one in (value if isinstance(value, list) else [value])]
+
+
 def _owner(tables: Tables, key: str, model: str) -> str | None:
     """The run of a model: ``key`` if it has it, or else the first that had it. A fork shares its first model."""
     digest, runs = bytes.fromhex(model), runs_of(tables, RunKey.of(key).variant)
@@ -74,9 +87,7 @@ def _owner(tables: Tables, key: str, model: str) -> str | None:
 
 def _concerned(tables: Tables, key: str, config: Mapping[str, Any]) -> dict[str, Params]:
     """The parameters of the runs whose models play. Other agents are the yardsticks of all the variant's runs."""
-    values = [config[field] for field in MODEL_FIELDS if field in config]
-    agents = [one for value in values for one in (value if isinstance(value, list) else [value])]
-    models = [model_of(agent)[0] for agent in agents if isinstance(agent, str)]
+    models = [model_of(agent)[0] for agent in _agents_in(config) if isinstance(agent, str)]
     runs = [run for model in models if model and (run := _owner(tables, key, model.lower()))]
     names_all = "agents" in config or "seats" in config or ("candidate" in config and "opponent" in config)
     if config.get("promote") or not (names_all or "planner" in config) or (not runs and RunKey.of(key).name):
@@ -137,9 +148,11 @@ def for_item(tables: Tables, key: str, work_type: str, config: dict[str, Any], *
 
 
 def departure(tables: Tables, key: str, config: Mapping[str, Any]) -> Departure | None:
-    """Compare what ``for_match`` has returned with the runs that it concerns."""
+    """Compare what ``for_match`` has returned with the runs that it concerns, or else with the game's defaults."""
     game, own = game_catalog.of_config(tables, config), params_of(config)
     runs = {} if game.match_params == () else _concerned(tables, key, config)
+    if not runs and _plays_on_default_scale(game, config):
+        runs = {"game.yaml": {}}
     among_runs = _differing(game, runs.values()) if game.match_params is None else []
     found = [
         Departure(
@@ -150,6 +163,14 @@ def departure(tables: Tables, key: str, config: Mapping[str, Any]) -> Departure 
         if (names := _differing(game, (own, params)))
     ]
     return max(found, key=lambda one: one.is_certain, default=None)
+
+
+def _plays_on_default_scale(game: Description, config: Mapping[str, Any]) -> bool:
+    """Return whether a match has agents that are rated under one name, whatever its parameters. A build is not."""
+    agents = _agents_in(config)
+    if game.source != BUNDLE or config.get("promote") or "judge" in config or not agents:
+        return False
+    return len(agents) < 2 or not all(isinstance(agent, str) and agent in builds_of(config) for agent in agents)
 
 
 def still_rated(found: Departure, variant: str, item: str) -> str:

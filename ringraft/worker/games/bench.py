@@ -1,13 +1,15 @@
 """Runs a game's ``build.bench`` before an item's games, which checks the builds and measures the machine.
 
-It runs for each item, because a machine's speed depends on what else it runs at the time.
+It runs again and again, because a machine's speed depends on what else it runs at the time.
 """
 
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from pathlib import Path
+from typing import Any, Final, NamedTuple
 
 from ringraft.base.endings import ProgramFailed
 from ringraft.base.schema import shown
@@ -16,12 +18,31 @@ from ringraft.games.manifest import CLOCK_SCALE, FILE_NAME, Manifest
 from ringraft.worker.plan import Command, Steps
 from ringraft.worker.task import ArgumentError, Task, WrongResult
 
+REUSE_FACTOR: Final = 20
+"""A report holds for this many times as long as its bench ran, so that benches take little of a worker's time."""
+REPORTS_MAX: Final = 256
+
+_reports: dict[Path, tuple[float, dict[str, Any]]] = {}
+"""By a build's directory: the monotonic time until which its last report holds, and that report."""
+
 
 class Measured(NamedTuple):
     clock_scale: float
     """How many times longer this machine needs than the reference."""
     fields: dict[str, Any]
     """What the item's result says of the builds."""
+
+
+def _report_of(bench: Command, build: Path) -> Steps[dict[str, Any]]:
+    began_s = time.monotonic()
+    until_s, report = _reports.get(build, (0.0, {}))
+    if began_s >= until_s:
+        report = (yield bench).json_object or {}
+        if len(_reports) >= REPORTS_MAX:
+            _reports.clear()
+        ended_s = time.monotonic()
+        _reports[build] = ended_s + REUSE_FACTOR * (ended_s - began_s), report
+    return report
 
 
 def measure(game: Manifest, config: Mapping[str, Any], task: Task) -> Steps[Measured]:
@@ -36,7 +57,7 @@ def measure(game: Manifest, config: Mapping[str, Any], task: Task) -> Steps[Meas
     reports: dict[str, dict[str, Any]] = {}
     for source in sorted(set(sources.values())):
         arguments = command.fill(game.build.bench, {"build": str(task.inputs[source])})
-        reports[source] = (yield Command("bench", arguments, game.env)).json_object or {}
+        reports[source] = yield from _report_of(Command("bench", arguments, game.env), task.inputs[source])
     signatures = {name: str(reports[own]["signature"]) for name, own in sources.items() if "signature" in reports[own]}
     for name in sources:
         if (expected := defined[name].get("signature")) not in (None, signatures.get(name)):

@@ -21,7 +21,7 @@ from ringraft.base.endings import AttemptFailure
 from ringraft.base.schema import shown
 from ringraft.config import inherited_environment
 from ringraft.data.store import FILE_BYTES_MAX, StoreError
-from ringraft.games import manifest, points, viewer
+from ringraft.games import builds, manifest, points, viewer
 from ringraft.games.document import Plain
 from ringraft.games.loop_settings import LoopSettings
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, data_matcher
@@ -120,6 +120,14 @@ Play = Callable[[int, int], Mapping[str, Any] | None]
 """Plays an item, given its first game and its number of games. Returns its result, or None if it failed."""
 
 
+class Engine(NamedTuple):
+    """An engine's source, with which a check runs ``build``."""
+
+    archive: Path
+    build: Mapping[str, Any]
+    """Its fields, as a gauntlet is started with them."""
+
+
 @dataclass(frozen=True, slots=True)
 class Options:
     """The options of ``ringraft game check``."""
@@ -145,6 +153,7 @@ class Options:
     """The boards to check. Empty means all."""
     keep_in: Path | None = None
     """Where the files of a failed check stay, under the game's name, until its next check."""
+    engine: Engine | None = None
 
 
 def check(source: Path, options: Options) -> Report:
@@ -179,6 +188,7 @@ def check(source: Path, options: Options) -> Report:
         if trial.setup():
             for number, (board, players) in enumerate(itertools.product(boards, game.players)):
                 trial.stages(board, players, is_first=number == 0)
+            trial.build()
         if report.ok and trial.to_time is not None:
             if options.before_timing is not None:
                 options.before_timing(report)
@@ -371,13 +381,45 @@ class _Trial:
         unpacked = set(workdir.list_tree(self._bundle))
         self._options.on_step("setup")
         started = time.monotonic()
-        if fault := asyncio.run(self._set_up(setup)):
+        if fault := asyncio.run(self._set_up(setup, self._bundle)):
             step = Step("setup", "failed", self._explained(f"setup failed: {fault}", setup.command))
         else:
             step = Step("setup", "ok", " ".join(setup.command))
             self._prepared = workdir.survey(self._bundle, unpacked)
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
         return step.state == "ok"
+
+    def build(self) -> None:
+        """Compile the engine's source, and let it run its bench and play itself."""
+        engine, declared, steps = self._options.engine, self._game.build, self._report.steps
+        if declared is None:
+            if engine is not None:
+                steps.append(Step("build", "failed", f"there is a source, but no 'build' in {FILE_NAME}; add that"))
+            return
+        if engine is None:
+            steps.append(Step("build", "skipped", "there is no source; give --build git:REF or --build dir:PATH"))
+            return
+        if (directory := self._compile(engine.archive)) is None:
+            return
+        build = builds.without_notes(builds.with_bench_line(engine.build, is_checked=declared.bench_line))
+        self._inputs[build["source"]] = directory
+        config = {"candidate": "build", "opponent": "build", builds.FIELD: {"build": build}}
+        result = self._run("match of the build" if declared.bench is None else "bench and match", "evaluation", config)
+        if result is not None and (signature := result.get(builds.SIGNATURES, {}).get("build")):
+            steps[-1] = replace(steps[-1], detail=f"signature {signature}; {steps[-1].detail}")
+
+    def _compile(self, archive: Path) -> Path | None:
+        """Add the step of ``build.command``. Return the build's directory, or None if it failed."""
+        directory, setup = self._root / "build", stage.build_of(self._bundle)
+        self._options.on_step("build")
+        started = time.monotonic()
+        bundle.unpack(archive, directory)
+        if fault := asyncio.run(self._set_up(setup, directory)):
+            step = Step("build", "failed", f"build failed: {fault}")
+        else:
+            step = Step("build", "ok", " ".join(setup.command).replace(str(self._bundle.absolute()), "{game}"))
+        self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
+        return None if fault else directory.absolute()
 
     def _own_secrets(self, names: Sequence[str], user: str) -> dict[str, str]:
         """Return the secrets that this process has as variables, and warn once of each other one."""
@@ -834,9 +876,9 @@ class _Trial:
         log.copy = self._options.on_output
         return log
 
-    async def _set_up(self, setup: Setup) -> str | None:
-        """Run the setup. Returns its error, or None."""
-        context = replace(self._context(), workdir=self._bundle, bundle=None)
+    async def _set_up(self, setup: Setup, directory: Path) -> str | None:
+        """Run the setup or the build. Returns its error, or None."""
+        context = replace(self._context(), workdir=directory, bundle=None)
         with self._log() as log:
             log.redactor = Redactor(setup.secret_values.values())
             try:

@@ -261,6 +261,14 @@ async def test_the_retry_of_a_crash_does_not_move_a_tuning(fleet):
     assert (status["warning"], status["first_error"]) == (Naming("8 games have no result"), Naming(CRASH))
 
 
+async def test_a_tournament_says_that_it_played_a_crash_again(fleet):
+    started = await fleet.post("/tournament/start", **DUEL, agents=["new", "old"], builds=BUILDS)
+    (item,) = await fleet.claim(1, types=["tournament"])
+    lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
+    await fleet.post("/work/fail", **lease, error=CRASH, retryable=False)
+    assert (await fleet.status(started, "tournament"))["warning"] == Naming("1", "favours agents that crash")
+
+
 async def test_the_status_adds_up_the_faults_of_each_side(fleet):
     started = await fleet.post("/gauntlet/start", **TEST, games_per_round=4, num_games=12)
     for faults in ({"candidate": {"crash": 1}}, {"candidate": {"crash": 1}, "opponent": {"time": 2}}, {"who": 1}):
@@ -313,6 +321,84 @@ async def test_builds_are_named_by_their_content_and_one_that_fails_ends_only_it
     await control(fleet.api.node)
     assert (await fleet.status(started))["why"] == Naming(error) and not fleet.tables.faults
     assert {item["group"] for item in await fleet.claim()} == {other["id"]}
+
+
+CLOCKED = GAME.replace("agents:", "params: {clock: 1, unused: 0}\nagents:").replace("[m,", '[m, "{params.clock}",')
+
+
+@pytest.mark.parametrize("same", [{"source": "ab" * 32, "options": {"Hash": 8}, "signature": "7"}, None])
+async def test_a_candidate_that_equals_its_base_is_refused(fleet, same):
+    builds = BUILDS | {"old": same} if same else {"new": {"agent": "base"}}
+    body = OF_BUILDS | {"builds": builds} | ({} if same else {"opponents": ["base"]})
+    status, problem, _ = await fleet.api.post("/gauntlet/start", body)
+    assert status == 422 and problem["detail"] == Naming("would play itself", "commit your patch")
+
+
+async def test_a_status_names_the_clock_and_the_ratings_keep_clocks_apart(fleet):
+    await fleet.add_version(CLOCKED)
+    tests = [await fleet.post("/gauntlet/start", **OF_BUILDS, params=params) for params in ({}, {"clock": 6})]
+    await fleet.add_version(CLOCKED.replace("clock: 1", "clock: 2"))
+    short, long = [await fleet.status(test) for test in tests]
+    assert (short["params"], long["params"]) == ({"clock": 1}, {"clock": 6})
+    assert short["builds"].keys().isdisjoint(long["builds"]) and [test["warnings"] for test in tests] == [[], []]
+    assert (await fleet.post("/gauntlet/start", **TEST, params={"clock": 2, "unused": 1}))["warnings"] == []
+    other = await fleet.post("/gauntlet/start", **TEST, params={"clock": 6})
+    assert other["warnings"] == [Naming("clock=6", "clock=2", "excluded from the ratings")]
+
+
+@pytest.mark.parametrize(("more", "at_once"), [({}, 2), ({"requirements": {"cpus": 1}}, 5)])
+async def test_a_match_reserves_a_core_for_each_thread(fleet, more, at_once):
+    worker = {"incarnation": 1, "roles": ["worker"], "allow_code": True, "games": {"evaluation": []}, "slots": 12}
+    await fleet.post("/nodes/register", node_id="w2", capabilities={"cpus": 5}, **worker)
+    builds = BUILDS | {"old": BUILDS["old"] | {"options": {"Threads": 2}}}
+    await fleet.post("/gauntlet/start", **OF_BUILDS | {"builds": builds}, **more)
+    assert len(await fleet.claim(node_id="w2")) == at_once
+
+
+@pytest.mark.parametrize("is_checked", [True, False])
+async def test_a_commit_is_in_the_status_and_its_bench_line_is_the_signature_if_the_game_says_so(fleet, is_checked):
+    await fleet.add_version(
+        GAME.replace("{command: [make],", f"{{bench_line: {str(is_checked).lower()}, command: [make],")
+    )
+    git = {"commit": "1f" * 20, "has_changes": False}
+    builds = BUILDS | {"old": BUILDS["old"] | {"git": git, "bench_line": "4711"}}
+    started = await fleet.post("/gauntlet/start", **OF_BUILDS | {"builds": builds})
+    config = (await fleet.claim(1))[0]["config"]
+    assert config["builds"][config["opponent"]] == BUILDS["old"] | ({"signature": "4711"} if is_checked else {})
+    assert (await fleet.status(started))["builds"][config["opponent"]]["git"] == git
+
+
+async def test_the_list_of_tests_has_their_figures_and_no_gates(fleet):
+    started = await fleet.post("/gauntlet/start", **TEST)
+    await fleet.finish((await fleet.claim(1))[0])
+    for number in range(3):
+        config = fleet.tables.item(started["id"]).spec.new.config
+        await fleet.post("/work/add", work_id=f"t{number}.gate", work_type="plan", config=msgpack.unpackb(config))
+    fleet.api.node.archive = fleet.api.node.real_archive
+    await archive(fleet.api.node)
+    assert len((await ok(fleet.api.get("/gauntlet/list")))["items"]) == 4
+    (row,) = (await ok(fleet.api.get("/gauntlet/list?gates=false&limit=1")))["items"]
+    assert row["id"] == started["id"] and row["opponents"][0]["pentanomial"][2] == row["games"] // 2 > 0
+
+
+@pytest.mark.parametrize(
+    ("fields", "kind"),
+    [
+        ({"type": "int", "start": 100, "min": 0, "max": 250, "step": 12.5, "rate": 0.01}, int),
+        ({"type": "float", "start": 0, "min": 0, "max": 1}, float),
+        ({"start": 100, "min": 0, "max": 250, "step": 12.5}, None),
+        ({"start": 0.0, "min": 0.0, "max": 1.0}, None),
+        ({"type": "int", "start": 1, "min": 0.5, "max": 2}, None),
+    ],
+)
+async def test_a_parameter_has_its_stated_type_and_one_that_may_be_either_is_refused(fleet, fields, kind):
+    status, answer, _ = await fleet.api.post("/spsa/start", DUEL | {"candidate": "base", "parameters": {"P": fields}})
+    if kind is None:
+        assert status == 422 and answer["detail"] == Naming("/parameters/P", "int")
+        return
+    await control(fleet.api.node)
+    values = [build["options"]["P"] for item in await fleet.claim() for build in item["config"]["builds"].values()]
+    assert {type(value) for value in values} == {kind} and len(set(values)) > 2
 
 
 async def test_the_games_of_a_worker_with_another_signature_do_not_count(fleet):
