@@ -16,6 +16,7 @@ import * as machines from "./pages/machines.js";
 import * as overview from "./pages/overview.js";
 import * as plan from "./pages/plan.js";
 import * as run from "./pages/run.js";
+import * as tests from "./pages/tests.js";
 import * as training from "./pages/training.js";
 import * as work from "./pages/work.js";
 import { session } from "./session.js";
@@ -41,12 +42,13 @@ const PAGES = new Map(
     generation: [generation, "training", 2],
     games: [games, "work", 1],
     plan: [plan, "training", 2],
+    tests: [tests, "tests"],
     machines: [machines, "machines"],
     cluster: [cluster, "cluster"],
     files: [files, "cluster"],
   }),
 );
-const SECTIONS = ["overview", "work", "training", "machines", "cluster"];
+const SECTIONS = ["overview", "work", "training", "tests", "machines", "cluster"];
 const NOT_FOUND = {
   title: () => "No such page",
   load: async () => ({}),

@@ -129,6 +129,26 @@ export function testGauge(llr, [low, high], decisions = TEST_DECISIONS) {
 /** The pairs in which the candidate scored 0, ½, 1, 1½ and 2. */
 export const pentanomial = (row) => row.pentanomial?.map(count).join(" / ") ?? NONE;
 
+/** The row of the opponent that is furthest from letting the candidate pass, if any has played. */
+export const closestOf = ({ opponents = [] }) =>
+  opponents.filter((one) => one.games > 0).sort((a, b) => a.llr - b.llr)[0];
+
+export function eloCell(elo) {
+  if (!elo) return muted(NONE);
+  const [value, range] = eloParts(elo);
+  return [h("b", value), muted(range)];
+}
+
+/** Options as they follow an agent's name in a command. */
+export const optionsText = (options = {}, separator = ",") =>
+  Object.entries(options)
+    .map(([name, value]) => `${name}=${typeof value === "string" ? value : JSON.stringify(value)}`)
+    .join(separator);
+
+/** The parameters of a plan's matches, without the empty ones. */
+export const paramsText = ({ params = {} }) =>
+  optionsText(Object.fromEntries(Object.entries(params).filter(([, value]) => value !== "" && value !== null)), ", ");
+
 /** A table of a gauntlet's results by opponent. `nameOf` gives an agent's display name. */
 export function opponentsTable(gauntlet, nameOf = shortHash) {
   const { id, candidate } = gauntlet;

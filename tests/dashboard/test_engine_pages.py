@@ -6,6 +6,7 @@ from tests.api.training import test_engine_tests
 from tests.api.training.test_engine_tests import DUEL, MARGIN, OF_BUILDS
 from tests.dashboard.browser import browser, needs_chromium
 from tests.dashboard.test_dashboard import sign_in
+from tests.wording import Naming
 
 pytestmark = needs_chromium
 
@@ -15,6 +16,11 @@ FITS = "[...document.querySelectorAll('.scroll')].every((one) => one.scrollWidth
 
 
 async def test_a_test_shows_its_figures_and_a_tuning_its_parameters(fleet, tmp_path):
+    await fleet.post("/gauntlet/start", **OF_BUILDS, games_per_round=2)
+    (item,) = await fleet.claim()
+    await fleet.post(
+        "/work/fail", work_id=item["work_id"], token=item["lease"]["token"], error="no compiler", retryable=False
+    )
     test = await fleet.post("/gauntlet/start", **OF_BUILDS, elo1=2, elo_model="normalized")
     tuning = await fleet.post("/spsa/start", **DUEL, **MARGIN, candidate="base")
     for number, item in enumerate(await fleet.claim(48)):
@@ -37,4 +43,12 @@ async def test_a_test_shows_its_figures_and_a_tuning_its_parameters(fleet, tmp_p
         await page.until("document.body.textContent.includes('Margin=')")
         await page.until(PLOTTED)
         await page.screenshot(tmp_path / "tuning.png")
+        await page.evaluate("location.hash = '#/tests'")
+        await page.shows(".page", "Gauntlets")
+        assert await page.text(".page") == Naming(test["id"], "80 / 0 / 80 / 0 / 80", "no compiler", tuning["id"])
+        await page.screenshot(tmp_path / "tests.png")
+        assert await page.evaluate(FITS)
+        await page.evaluate("location.hash = '#/run/duel_2p'")
+        await page.shows(".page", "Loops, gauntlets and tournaments")
+        assert "generation" not in (await page.text(".page")).lower()
         assert [line for line in page.console if "Failed to load resource" not in line] == []

@@ -13,7 +13,6 @@ import {
   cost,
   count,
   duration,
-  eloParts,
   evenWins,
   hundredths,
   localTimes,
@@ -27,7 +26,9 @@ import {
 } from "../format.js";
 import { leagueCard } from "../league.js";
 import {
+  closestOf,
   configOf,
+  eloCell,
   isCheck,
   isRunning,
   judgedBy,
@@ -35,6 +36,8 @@ import {
   loadGauntlet,
   namerOf,
   opponentsTable,
+  optionsText,
+  paramsText,
   pentanomial,
   planBadge,
   pointsColumns,
@@ -162,11 +165,6 @@ function pauseButton(kind, { id, state }) {
   return actionButton({ role: "submitter", verb, title: `${verb} ${id}`, path, body: { id }, text, done });
 }
 
-function interval(elo) {
-  if (!elo) return muted(NONE);
-  const [value, range] = eloParts(elo);
-  return [h("b", value), muted(range)];
-}
 const EVEN = "50% is even";
 const score = (share) => percent(Number.isFinite(share) ? 100 * share : null);
 const ofTotal = (part, total) => `${count(part)} of ${count(total)}`;
@@ -191,6 +189,7 @@ function gauntlet(report) {
         ...(isCheck(report.id) ? [] : testFigures(report, nameOf)),
       ),
     ),
+    conditionsCard(report),
     card(
       "Sequential test",
       { aside: muted("It stops when the log-likelihood ratio (LLR) crosses a bound") },
@@ -204,32 +203,48 @@ function gauntlet(report) {
 /** The figures of the test against the opponent that is furthest from letting the candidate pass. */
 function testFigures(report, nameOf) {
   const { test, opponents = [] } = report;
-  const [row] = opponents.filter((one) => one.games > 0).sort((a, b) => a.llr - b.llr);
+  const row = closestOf(report);
   if (!test || !row) return [];
   const against = opponents.length > 1 && `against ${nameOf(row.opponent)}`;
   const left = Math.max(0, Math.min(row.games_left, (test.num_games ?? Infinity) - row.games));
   return [
     ["LLR", hundredths(row.llr), testGauge(row.llr, row.bounds)],
     ["Bounds", `[${number(test.elo0)}, ${number(test.elo1)}]`, `in ${test.elo_model} Elo`],
-    ["Elo", interval(row.elo), against],
+    ["Elo", eloCell(row.elo), against],
     row.pentanomial && ["Pentanomial", pentanomial(row), "pairs with 0, ½, 1, 1½ and 2 points"],
     isRunning(report) && ["Games still expected", count(left), `at priority ${report.priority}`],
   ];
 }
 
-/** Options as they follow an agent's name in a command. */
-const optionsText = (options = {}) =>
-  Object.entries(options)
-    .map(([name, value]) => `${name}=${typeof value === "string" ? value : JSON.stringify(value)}`)
-    .join(",");
+const faultsText = ({ faults = {} }) =>
+  Object.entries(faults)
+    .map(([agent, counts]) => {
+      const kinds = Object.entries(counts).map(([kind, games]) => `${count(games)} ${kind}`);
+      return `${shortHash(agent)}: ${kinds.join(", ")}`;
+    })
+    .join("; ");
+
+/** What the matches of a test or a tuning are played with, and the games that each side lost by a fault. */
+function conditionsCard(report) {
+  const lines = [
+    ["Parameters", paramsText(report)],
+    ["Faults", faultsText(report)],
+  ].filter(([, text]) => text);
+  return lines.length > 0 && card(null, {}, ...lines.map(([label, text]) => h("p", h("b", `${label}: `), text)));
+}
+
+function originOf({ git, source, agent }) {
+  if (!git) return h("code", shortHash(source ?? agent));
+  return ["commit ", h("code", git.commit.slice(0, 12)), git.has_changes && ", with changes"];
+}
 
 function buildsCard({ builds, signatures = {} }) {
   if (!builds) return false;
   const columns = [
     ["Build", ([name]) => name],
-    ["Source or agent", ([, build]) => h("code", shortHash(build.source ?? build.agent))],
+    ["Source or agent", ([, build]) => originOf(build)],
     ["Signature", ([name, build]) => build.signature ?? signatures[name] ?? muted(NONE), "wide"],
-    ["Options", ([, build]) => optionsText(build.options) || muted(NONE), "grow"],
+    ["Options", ([, build]) => optionsText({ ...build.files, ...build.options }) || muted(NONE), "grow"],
   ];
   return card(
     "Builds",
@@ -270,6 +285,7 @@ function spsa(report) {
         report.errors > 0 && ["Games without a result", count(report.errors)],
       ),
     ),
+    conditionsCard(report),
     trace.length > 1 &&
       card(
         label,
@@ -359,7 +375,7 @@ function loop(report) {
             ["Verdict", ({ outcome }) => outcome && badge(words(outcome), OUTCOME_COLORS[outcome])],
             ["Elo", (one) => ratings.get(one.model) ?? muted(NONE), "number"],
             hasGate && ["Gate score", (one) => score(one.scaled_score), "number"],
-            hasGate && ["Gate Elo", (one) => interval(one.elo), "number"],
+            hasGate && ["Gate Elo", (one) => eloCell(one.elo), "number"],
             ...pointsColumns(history),
             !report.trainer_plays && ["New games trained on", (one) => count(one.games), "number wide"],
           ],
@@ -387,7 +403,7 @@ function tournament(report) {
           ["Points", (one) => number(one.points), "number"],
           ["Played", (one) => count(one.played), "number"],
           ["Won", (one) => count(one.won), "number wide"],
-          ["Elo against its opponents", (one) => interval(one.elo), "number"],
+          ["Elo against its opponents", (one) => eloCell(one.elo), "number"],
           ["Buchholz", (one) => number(one.buchholz), "number wide"],
         ],
         standings,

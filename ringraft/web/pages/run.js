@@ -92,11 +92,11 @@ export async function load({ path: [, key], params }) {
   const tab = tabOf(params) ?? (hasOnlyMatches ? "matches" : "progress");
   const [health, ofTab] = await Promise.all([loadHealth(config, loopId), TABS[tab].load({ progress, plans }, params)]);
   const named = known.items.filter((one) => variantOf(one.config) === variantOf(config) && partsOf(one.config).name);
-  return { progress, plans, tab, hasGamePage: named.length > 0, ...health, ...ofTab };
+  return { progress, plans, tab, hasOnlyMatches, hasGamePage: named.length > 0, ...health, ...ofTab };
 }
 
 export function view(loaded, { params }) {
-  const { progress, loop, tab, hasGamePage, missing } = loaded;
+  const { progress, loop, tab, hasOnlyMatches, hasGamePage, missing } = loaded;
   if (missing) {
     const training = h("a", { href: href("training") }, "Training");
     return card(null, {}, empty(`Not found: there is no run ${missing}`, "All runs are listed under ", training, "."));
@@ -115,7 +115,7 @@ export function view(loaded, { params }) {
         best && downloadButton(best.model, fileName(config, best), `Download best model (generation ${best.generation})`),
       ),
     ),
-    answerCards(loaded),
+    !hasOnlyMatches && answerCards(loaded),
     ageNotice(progress),
     choices(
       "tabs",
