@@ -100,7 +100,7 @@ class _Watch:
 
 
 class CheckpointSweeper:
-    """Deletes this node's garbage checkpoint files and abandoned uploads. Files of unknown items expire as usual."""
+    """Deletes this node's garbage checkpoint files and abandoned uploads. Files of unknown items stay."""
 
     def __init__(self, files: Files, cluster: Cluster) -> None:
         self._files = files

@@ -1,6 +1,6 @@
 """Deleted runs. This module reads what is left of them, and says how a deletion works as a whole.
 
-A deletion frees early only what the run itself made, and what nothing else refers to. So does that of a group's or an
+A deletion frees only what the run itself made, and what nothing else refers to. So does that of a group's or an
 item's files, which removes no record.
 
 1. ``api/training/deletion.py`` stores *lists* of the files that the runs made (``duties/run_files.py``), and sends
@@ -11,7 +11,7 @@ item's files, which removes no record.
    rows from before a ``DeletedRunRecord``. The results of the run's models still count in the ratings of the others.
 4. The generations that other runs descend from move to a key of their own, the run's *remains*, so its name is free.
    Their models stay as long as the remains do.
-5. ``duties/deletions.py`` lets the listed files expire early, except those that anything else refers to.
+5. ``duties/deletions.py`` frees the listed files, except those that anything else refers to.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from ringraft.duties.eviction import Eviction
 from ringraft.duties.file_references import lacking
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits, NewItem
-from tests.api.files.keeping import HEX, MIB, VOTERS, name_of
+from tests.api.files.keeping import DAY_S, HEX, MIB, VOTERS, name_of
 from tests.api.training.shared_files import Voters, artifacts
 from tests.wording import Naming
 
@@ -70,6 +70,12 @@ async def evicted(voters, *rooms, is_settled=True):
 async def problems(voters, kind):
     voters.clock.advance_ms(1000)
     return [row for row in (await voters.get("/problems"))["items"] if row["kind"] == kind]
+
+
+async def test_imported_games_outside_the_window_are_all_there_after_a_year(voters):
+    import_games(voters, "a", *(f"game{number}" for number in range(100)))
+    voters.clock.advance_ms(365 * DAY_S * 1000)
+    assert not await voters.collect()
 
 
 @pytest.mark.parametrize("room", [{"room_bytes": 0}, {"room_files": 0}])
