@@ -16,26 +16,25 @@ loop:
   on_collapse: pause  # rollback goes back to the strongest model, with its settings and code
   on_plateau: warn    # pause stops the loop when its models gain little
 
-# A stage sees a GPU only if it requests one. To use GPUs, uncomment the three "requirements" lines
-# and "parallel_games"; the items then wait for a worker that has one. A count of 0.25 lets four items share a GPU.
+# The stages use GPUs if the cluster has one when the game is added. A count of 0.25 lets four items share a GPU.
 selfplay:
   command: [sh, python.sh, worker.py, selfplay]
   warm: true  # stays running and reads one line for each item, so PyTorch is imported once
   data: games.jsonl
-  # parallel_games: 256  # makes items large; the program evaluates all games of an item in one batch
-  # requirements: {gpu: {count: 0.25}}
+  optional_gpu: {count: 0.25}
+  # parallel_games: 256  # fills a GPU with large items; the program evaluates all games of an item in one batch
 
 # {state} carries the weights, the optimizer and the counters from each training to the next.
 train:
   command: [sh, python.sh, train.py, --state, "{state}", --init, "{model}", --seed, "{seed}",
             --epochs, "{params.epochs}", --channels, "{params.channels}", --blocks, "{params.blocks}",
             --metrics, "{metrics}", --out, "{out}/model.pt", "{files}"]
-  # requirements: {gpu: {count: 1}}
+  optional_gpu: {count: 1}
 
 match:
   command: [sh, python.sh, worker.py, match]
   warm: true
   simulations: match_simulations  # MODEL@800 overrides this parameter for one player
-  # requirements: {gpu: {count: 0.25}}
+  optional_gpu: {count: 0.25}
 
 agents: [random, rollouts]

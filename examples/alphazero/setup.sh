@@ -1,11 +1,16 @@
 #!/bin/sh
 # Makes sure that python.sh finds PyTorch: in the python3 on PATH, or else in a new .venv.
 set -eu
-if python3 -c 'import torch' 2>/dev/null; then
+# The stages get the machine's GPU, which a CPU build cannot use.
+check='import torch'
+if nvidia-smi -L >/dev/null 2>&1; then
+    check='import torch; assert torch.version.cuda'
+fi
+if python3 -c "$check" 2>/dev/null; then
     echo "using the PyTorch of $(command -v python3)"
     exit 0
 fi
-echo "python3 has no PyTorch; installing it into .venv, which takes a few minutes"
+echo "python3 has no PyTorch for this machine; installing it into .venv, which takes a few minutes"
 python3 -m venv .venv
 if ! nvidia-smi -L >/dev/null 2>&1; then
     # The default build for Linux brings gigabytes of CUDA libraries.

@@ -17,6 +17,7 @@ from ringraft.base.as_typed import coerce, number
 from ringraft.base.item_fields import (
     ATTEMPTS,
     ENGINE_GRACE_DEFAULT_S,
+    GPU_NEED,
     GPUS_MAX,
     GRACE_DEFAULT_S,
     GRACE_S,
@@ -144,6 +145,11 @@ STAGE_FIELDS: Final = {
         REQUIREMENTS,
         "`gpu`, `cpus`, `memory_gb` and `labels`, as for any item. A stage that asks for no GPU sees none.",
         fix="write a map such as {cpus: 2, gpu: {count: 1}}",
+    ),
+    "optional_gpu": Field(
+        GPU_NEED,
+        "The stage's `requirements.gpu`, if a worker has such a GPU or a pool rents GPUs when the game is added.",
+        fix="write a map such as {count: 1}",
     ),
     "timeout_s": Field(TIMEOUT_S, "The time limit of one attempt.", fix="write seconds, without a unit"),
     "grace_s": Field(
@@ -348,6 +354,8 @@ class Stage:
     secrets: tuple[str, ...] = ()
     files: tuple[str, ...] = ()
     """The files and directories that it depends on. Empty means the whole bundle."""
+    optional_gpu: Mapping[str, Any] | None = None
+    """A GPU that it can do without. ``Manifest.with_optional_gpus`` moves it into ``requirements``."""
 
     @property
     def warm_program(self) -> Hashable:
@@ -430,6 +438,16 @@ class Manifest:
         board = self.boards[name]
         spelled_params = {**self.spelled_params, **board.spelled_params}
         return replace(self, board=name, params={**self.params, **board.params}, spelled_params=spelled_params)
+
+    def with_optional_gpus(self, is_available: Callable[[Mapping[str, Any]], bool]) -> Manifest:
+        """Return the game in which each stage requires its ``optional_gpu``, if those requirements can be met."""
+        stages = dict(self.stages)
+        for name, stage in self.stages.items():
+            if stage.optional_gpu is not None:
+                requirements = {**(stage.requirements or {}), "gpu": dict(stage.optional_gpu)}
+                if is_available(requirements):
+                    stages[name] = replace(stage, requirements=requirements, optional_gpu=None)
+        return replace(self, stages=stages)
 
     @property
     def has_first_game(self) -> bool:
@@ -639,6 +657,7 @@ def _stage(name: str, fields: Mapping[str, Any], players: Sequence[int]) -> Stag
         env=fields.get("env", {}),
         secrets=tuple(fields.get("secrets", ())),
         requirements=needs or None,
+        optional_gpu=fields.get("optional_gpu"),
         timeout_s=fields.get("timeout_s"),
         grace_s=fields.get("grace_s"),
         max_attempts=fields.get("max_attempts"),
@@ -736,6 +755,8 @@ def _broken_rules(game: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         if "files" in stage and "setup" in game and "setup_files" not in game:
             yield f"{name}.files", "has no effect while the setup depends on all files; list its own in setup_files"
         gpu = _map_at(stage, "requirements").get("gpu")
+        if gpu is not None and "optional_gpu" in stage:
+            yield f"{name}.optional_gpu", "has no effect beside requirements.gpu; remove one of them"
         if isinstance(gpu, str):
             # Read as a name, "gpu: 1" would wait forever for a GPU model called "1".
             count = number(gpu) if NUMBER.fullmatch(gpu.strip()) else None

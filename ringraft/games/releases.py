@@ -22,6 +22,7 @@ ADDED_IN: Final[dict[int, tuple[str, ...]]] = {
         "match.{clock_scale}", "tune.{options}",
     ),
     11: (
+        "selfplay.optional_gpu", "train.optional_gpu", "match.optional_gpu", "tune.optional_gpu",
         "train.state", SHARED_COMMAND, LARGE_ITEMS, "build.bench_line",
     ),
 }  # fmt: skip

@@ -66,6 +66,7 @@ def _game(task: Task) -> dict[str, Any]:
     game, worker = manifest.load(source), config["worker"]
     offered = resources.capabilities(worker.get("capabilities") or {}, detect({}))
     offered["gpus"] = offered["gpus"] or [{"name": ""} for _ in gpu_ids]
+    game = game.with_optional_gpus(lambda requirements: bool(gpu_ids))
     with GpuMeter() as meter:
 
         def on_step(name: str) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, cast
 
 from ringraft.api.server import strictjson
@@ -28,12 +29,14 @@ from ringraft.games.description import Description
 from ringraft.games.points import Rounds
 from ringraft.games.stage_hashes import hash_stages
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.pools.document import pool_of
 from ringraft.problems.training import trainings
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestored, GameVersion
 from ringraft.run_key import RunKey
 from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
 from ringraft.state.encoding.versions import fit_to_version
+from ringraft.state.matching import mismatch
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Rejected
 from ringraft.state.queue.scheduling.policy import unsatisfiable_because
 from ringraft.state.records import FAILED, GameRecord, ItemSpec
@@ -74,6 +77,7 @@ AUDITED_NAME_S = 5.0
 """How long the audit entry of a new version waits for its bundle, which has the game's name."""
 ROUNDS_READ_S = 5.0
 """How long the warning on the length of a round waits for the bundles of two versions."""
+WITHOUT_GPU = "no worker has the optional_gpu, so CPUs do the work; add the game again when one has it"
 ADDED = Verb("games", Role.DEVELOPER, True, False, Checker(ADD))
 RESTORED = Verb("games/restore", Role.DEVELOPER, True, False, Checker(RESTORE))
 REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED)), _remove)
@@ -88,6 +92,7 @@ async def add(call: Call) -> GameAdded:
     await _require_approval(call, sha256)
     await at_leader(call)
     game, stage_hashes = await _manifest(call, sha256)
+    game = game.with_optional_gpus(partial(_has_gpu_for, call.node.replica.machine.tables))
     replaced = call.node.replica.machine.tables.games.get(game.name)
     is_new = replaced is None
     op = registration(game, sha256, call.principal, stage_hashes)
@@ -106,6 +111,14 @@ async def add(call: Call) -> GameAdded:
     loops, failed = loops_of(tables, game.name), [one.loop_id for one in newest if one.state == FAILED]
     warnings += await _rounds_warnings(call, replaced)
     return {**added, "bundle": sha256, "loops": loops, "failed_loops": failed, "warnings": warnings}
+
+
+def _has_gpu_for(tables: Tables, requirements: Mapping[str, Any]) -> bool:
+    """Whether a registered worker has the hardware for these requirements, or a pool rents machines with GPUs."""
+    packed = packed_requirements(requirements)
+    if any(node.is_worker and mismatch(packed, node.capabilities) is None for node in tables.nodes.values()):
+        return True
+    return any(pool_of(pool.order).spec.gpu_count > 0 for pool in tables.pools.values())
 
 
 async def _require_approval(call: Call, sha256: str) -> None:
@@ -233,7 +246,7 @@ def _ordered(value: Any) -> Any:
 
 
 def _warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
-    """Return one warning for each reason why no registered worker can run some of the game's stages."""
+    """Return one warning for each reason why some of the game's stages cannot run, or not on a GPU."""
     stages: dict[str, list[str]] = {}
     for work_type, name in STAGE_NAMES.items():
         if name in game.stages and work_type != "tournament":
@@ -243,6 +256,8 @@ def _warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
             why = unsatisfiable_because(tables, ItemSpec("", 0, new, None, 0).shape)
             if why is not None:
                 stages.setdefault(why, []).append(name)
+            if game.stages[name].optional_gpu is not None:
+                stages.setdefault(WITHOUT_GPU, []).append(name)
     return [f"{', '.join(names)}: {why}" for why, names in stages.items()]
 
 

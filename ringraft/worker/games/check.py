@@ -163,6 +163,7 @@ def check(source: Path, options: Options) -> Report:
         game = manifest.load(source)
     except (ManifestError, OSError) as error:
         return Report(steps=_failed_steps(error))
+    game = game.with_optional_gpus(lambda needs: bool(options.gpus or not local_gpus(needs).warning))
     report.game = game.name
     gate = "" if game.gate else "; no gate"
     report.steps.append(Step(FILE_NAME, "ok", f"{game.name}, with {', '.join(game.stages)}{gate}"))

@@ -55,9 +55,35 @@ async def test_a_game_is_added_listed_used_and_removed(cluster, api, tmp_path):
     assert (await api.get("/games/mine"))[0] == 404
 
 
+OPTIONAL = """
+name: mine
+selfplay: {command: [play], requirements: {cpus: 1}, optional_gpu: {count: 0.25}}
+train: {command: [train, "{files}"], optional_gpu: {min_vram_gb: 80}}
+"""
+
+
+async def test_a_stage_requires_its_optional_gpu_if_a_worker_has_it_when_the_game_is_added(cluster, api, tmp_path):
+    body = await upload(cluster.nodes["n2"], tmp_path, text=OPTIONAL)
+
+    async def add():
+        _, added, _ = await api.post("/games", body)
+        _, answer, _ = await api.post("/work/add", {"work_type": "selfplay", "board_type": "mine"})
+        _, item, _ = await api.get(f"/work/item/{answer['work_id']}")
+        [without] = [warning.partition(":")[0] for warning in added["warnings"] if "optional_gpu" in warning]
+        return added["version"], without, item["requirements"]
+
+    assert await add() == (1, "selfplay, train", {"cpus": 1})
+    capabilities = {"cpus": 4, "gpus": [{"name": "RTX 4090", "vram_gb": 24}]}
+    await api.post(
+        "/nodes/register", {"node_id": "w2", "incarnation": 1, "roles": ["worker"], "capabilities": capabilities}
+    )
+    assert await add() == await add() == (2, "train", {"cpus": 1, "gpu": {"count": 0.25}})
+
+
 @pytest.mark.parametrize(
     ("text", "expected"),
-    [("name: hex8\nmatch: {command: [m, '{candidate}', '{opponent}']}", "hex8 is a built-in game"),
+    [("name: a\nselfplay: {command: [p], requirements: {gpu: L4}, optional_gpu: {count: 1}}", "selfplay.optional_gpu"),
+     ("name: hex8\nmatch: {command: [m, '{candidate}', '{opponent}']}", "hex8 is a built-in game"),
      ("name: a\nselfplay: {command: [p, '{modle}']}", "game.yaml: selfplay.command")],
 )  # fmt: skip
 async def test_a_wrong_game_is_refused(cluster, api, tmp_path, text, expected):

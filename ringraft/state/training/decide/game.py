@@ -25,6 +25,8 @@ GAMES_MAX = 256
 VERSIONS_KEPT = 20
 """The versions of a game that can be restored: those that were replaced last. Garbage collection keeps their code."""
 VERSIONS_SINCE = 8
+OPTIONAL_GPUS_SINCE = 15
+"""Since this version, the same code is a new version if its stages have gained or lost their optional GPUs."""
 
 
 @decides(ops.AddGame)
@@ -33,7 +35,7 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
     if fault is not None:
         return Rejected("invalid_field", fault)
     known = tables.games.get(op.name)
-    if known is not None and known.bundle == op.bundle:
+    if known is not None and _is_same(tables, known, op):
         answer = Done({"status": "exists", "name": op.name, "version": known.version})
         return Decision(answer, key_lifetime=key_lifetime(tables, at))
     if known is None and len(tables.games) >= GAMES_MAX:
@@ -49,6 +51,10 @@ def add(tables: TrainingTables, op: ops.AddGame, at: EntryContext) -> Decision |
         records={**_as_current(tables, record, at), **faults, **with_version(tables, op.name, version, op.by, at)},
         key_lifetime=key_lifetime(tables, at),
     )
+
+
+def _is_same(tables: TrainingTables, known: GameRecord, op: ops.AddGame) -> bool:
+    return known.bundle == op.bundle and (known.stages == op.stages or tables.version < OPTIONAL_GPUS_SINCE)
 
 
 def as_record(op: ops.AddGame, *, version: int, wall_ms: int) -> GameRecord:

@@ -153,7 +153,7 @@ IRRELEVANT_GAME_FIELDS = {
     "it is how a warm stage writes {opponent}": ("opponent",),
     "it only says how a program is stopped": ("grace_s",),
     "it only says which new versions restart an engine": ("files",),
-    "a loop's requirements, which are drawn, have the same effect": ("requirements",),
+    "a loop's requirements, which are drawn, have the same effect": ("requirements", "optional_gpu"),
     "no loop runs that stage": ("tune", "weights"),
 }
 
