@@ -135,7 +135,7 @@ class ContinuousProgram(Program):
         assert pool is not None
         self._pool, context, is_new = pool, self.context, self._engine is None
         try:
-            await pool.admit(self._executor, self._item, context, self._gpus, is_warm=False)
+            await pool.admit(self._executor, self._item, context, self._gpus, program=None)
             self._engine = self._engine or Engine(context, self._executor.bundle_of(self._item))
             self.context = replace(context, workdir=self._engine.context.scratch)
             make_directories(self.context)
