@@ -80,6 +80,11 @@ class Kind(StrEnum):
         Area.NODES,
         "A receiver of [notifications](../notifications.md#delivery) gets no messages.",
     )
+    TOKENS_SUSPENDED = (
+        "tokens_suspended",
+        Area.NODES,
+        "A restore has [suspended tokens](../security.md#after-a-restore).",
+    )
     SECRET_UNREADABLE = (
         "secret_unreadable",
         Area.NODES,

@@ -205,6 +205,10 @@ async def test_behind_its_command_the_page_tells_of_a_stopped_cluster_and_a_revo
             await page.open("about:blank")
             await page.send("Page.navigate", url=json.loads(await asyncio.to_thread(command.stdout.readline))["url"])
             await page.shows("#health", "Live")
+            cluster.add(work_id="job", work_type="ringraft.run", config={"command": ["login", "hunter2"]})
+            await page.evaluate("location.hash = '#/item/job'")
+            await page.shows("#output", "for developers and admins")
+            assert "hunter2" not in await page.text("body")
             voter.kill()
             await page.shows("#failure", "No node of the cluster answers")
             assert await page.text("#health") == "Disconnected"

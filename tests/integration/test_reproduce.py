@@ -1,4 +1,4 @@
-"""``work reproduce`` and ``work show`` against a cluster with TLS, with a token that can only read."""
+"""``work reproduce`` and ``work show`` against a cluster with TLS, with a developer's token."""
 
 import json
 import shlex
@@ -86,7 +86,7 @@ class Secured(Cluster):
 
     def reproduce(self, item, *words, code=0, **variables):
         words = ("work", "reproduce", item["work_id"], "--json", *words)
-        return self.cli(*words, token=self.reader, code=code, **variables)
+        return self.cli(*words, token=self.developer, code=code, **variables)
 
     def log(self, item):
         return self.get("n1", f"/work/item/{item['work_id']}/log").raw.decode()
@@ -106,7 +106,7 @@ def toy(tmp_path_factory):
     settings += ("--set", "worker.checkpoint_s=1")
     try:
         cluster.start().worker("w1", *vault.flags("w1"), *settings, environment=SECURED)
-        cluster.reader = cluster.cli("token", "create", "reader").stdout.strip()
+        cluster.developer = cluster.cli("token", "create", "developer").stdout.strip()
         cluster.add_game(GAME)
         yield cluster
     finally:
@@ -148,7 +148,7 @@ def test_a_crash_that_depends_on_the_seed_is_shown_repeated_and_fixed(toy, tmp_p
     assert report["error"] == report["original"]["reason"] == item["error"]
     assert report["command"]["arguments"] == [*arguments[:4], report["output_dir"], *arguments[5:]]
     assert seen(again.stderr) == seen(toy.log(item)) == seen(paste(again).stderr)
-    assert toy.reader not in again.stdout + Path(report["directory"], "enter.sh").read_text()
+    assert toy.developer not in again.stdout + Path(report["directory"], "enter.sh").read_text()
 
     fixed = write_game(tmp_path / "fixed", GAME, PROGRAM.replace(str(REAL_SEED), "-1"))
     passed = toy.reproduce(item, "--code", fixed, "--to", fixed / "debug")
@@ -322,7 +322,7 @@ def test_the_checkpoint_of_a_running_or_failed_item_is_downloaded(toy, tmp_path)
     eventually(lambda: toy.item(work_id).get("checkpoint"))
     download = ("work", "download", "--checkpoint", "--to", tmp_path / "to")
     assert "--checkpoint" in toy.cli("work", "download", work_id, code=1).stderr
-    toy.cli(*download, work_id, token=toy.reader)
+    toy.cli(*download, work_id, token=toy.developer)
     assert (tmp_path / "to/checkpoint/7/step").read_text() == "small\n"
     assert (tmp_path / "to/checkpoint/7/large").read_text().split()[-1] == "100000"
     assert [path.name for path in (tmp_path / "to").iterdir()] == ["checkpoint"]

@@ -79,6 +79,7 @@ def machine(node_id="w1", state=MemberState.ALIVE, **resources):
 @example(
     "voter_down", "voter_unhealthy", "overloaded", "limit_reached", "clock_jumped", "states_differ", "check_failed",
     "join_refused", "release_not_packed", "archive_large", "output_large", "receiver_failing", "secret_unreadable",
+    "tokens_suspended",
 )  # fmt: skip
 async def voters(run):
     node, limits = run.api.node, run.tables.limits
@@ -103,6 +104,8 @@ async def voters(run):
         yield listed(run, "receiver_failing")
     put(run, "secret", "KEY", records.SecretRecord("KEY", (bytes(40),), "admin", 0))
     yield listed(run, "secret_unreadable")
+    put(run, "token", "t1", records.TokenRecord("t1", bytes(32), "reader", "", "", 0, None, "admin", is_suspended=True))
+    yield listed(run, "tokens_suspended")
     node.service.problems.include(broken=lambda tables: tables.items["none"])
     yield listed(run, "check_failed")
 

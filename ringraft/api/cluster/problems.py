@@ -29,7 +29,7 @@ from ringraft.problems.outliers import of_outliers
 from ringraft.problems.pools import of_pools
 from ringraft.problems.problem import Problem, some_of_each_kind
 from ringraft.problems.receivers import failing_receivers
-from ringraft.problems.secrets import unreadable_secrets
+from ringraft.problems.secrets import suspended_tokens, unreadable_secrets
 from ringraft.problems.short_lives import of_short_lives
 from ringraft.problems.strength import of_ratings, of_strength, still_open
 from ringraft.problems.training import of_leagues, of_training
@@ -124,6 +124,7 @@ def include_sources(service: Service) -> None:
         loops=lambda tables: of_loops(service, tables),
         work=lambda tables: of_work(service, tables),
         receivers=failing_receivers,
+        tokens=suspended_tokens,
         secrets=lambda tables: unreadable_secrets(tables, secrets_cipher(node.settings.auth.keys())),
     )
 

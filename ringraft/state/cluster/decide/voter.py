@@ -73,7 +73,7 @@ def refound(tables: ClusterTables, op: ops.Refound, at: EntryContext) -> Decisio
     if op.suspends_tokens:
         valid = (token for token in tables.tokens.values() if not token.is_revoked)
         suspended = {("token", token.token_id): replace(token, is_suspended=True) for token in valid}
-        decision.records = {**decision.records, **suspended}
+        decision.records = {**suspended, **decision.records}  # Those of the original's rented machines are revoked.
     return decision
 
 
