@@ -21,6 +21,8 @@ from ringraft.client.plans import Gauntlets
 
 ROOT: Final = Path(__file__).parents[2]
 PLIES: Final = 100
+TINY_FILE_BYTES: Final = 20
+TINY_FILES_PER_IMPORT: Final = 5000
 GAME_FILE_BYTES: Final = 20_000
 OVERVIEW: Final = (
     "/health",
@@ -132,6 +134,26 @@ def run_export(rig: Rig, size: int) -> Ways:
     return Ways(
         _copy_with_tar(rig, copy),
         command=lambda: rig.ringraft("dataset", "export", run, "--to", "export"),
+        before=lambda: _wait_until_idle(rig),
+    )
+
+
+@case((5000, 50_000), "files", "dataset export")
+def backup_tiny(rig: Rig, size: int) -> Ways:
+    """A first backup of a run with so many tiny files of games. It also takes the files of the cases before it."""
+    run = f"hex8:{rig.new_name()}"
+    for first in range(0, size, TINY_FILES_PER_IMPORT):
+        for number in range(min(TINY_FILES_PER_IMPORT, size - first)):
+            (rig.inputs / f"{number}.games").write_bytes(os.urandom(TINY_FILE_BYTES))
+        _import_games(rig, TINY_FILES_PER_IMPORT, run)
+
+    def back_up() -> None:
+        if (count := json.loads(rig.ringraft("backup", "create", "backup", "--json"))["files"]["new"]) < size:
+            raise SystemExit(f"the backup has only {count} of {size} files")
+
+    return Ways(
+        lambda: rig.ringraft("dataset", "export", run, "--to", "export"),
+        command=back_up,
         before=lambda: _wait_until_idle(rig),
     )
 

@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 import msgpack
@@ -42,16 +42,21 @@ async def read_batches(client: Client, sizes: Mapping[str, int]) -> AsyncIterato
     left, pace = deque(sizes), Pace()
     while names := take_batch(left, sizes, pace.piece_bytes):
         begun_s = time.monotonic()
-        try:
-            packed = (await client.request("POST", "/data/batch", json={"files": names}, deadline_s=STALL_S)).content
-            sent = [NamedFile(FileName.of(str(name)), data) for _, name, data in msgpack.unpackb(packed)]
-            files = {hashlib.sha256(file.data).hexdigest(): file for file in sent}
-        except (ClientError, ValueError, TypeError):
+        if not (files := await read_batch(client, names)):
             return
-        if not files:
-            return
-        pace.took(len(packed), time.monotonic() - begun_s)
-        yield {sha256: files[sha256] for sha256 in names if sha256 in files}
+        pace.took(sum(len(file.data) for file in files.values()), time.monotonic() - begun_s)
+        yield files
+
+
+async def read_batch(client: Client, names: Sequence[str]) -> dict[str, NamedFile] | None:
+    """Return those of the files that a voter has, that are small, and that fit one piece. None if the request fails."""
+    try:
+        packed = (await client.request("POST", "/data/batch", json={"files": names}, deadline_s=STALL_S)).content
+        sent = [NamedFile(FileName.of(str(name)), data) for _, name, data in msgpack.unpackb(packed)]
+        files = {hashlib.sha256(file.data).hexdigest(): file for file in sent}
+    except (ClientError, ValueError, TypeError):
+        return None
+    return {sha256: files[sha256] for sha256 in names if sha256 in files}
 
 
 def take_batch(left: deque[T], sizes: Mapping[T, int], room_bytes: int) -> list[T]:

@@ -11,16 +11,18 @@ import errno
 import fcntl
 import os
 import shutil
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from ringraft.base.atomic_file import write_durably
+from ringraft.base.atomic_file import sync_directory, write_durably
+from ringraft.base.clock import wall_s
 from ringraft.base.filenames import FileName
 from ringraft.base.scratch import scratch_directory
+from ringraft.client.small_files import NamedFile
 from ringraft.client.transfer import hash_file
-from ringraft.data.store import CHUNK_BYTES, NAMES, NoSuchFile, Store, StoreError
+from ringraft.data.store import CHUNK_BYTES, NAMES, NoRoom, NoSuchFile, SmallFile, Store, Stored, StoreError
 from ringraft.rescue.generation import RescueRefused
 
 MARKER: Final = "ringraft-backup-files"
@@ -103,8 +105,19 @@ class FileCopies:
         shutil.rmtree(verified.parent)
         return size_bytes
 
+    def add_small(self, files: Mapping[str, NamedFile]) -> list[Stored]:
+        """Store a batch, but for the files of checkpoints. They are durable after ``finish``. Raises OSError."""
+        batch = [SmallFile(sha256, "" if name is None else name.text, data) for sha256, (name, data) in files.items()]
+        try:
+            return self.store.put_batch(batch, is_durable=False)
+        except NoRoom as error:
+            raise OSError(errno.ENOSPC, str(error), str(self.root)) from error
+
     def finish(self) -> None:
-        """Note that the files have been verified."""
+        """Make all files durable, and note that they have been verified."""
+        for folder in self.root.glob("??/"):
+            sync_directory(folder)
+        self.store.sweep(wall_s())  # What a killed backup has left of its last batch.
         shutil.rmtree(self.root / INCOMING, ignore_errors=True)
         (self.root / MARKER).touch()
 

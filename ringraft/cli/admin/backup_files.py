@@ -22,6 +22,7 @@ from ringraft.client.admin import BACKUP_LOCK_PREFIX, BACKUP_LOCK_S
 from ringraft.client.errors import TransferError
 from ringraft.client.lock import Lock
 from ringraft.client.nodes import Nodes
+from ringraft.client.small_files import BATCH_FILES_MAX, read_batch
 from ringraft.client.transfer import get_file
 from ringraft.duties.file_references import CHECKPOINT, KINDS, Reference, lacking, owned_files, references
 from ringraft.rescue.backup import archived_items, head_of
@@ -132,19 +133,35 @@ async def download(client: Client, wanted: ReferencedFiles, copies: FileCopies) 
     present: set[str] = set()
     counts: Counter[str] = Counter()
 
-    async def copy(left: Iterator[str]) -> None:
+    may_batch = not is_in_store
+
+    def note_new(sha256: str, size_bytes: int) -> None:
+        counts.update(new=1, new_bytes=size_bytes)
+        present.add(sha256)
+
+    async def copy_small(files: list[str]) -> bool:
+        """The sizes are unknown, so ask until the voter has no further small file. Returns False if a request fails."""
+        while files:
+            if not (batch := await read_batch(client, files)):
+                return batch is not None
+            for stored in await asyncio.to_thread(copies.add_small, batch):
+                note_new(stored.sha256, stored.size_bytes)
+            files = [sha256 for sha256 in files if sha256 not in batch]
+        return True
+
+    async def copy_singly(left: Iterator[str]) -> None:
         for sha256 in left:
-            if await asyncio.to_thread(copies.has, sha256):
-                present.add(sha256)
-            elif (path := await _get(client, sha256, copies, is_in_store)) is not None:
-                size_bytes = await asyncio.to_thread(copies.add, sha256, path)
-                counts.update(new=1, new_bytes=size_bytes)
-                present.add(sha256)
-            counts["done"] += 1
-            progress(counts["done"], len(wanted.files))
+            if (path := await _get(client, sha256, copies, is_in_store)) is not None:
+                note_new(sha256, await asyncio.to_thread(copies.add, sha256, path))
+            progress(len(present), len(wanted.files))
 
     with count_bar("copying files") as progress:
-        await in_parallel(copy, wanted.files)
+        for first in range(0, len(wanted.files), BATCH_FILES_MAX):
+            files = wanted.files[first : first + BATCH_FILES_MAX]
+            present.update(await asyncio.to_thread(list, filter(copies.has, files)))
+            may_batch = may_batch and await copy_small([sha256 for sha256 in files if sha256 not in present])
+            progress(len(present), len(wanted.files))
+            await in_parallel(copy_singly, [sha256 for sha256 in files if sha256 not in present])
     await asyncio.to_thread(copies.finish)
     expired = wanted.older_than(retention_s) - present
     await asyncio.to_thread(copies.note_expired, expired)
