@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from ringraft.archive.row import ArchiveRow, item_of
 from ringraft.state.payloads import SHA256_BYTES, unpacked
+from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 from ringraft.state.training import deletions
 from ringraft.state.training.loops import origin_of
@@ -92,6 +93,17 @@ class JobOutputTable:
     def _insert(self, connection: sqlite3.Connection, rows: Iterable[ArchiveRow]) -> None:
         connection.executemany("REPLACE INTO job_output VALUES (?, ?, ?, ?, ?, ?, ?, ?)", outputs_in(rows))
         connection.execute(NOTE_EXAMINED)
+
+
+def outputs_after(connection: sqlite3.Connection, key: str, count: int) -> list[JobOutput]:
+    """Return a page of the outputs, by their keys. Some may have been deleted."""
+    rows = connection.execute("SELECT * FROM job_output WHERE key > ? ORDER BY key LIMIT ?", (key, count))
+    return list(map(JobOutput._make, rows))
+
+
+def archived_item(connection: sqlite3.Connection, key: str) -> Item | None:
+    row = connection.execute("SELECT body FROM item WHERE key = ?", (key,)).fetchone()
+    return None if row is None else item_of(row[0])
 
 
 def undeleted_outputs(connection: sqlite3.Connection, tables: Tables) -> Iterator[JobOutput]:

@@ -47,6 +47,7 @@ CHECKPOINT, STATE, BUNDLE, BEST, INPUT, PIN, MODEL, GAMES, ARTIFACT, OTHER = KIN
     "checkpoint", "state", "bundle", "best_model", "input", "pin", "model", "games", "artifact", "other",
 )  # fmt: skip
 """In the order in which a backup copies them: a newer checkpoint or state soon replaces the older one."""
+UPLOAD: Final = "an upload"
 
 
 class Reference(NamedTuple):
@@ -133,7 +134,7 @@ def owned_files(tables: Tables, outputs: Iterable[JobOutput]) -> Iterator[tuple[
     They are not among the ``references``, because a retention that is set applies to them.
     """
     for upload in list(tables.uploads.values()):
-        yield Reference(INPUT, "an upload", _hex((upload.sha256,))), upload.wall_ms
+        yield Reference(INPUT, UPLOAD, _hex((upload.sha256,))), upload.wall_ms
     for output in outputs:
         artifacts, checkpoint = _hex(split_hashes(output.artifacts)), _hex(split_hashes(output.checkpoint))
         if artifacts:
@@ -350,7 +351,7 @@ def _of_item(item: Item) -> Iterator[Reference]:
         named += named_in(item.progress)
     if end is not None:
         if (artifacts := named_in(end.artifacts)) and not _is_intermediate(item):
-            yield Reference(ARTIFACT, f"an artifact of item {work_id}", _stored(unpacked(end.artifacts)))
+            yield Reference(ARTIFACT, f"an artifact of item {work_id}", stored_files(unpacked(end.artifacts)))
         named += (*artifacts, *named_in(end.result))
     if named:
         yield _possible(named)
@@ -369,7 +370,7 @@ def _inputs(item: Item) -> list[str]:
     return _hashes(given)
 
 
-def _stored(artifacts: Any) -> list[str]:
+def stored_files(artifacts: Any) -> list[str]:
     """The artifacts that a worker stored. An entry with a URL, or without a size, may describe a file elsewhere."""
     entries = [one for one in artifacts if isinstance(one, dict)] if isinstance(artifacts, list) else []
     own = [one for one in entries if {"name", "bytes"} <= one.keys() and not any("://" in str(v) for v in one.values())]

@@ -1,4 +1,4 @@
-"""Finds the files that the state refers to and no node has.
+"""Finds the files that the state refers to, the uploads and the archived jobs' files that no node has.
 
 The leader's catalog lags behind the disks by a round, and is empty after a failover. So it only clears files. A file
 is missing once every live voter has said that it lacks it, and the state still refers to it afterwards.
@@ -6,15 +6,29 @@ is missing once every live voter has said that it lacks it, and the state still 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+import asyncio
+import sqlite3
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
-from ringraft.duties.file_references import Reference, lacking
+from ringraft.archive.outputs import JobOutput, archived_item, outputs_after, split_hashes
+from ringraft.archive.store import Archive
+from ringraft.data.file_set import FileSet
+from ringraft.duties.file_references import ARTIFACT, INPUT, KINDS, UPLOAD, Reference, lacking, stored_files
+from ringraft.duties.retention import keeps_artifacts
+from ringraft.settings.tree import DataSettings
+from ringraft.state.payloads import unpacked
 from ringraft.state.tables import Tables
+from ringraft.state.training.decide.deletion import DELETED_OUTPUTS_MAX
 
 ASKED_AT_ONCE: Final = 1000
 """Files in one request to a voter, which is then about 70 KiB."""
+JOBS_AT_ONCE: Final = 200
+FILES_AT_ONCE: Final = 500
+FILES_PER_JOB: Final = 8
+"""The event loop gets a turn after each page of jobs, and within the files of a job that has more than these."""
 
 Ask = Callable[[str, Sequence[str]], Awaitable[Collection[str]]]
 """Returns which of the files a voter lacks. Raises Undecided."""
@@ -37,26 +51,85 @@ class Missing:
     """The voters that could not be asked."""
 
 
+@dataclass(frozen=True, slots=True)
+class OwnedFiles:
+    """The uploads and the artifacts of archived jobs. Those that a retention may have removed are left out."""
+
+    archive: Archive
+    settings: DataSettings
+
+    async def find_lacking(self, tables: Tables, is_lacking: Callable[[str], bool]) -> list[Reference]:
+        """Return the references to files for which ``is_lacking`` holds, reduced to those. Raises ArchiveBusy."""
+        references = []
+        uploads = list(tables.uploads) if self.settings.retention_s is None else []
+        if files := await _select(uploads, is_lacking):
+            references.append(Reference(INPUT, UPLOAD, files))
+        async for output in self._outputs(tables):
+            if files := await _select(split_hashes(output.artifacts), is_lacking):
+                stored = await self.archive.read_present(partial(_stored_files_of, key=output.key))
+                if files := [sha256 for sha256 in files if sha256 in stored]:
+                    references.append(Reference(ARTIFACT, f"an artifact of item {output.key}", files))
+        return references
+
+    async def _outputs(self, tables: Tables) -> AsyncIterator[JobOutput]:
+        # Once the state forgets the oldest deletions, the files of any earlier job may have been deleted.
+        known_since_ms, key = 0, ""
+        if len(tables.deleted_outputs) >= DELETED_OUTPUTS_MAX:
+            known_since_ms = min(record.wall_ms for record in tables.deleted_outputs.values())
+        while page := await self.archive.read_present(partial(outputs_after, key=key, count=JOBS_AT_ONCE)):
+            for output in page:
+                is_kept = keeps_artifacts(output, self.settings) and not output.is_deleted(tables)
+                if is_kept and output.finished_wall_ms >= known_since_ms and output.key not in tables.items:
+                    yield output
+            key = page[-1].key
+
+
+async def _select(files: Sequence[bytes], is_lacking: Callable[[str], bool]) -> list[str]:
+    selected: dict[str, None] = {}
+    for first in range(0, len(files), FILES_AT_ONCE):
+        selected |= dict.fromkeys(filter(is_lacking, map(bytes.hex, files[first : first + FILES_AT_ONCE])))
+        if len(files) > FILES_PER_JOB:
+            await asyncio.sleep(0)
+    return list(selected)
+
+
+def _stored_files_of(connection: sqlite3.Connection, key: str) -> set[str]:
+    """An output also has the hashes of artifacts that are elsewhere, which only the item tells apart."""
+    if (item := archived_item(connection, key)) is None:
+        return set()
+    lists = filter(None, (item.partial_artifacts, None if item.end is None else item.end.artifacts))
+    return {sha256 for packed in lists for sha256 in stored_files(unpacked(packed))}
+
+
 async def find_missing(
-    tables: Callable[[], Tables], voters: Mapping[str, bool], is_cleared: Callable[[str], bool], ask: Ask
+    tables: Callable[[], Tables],
+    owned: OwnedFiles,
+    voters: Mapping[str, bool],
+    is_cleared: Callable[[str], bool],
+    ask: Ask,
 ) -> Missing:
-    """Ask the ``voters`` that are up (True) for the files that are not cleared otherwise. Raises Undecided."""
-    seen: set[str] = set()
+    """Ask the ``voters`` that are up (True) for the files that are not cleared. Raises Undecided, ArchiveBusy."""
+    seen = FileSet()
     suspects: list[str] = []
+
+    async def find_lacking(is_lacking: Callable[[str], bool]) -> list[Reference]:
+        references = [*await lacking(tables(), is_lacking), *await owned.find_lacking(tables(), is_lacking)]
+        return sorted(references, key=lambda reference: KINDS.index(reference.kind))
 
     def note(sha256: str) -> bool:
         if sha256 not in seen:
-            seen.add(sha256)
+            seen.update((sha256,))
             if not is_cleared(sha256):
                 suspects.append(sha256)
         return False
 
-    await lacking(tables(), note)
+    await find_lacking(note)
     gone = await on_no_voter(suspects, voters, ask)
     # A newer checkpoint may have replaced a file meanwhile, or the file may have moved.
-    found = await lacking(tables(), lambda sha256: sha256 in gone and not is_cleared(sha256)) if gone else []
+    found = await find_lacking(lambda sha256: sha256 in gone and not is_cleared(sha256)) if gone else []
     down = sorted(name for name, is_up in voters.items() if not is_up)
-    return Missing(found, frozenset().union(*(one.files for one in found)), len(seen), down)
+    missing = frozenset[str]().union(*(reference.files for reference in found))
+    return Missing(found, missing, len(seen) - len(gone - missing), down)
 
 
 async def on_no_voter(files: list[str], voters: Mapping[str, bool], ask: Ask) -> set[str]:

@@ -18,7 +18,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from ringraft.archive.files import checkpoint_files
-from ringraft.archive.outputs import split_hashes, undeleted_outputs
+from ringraft.archive.outputs import JobOutput, split_hashes, undeleted_outputs
 from ringraft.data.fingerprints import among, fingerprint, position, sorted_table
 from ringraft.data.store import IDLE_S
 from ringraft.duties.game_ages import GameAges, Games
@@ -185,6 +185,11 @@ async def retention(
     return Retention(seconds["other"], others, checkpoints, seconds["games"], games, permanent=permanent)
 
 
+def keeps_artifacts(output: JobOutput, settings: DataSettings) -> bool:
+    """Return whether an archived job's artifacts stay until they are deleted."""
+    return settings.retention_s is None and (not output.run or settings.models_retention_s is None)
+
+
 async def read_permanent(
     tables: Tables, archive: Archive, settings: DataSettings, collect: Callable[[Iterable[bytes]], T]
 ) -> T:
@@ -199,7 +204,7 @@ async def read_permanent(
             return
         yield from uploads
         for output in undeleted_outputs(connection, tables):
-            if not output.run or settings.models_retention_s is None:
+            if keeps_artifacts(output, settings):
                 yield from split_hashes(output.artifacts)
             if settings.checkpoints_retention_s is None:
                 yield from split_hashes(output.checkpoint)

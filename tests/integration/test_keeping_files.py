@@ -149,3 +149,29 @@ def test_a_finished_job_waits_for_room_through_its_workers_restart(tmp_path, sto
         assert cluster.final(cluster.add(work_type="render"))["state"] == "COMPLETED"
     finally:
         cluster.close()
+
+
+def test_a_lost_model_and_upload_are_reported_after_the_job_has_left_the_queue_until_they_are_repaired(tmp_path):
+    cluster = Cluster(
+        tmp_path, "--set", "data.sync_s=0.2", "--set", "queue.retention_s=1", voters=1, environment=SECURED
+    )
+    cluster.headers = {"Authorization": f"Bearer {SECRET}"}
+    try:
+        cluster.start().worker("w1", "--set", "worker.allow_code=true", environment=SECURED)
+        work_id = cli(cluster, "run", "--", "sh", "-c", "echo weights > model.pt").stdout.strip()
+        [model] = cluster.final(work_id)["artifacts"]
+        cluster.nodes["w1"].kill()
+        (tmp_path / "data.bin").write_text("uploaded")
+        upload = cli(cluster, "data", "put", tmp_path / "data.bin").stdout.split()[0]
+        eventually(lambda: not cluster.get("n1", "/work/status").ok()["by_status"]["COMPLETED"])
+        answer(cluster, "backup", "create", tmp_path / "backup")
+
+        for sha256 in (model["sha256"], upload):
+            (tmp_path / "n1" / "files" / sha256[:2] / sha256).unlink()
+        eventually(lambda: "2 files are missing" in cli(cluster, "status").stdout)
+        checked = cli(cluster, "data", "check")
+        print(checked.stdout, checked.stderr, cli(cluster, "status").stdout)
+        assert checked.returncode == 1 and "an upload" in checked.stdout and work_id in checked.stdout
+        assert answer(cluster, "data", "check", "--repair", tmp_path / "backup-files")["missing"] == 0
+    finally:
+        cluster.close()

@@ -1,4 +1,4 @@
-"""Checks that every file that the state refers to exists."""
+"""Checks that every file that the state refers to exists, and each upload and archived job's file."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from ringraft.api.files.sync import leader_replicator
 from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.service import Service
+from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.base.schema import Array, Boolean, Field, Integer, Object
 from ringraft.consensus.base import ProposalError
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.duties.copying.peers import PeerError
-from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, Undecided, find_missing, on_no_voter
+from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, OwnedFiles, Undecided, find_missing, on_no_voter
 from ringraft.responses.files import DataCheck, Lacking, MissingReference, ReferenceKind
 from ringraft.state.training.datasets import WINDOW_FILES_MAX
 
@@ -77,8 +78,9 @@ class FileCheck:
                 if is_thorough and replicator.objects is not None:
                     await replicator.objects.relist()
                 await node.replica.read_barrier(deadline_s=BARRIER_S)
-                found = await find_missing(lambda: node.replica.machine.tables, voters, is_cleared, self._ask)
-            except (Undecided, ProposalError, StoreFault) as fault:
+                owned = OwnedFiles(node.archive, node.settings.data)
+                found = await find_missing(lambda: node.replica.machine.tables, owned, voters, is_cleared, self._ask)
+            except (Undecided, ProposalError, StoreFault, ArchiveBusy) as fault:
                 log.info("cannot check the files now action=check_waits fault=%s", fault)
                 return Undecided(str(fault) or type(fault).__name__)
             if found.files - replicator.missing.files:

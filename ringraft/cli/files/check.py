@@ -35,7 +35,8 @@ WITHOUT_A_COPY = {
     "--state DIR; then forget the lost one: ringraft data unpin SHA256",
     "model": "forget an earlier model: ringraft data unpin SHA256",
     "pin": "remove the pin: ringraft data unpin SHA256",
-    "input": "cancel the item: ringraft work cancel ID",
+    "input": "cancel the item: ringraft work cancel ID; or forget the upload: ringraft data unpin SHA256",
+    "artifact": "delete the job's other files too: ringraft delete --item ID, or --group NAME",
     "games": "trainings go on with the other games; 'ringraft dataset delete' forgets all",
 }
 
@@ -47,6 +48,7 @@ WITHOUT_A_COPY = {
 async def check(target: Target, repair: Path | None) -> int:
     """Look for files that the state refers to and no node has.
 
+    That includes the uploads and the files of finished jobs, unless a retention is set for them.
     Exit 1 if there are any, and name what refers to them; --json names each item. The files' content is not read.
 
     \b
