@@ -95,7 +95,7 @@ ARM_ROLLBACK: Final = Effect(
 )  # fmt: skip
 IMPORT_MODEL: Final = Effect(
     "import_model", Area.CODE, Role.SUBMITTER,
-    "import a model or a trainer's state, which workers load",
+    "import a model or a trainer's state, which workers load, if auth.reserve_model_imports is false",
     undo="`model rollback`",
 )  # fmt: skip
 IMPORT_RESERVED_MODEL: Final = Effect(

@@ -36,8 +36,6 @@ def test_an_array_has_the_indexes_of_its_ranges(array, indexes):
         ({"env": {"A B": "1"}}, "env: 'A B' is not a variable name"),
         ({"env": {"RINGRAFT_TOKEN": "1"}}, "RINGRAFT_"),
         ({"env": {"K": "1"}, "secrets": ["K"]}, "both a variable and a secret"),
-        ({"env": {"WANDB_API_KEY": "0f3a9c1d77"}}, "secret set WANDB_API_KEY"),
-        ({"command": ["WANDB_API_KEY=0f3a9c1d77", "prog"]}, "secret set WANDB_API_KEY"),
         ({"command": ["CUDA_VISIBLE_DEVICES=0", "prog"]}, "--gpus"),
         ({"command": ["A=1", "SEED=3"]}, "name the command to run after SEED"),
         ({"command": ["SEED=3 python train.py"]}, "unquoted"),

@@ -248,6 +248,10 @@ def test_a_loop_runs_on_untrusted_workers_and_a_job_does_not_hide_its_model(clus
     assert cluster.final("reads")["config"]["inputs"] == {"best": model}
     assert ask(cluster, "reader", f"/data/file/{model}?anywhere=true").raw == copy.read_bytes()
 
+    export = ("dataset", "export", "mine", "--to", str(cluster.directory / "export"))
+    assert "code is left out" in cluster.cli(*export, token=cluster.tokens["reader"]).stderr
+    assert len(list(cluster.directory.glob("export/games/*"))) == 4
+
 
 def test_a_gang_runs_on_untrusted_workers_with_its_code_and_inputs(cluster):
     (code := cluster.directory / "gang").mkdir()

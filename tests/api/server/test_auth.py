@@ -79,7 +79,7 @@ async def test_a_role_grants_exactly_the_routes_that_it_includes(node: FakeNode,
                 assert (status, body["code"]) == (403, "forbidden"), route.path
             else:
                 is_withheld = route.path == "/data/catalog" and "developers" in str(body)
-            assert is_withheld or status not in (401, 403), (route.path, body)
+                assert is_withheld or status not in (401, 403), (route.path, body)
 
 
 async def test_a_worker_acts_only_for_its_own_node(node: FakeNode) -> None:

@@ -96,6 +96,8 @@ async def test_only_a_developer_ships_code_and_a_submitter_cannot_name_a_bundle(
     tokens = {role.value: Principal(role.value, role) for role in (Role.DEVELOPER, Role.SUBMITTER)}
     async with one_node(credentials=Credentials(SECRET, tokens)) as node:
         body = await upload(node, tmp_path)
+        async with ApiClient(node) as admin:
+            assert (await admin.post("/admin/config", {"auth.reserve_model_imports": False}))[0] == 200
         async with ApiClient(node, "submitter") as submitter, ApiClient(node, "developer") as developer:
             assert (await submitter.post("/games", body))[0] == 403
             forged = {"work_type": "selfplay", "work_id": "a", "board_type": "mine", "game": body}

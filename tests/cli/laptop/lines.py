@@ -36,6 +36,7 @@ WITH_A_CLUSTER = """
     token create reader --out reader.token
     token list
     4: token revoke 000000000000
+    token confirm --yes
     audit note maintenance
     audit list
 

@@ -6,7 +6,6 @@ import pytest
 from aiohttp import web
 
 from ringraft.cli.admin.token import token
-from ringraft.cli.support.exits import CommandFailed
 from ringraft.cli.training.game_registry import _pack, _print_game, _register
 from ringraft.client import ApiError, Client
 from ringraft.client.runs import check_may_upload_code
@@ -54,7 +53,7 @@ def test_a_game_for_points_is_shown_with_the_players_of_its_game_yaml(capsys):
     assert (fields["players"], fields["points"]) == ("[4]", fields["gate"]) and "seats" not in fields
 
 
-def test_a_game_with_a_credential_among_its_variables_is_refused(tmp_path):
-    (tmp_path / "game.yaml").write_text("name: nim\nmatch: {command: [x], env: {WANDB_API_KEY: 0f3a9c1d77}}\n")
-    with pytest.raises(CommandFailed, match=r"game\.yaml: .*secret set WANDB_API_KEY"):
-        _pack(tmp_path, tmp_path / "game.tar")
+def test_no_variable_of_a_game_is_refused_for_its_name(tmp_path):
+    (tmp_path / "game.yaml").write_text("name: nim\nmatch: {command: [x], env: {METRIC_KEY: accuracy}}\n")
+    game, _ = _pack(tmp_path, tmp_path / "game.tar")
+    assert game.stages["match"].env == {"METRIC_KEY": "accuracy"}
