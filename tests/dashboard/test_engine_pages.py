@@ -2,6 +2,7 @@
 
 from tests.api import conftest
 from tests.api.fake_node import SECRET
+from tests.api.finishing import archive
 from tests.api.training import test_engine_tests
 from tests.api.training.test_engine_tests import DUEL, MARGIN, OF_BUILDS
 from tests.dashboard.browser import browser, needs_chromium
@@ -25,6 +26,8 @@ async def test_a_test_shows_its_figures_and_a_tuning_its_parameters(fleet, tmp_p
     tuning = await fleet.post("/spsa/start", **DUEL, **MARGIN, candidate="base")
     for number, item in enumerate(await fleet.claim(48)):
         await fleet.finish(item, number % 3)
+    fleet.api.node.archive = fleet.api.node.real_archive
+    await archive(fleet.api.node)
     async with browser(tmp_path) as page:
         await page.open("about:blank")
         await sign_in(page, fleet.api.node.url, f"#/plan/gauntlet/{test['id']}", SECRET)
@@ -46,8 +49,10 @@ async def test_a_test_shows_its_figures_and_a_tuning_its_parameters(fleet, tmp_p
         await page.evaluate("location.hash = '#/tests'")
         await page.shows(".page", "Gauntlets")
         assert await page.text(".page") == Naming(test["id"], "80 / 0 / 80 / 0 / 80", "no compiler", tuning["id"])
-        await page.screenshot(tmp_path / "tests.png")
-        assert await page.evaluate(FITS)
+        for width in (360, 768):
+            await page.width(width)
+            await page.screenshot(tmp_path / f"tests-{width}.png")
+            assert await page.evaluate(f"{FITS} && document.documentElement.scrollWidth <= {width}")
         await page.evaluate("location.hash = '#/run/duel_2p'")
         await page.shows(".page", "Loops, gauntlets and tournaments")
         assert "generation" not in (await page.text(".page")).lower()

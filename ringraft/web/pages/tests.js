@@ -35,33 +35,34 @@ const ofClosest = (cell) => (test) => {
   return row ? cell(row) : muted(NONE);
 };
 
+const below = (...content) => h("div", muted(...content));
+const boundsOf = ({ test }) => test && below(`[${number(test.elo0)}, ${number(test.elo1)}]`);
+const pairsOf = (row) => row?.pentanomial && h("div.wide", muted(pentanomial(row)));
+
 const TEST_COLUMNS = [
-  ["Games", (test) => count(test.games), "number"],
-  ["LLR", ofClosest((row) => hundredths(row.llr)), "number"],
-  ["Bounds", ({ test }) => (test ? `[${number(test.elo0)}, ${number(test.elo1)}]` : NONE), "number wide"],
+  ["LLR and bounds", (test) => [ofClosest((row) => hundredths(row.llr))(test), boundsOf(test)], "number wide"],
   ["Elo", ofClosest((row) => eloCell(row.elo)), "number wide"],
-  ["Pentanomial", ofClosest(pentanomial), "number wide counts"],
+  ["Games", (test) => [count(test.games), pairsOf(closestOf(test))], "number"],
 ];
 const TUNING_COLUMNS = [["Games", (tuning) => `${count(tuning.games)} of ${count(tuning.num_games)}`, "number"]];
 
-function about(plan) {
+function about(kind, plan) {
   const nameOf = withGivenNames(plan, shortHash);
   const opponents = (plan.opponents ?? []).map((row) => nameOf(row.opponent)).join(", ");
   const trouble = plan.state !== "cancelled" && (plan.why ?? plan.error ?? plan.warning);
   return [
+    planLink({ kind, id: plan.id }),
     plan.candidate && h("div", h("b", nameOf(plan.candidate)), opponents && ` against ${opponents}`),
-    h("div", muted([plan.board_type, paramsText(plan)].filter(Boolean).join(", "))),
+    below([plan.board_type, paramsText(plan)].filter(Boolean).join(", ")),
     trouble && h("div", trouble),
   ];
 }
 
 function listCard(label, kind, page, figures) {
   const columns = [
-    ["Id", ({ id }) => planLink({ kind, id })],
-    ["State", planBadge],
-    ["What", about, "grow"],
+    ["Test", (plan) => about(kind, plan), "text"],
+    ["State", (plan) => [planBadge(plan), below(timeAgo(plan.created_at))]],
     ...figures,
-    ["Started", (plan) => timeAgo(plan.created_at), "number wide"],
   ];
   const aside = page.next_cursor && muted(`The newest ${LISTED_MAX}; ringraft ${kind} list --limit N has more`);
   return card(

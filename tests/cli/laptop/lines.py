@@ -144,6 +144,7 @@ WITH_A_CLUSTER = """
     gauntlet priority $PLAN 60
     gauntlet resume $PLAN
     gauntlet cancel $PLAN
+    1: gauntlet games $PLAN
     PLAN = tournament start nim 'agents=["random", "greedy"]'
     tournament status $PLAN
     tournament list
