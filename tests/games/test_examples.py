@@ -255,6 +255,7 @@ FAKE_PYTHON = """#!/bin/sh
 echo "$0 $*" >> calls
 case "$*" in
     "-c import torch") exit {no_torch} ;;
+    "-c import torch;"*) exit 1 ;;
     "-m venv .venv") mkdir -p .venv/bin; cp "$0" .venv/bin/python ;;
     *--index-url*) exit {no_index} ;;
 esac
@@ -263,7 +264,13 @@ esac
 
 @pytest.mark.parametrize(
     ("no_torch", "no_gpu", "no_index", "installs"),
-    [(0, 1, 0, []), (1, 1, 0, ["cpu", "default"]), (1, 1, 1, ["cpu", "default"]), (1, 0, 0, ["default"])],
+    [
+        (0, 1, 0, []),
+        (0, 0, 0, ["default"]),
+        (1, 1, 0, ["cpu", "default"]),
+        (1, 1, 1, ["cpu", "default"]),
+        (1, 0, 0, ["default"]),
+    ],
 )
 def test_the_setup_of_alphazero_installs_only_what_the_machine_needs(tmp_path, no_torch, no_gpu, no_index, installs):
     fakes = {"python3": FAKE_PYTHON.format(no_torch=no_torch, no_index=no_index), "nvidia-smi": f"exit {no_gpu}"}
