@@ -68,6 +68,20 @@ def test_a_job_stops_as_many_engines_as_it_needs_and_they_come_back(go, members)
 
 
 @pytest.mark.long
+def test_each_job_for_a_whole_gpu_stops_only_the_two_engines_that_share_one(go):  # noqa: F811
+    machine(go, "w1", 4, slots=10)
+    go.add_engine(requirements={"gpu": {"count": 0.5}})
+    go.loop("go", "lead_games=0", *NEVER_TRAINS)
+    for number in range(1, 4):
+        eventually(lambda: len(go.engines()) == 8)
+        go.await_reports(16)
+        job(go, f"job{number}", "--gpus", "1")
+        runs(go, f"job{number}")
+        assert len(go.events("end")) == 2 * number
+        end(go, f"job{number}")
+
+
+@pytest.mark.long
 def test_a_job_for_one_of_two_models_stops_only_the_engine_on_that_one(go):  # noqa: F811
     machine(go, "w1", 1, slots=4, others=[{"name": "T4", "vram_gb": 16}] * 2)
     play(go, 3)
