@@ -637,7 +637,7 @@ class LoopReport(LoopFigures):
     state: str
     history: NotRequired[list[Json]]
     """One entry for each judged generation. Its ``outcome`` is promoted, rejected, undecided, overtaken, abandoned or
-    same as the best."""
+    same as the best. In a loop's status, ``played_by`` lists the generations that played its new games."""
     items: NotRequired[dict[str, int]]
 
 

@@ -219,10 +219,12 @@ def _in_brief(report: Report) -> Report:
         shown.pop("engines", None)
     if _is_in_verdict(report):
         shown.pop("final", None)
-    history = shown.pop("history", [])
+    history = shown.pop("history", [])[-GENERATIONS_SHOWN:]
+    if all(entry["score"] is None for entry in history):
+        shown.pop("gate", None)
     league = "the league, " if report.get("league") else ""
     shown["more"] = f"-o wide has all generations, {league}settings and run time"
-    return shown | {"history": history[-GENERATIONS_SHOWN:]}
+    return shown | {"history": history}
 
 
 def _is_in_verdict(report: Report) -> bool:

@@ -134,6 +134,9 @@ function setupNotices(setups) {
 
 function whyHeldBack(report) {
   if (report.settings?.max_lag === 0) return "Self-play starts no more games until the next model, as max_lag=0 asks.";
+  if (report.settings?.play_ahead === false) {
+    return "Self-play starts no more games until the next model, as play_ahead=false asks.";
+  }
   if (report.awaits_first_model) return "Self-play starts no more games until the first model.";
   return "Self-play waits for the next training, as lead_games asks.";
 }
