@@ -193,7 +193,8 @@ class Gauntlet:
         if settings.threshold is not None and not own_gate.is_open:
             # An endless loop judges as any loop does: by one match, and its first model only has to play.
             is_first = not progress.round and standing.best is None
-            own_gate = Gate.open(game) if is_first else Gate(MinScore(settings.threshold, game.players), games)
+            by_score = Gate(MinScore(settings.threshold, game.players), games)
+            own_gate = Gate.open(game, standing) if is_first else by_score
         opponents = (candidate,) if own_gate.is_open else _opponents(settings, progress, game, standing.best)
         if candidate in opponents and not own_gate.is_open:
             raise ArgumentError(f"opponents: the candidate {candidate} cannot play against itself")

@@ -24,7 +24,7 @@ from ringraft.training.catalog import BUNDLE
 from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners import budget, milestones
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.standing import NO_STANDING, Earlier, Standing
+from ringraft.training.planners.standing import Earlier, Standing
 from ringraft.training.ratings.statistics import Decision, Sprt, Tally, between_two
 from ringraft.training.ratings.trend import SPAN_MIN
 from ringraft.training.seeds import derived_seed
@@ -92,7 +92,7 @@ class Gate:
     games: int
 
     @classmethod
-    def open(cls, game: Game, standing: Standing = NO_STANDING) -> Gate:
+    def open(cls, game: Game, standing: Standing) -> Gate:
         """It has one game for each seat, which match programs may expect, or else one small item."""
         sizes = standing.match_sizes
         return cls(None, game.players if sizes is None else min(sizes.gate, sizes.unit))

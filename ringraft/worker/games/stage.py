@@ -10,7 +10,7 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import accumulate, product
 from pathlib import Path
@@ -82,8 +82,9 @@ def stage_in(work_type: str, directory: Path) -> Stage | None:
         return None
 
 
-def is_warm(work_type: str, directory: Path) -> bool:
-    return (stage := stage_in(work_type, directory)) is not None and stage.warm
+def _warm_program(work_type: str, directory: Path) -> Hashable:
+    stage = stage_in(work_type, directory)
+    return None if stage is None else stage.warm_program
 
 
 def _secrets_of(work_type: str, directory: Path) -> tuple[str, ...]:
@@ -114,7 +115,7 @@ def build_of(directory: Path) -> Setup:
 
 def with_stage(executor: Executor) -> Executor:
     """Return an executor that runs its work type as a stage of the item's bundle."""
-    warm = functools.partial(is_warm, executor.work_type)
+    warm = functools.partial(_warm_program, executor.work_type)
     roles = functools.partial(unread.roles, executor.work_type)
     executor = replace(executor, continuous=_is_continuous if executor.work_type == "selfplay" else None)
     executor = replace(executor, build=build_of, stage_secrets=functools.partial(_secrets_of, executor.work_type))
@@ -328,7 +329,7 @@ class _Item:
             request = {key: value for key, value in common.items() if "." not in key}
             request |= {key: json.loads(str(each)) if key in NUMERIC else each for key, each in values.items()}
             request |= {key: _as_numbers(values[key]) for key in SIMULATIONS.values() if key in values}
-            request |= {"params": {**self.game.params, **overrides}, "output_dir": str(out)}
+            request |= {"stage": self.name, "params": {**self.game.params, **overrides}, "output_dir": str(out)}
         else:
             variables["RINGRAFT_OUTPUT_DIR"] = str(out)
         seed = None

@@ -107,7 +107,7 @@ class Program:
         # A warm process keeps its executor alive, so that id stays unique.
         program: Hashable = id(executor) if executor.warm is True else None
         if callable(executor.warm) and bundle is not None:
-            program = id(executor) if await self._as_user(executor.warm, bundle.directory) else None
+            program = await self._as_user(executor.warm, bundle.directory)
         if pool is not None:
             self._warm = await pool.admit(executor, self._item, context, self._gpus, program=program)
         try:
