@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import secrets
 import tempfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,11 +30,15 @@ def data_directory(kept: Path | None) -> Iterator[Path]:
 
 
 @contextlib.asynccontextmanager
-async def cluster_with(example: str, directory: Path, slots: int) -> AsyncIterator[Client]:
+async def cluster_with(
+    example: str | Path, directory: Path, slots: int, worker_settings: Mapping[str, str] | None = None
+) -> AsyncIterator[Client]:
+    """``example`` is the name of one, or the absolute path of a game."""
     secret = directory / "secret"
     secret.touch(0o600)
     secret.write_text(token := secrets.token_hex(24))
-    cluster = plan_nodes(directory, 1, 1, secret, {"worker.slots": str(slots), "worker.allow_code": "true"})
+    of_worker = {"worker.slots": str(slots), "worker.allow_code": "true", **(worker_settings or {})}
+    cluster = plan_nodes(directory, 1, 1, secret, of_worker)
     async with cluster.running(), Client(cluster.urls, token=token, timeout_s=120) as client:
         target = ("--addr", ",".join(cluster.urls), "--token-file", str(secret))
         await run_command("game", "add", str(EXAMPLES / example), *target)

@@ -172,7 +172,7 @@ worker:
   lease_s: 30              # lease duration that a worker requests; renewed after a third of it
   orphan_s: 3600           # how long a worker keeps running its items while it cannot reach the cluster
   drain_s: 8               # how long a stopping worker lets programs without a checkpoint run on; `docker stop` waits 10 s
-  warm_idle_s: 60          # how long an idle process that is reused between items (a warm executor) is kept
+  warm_idle_s: 60          # how long an idle process that is reused between items (a warm executor) is kept, unless its loop is unfinished; 0 keeps none
   checkpoint_s: 60         # how often a running item's checkpoint directory is stored, if it has changed
   disk_free_min_gb: 1      # the worker stops claiming below this much free disk, or above the next three limits; null: no check
   memory_percent_max: 95   # memory use of the machine or container
