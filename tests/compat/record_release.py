@@ -260,15 +260,18 @@ class Recording:
         self.post("/work/complete", self.start("sweep"))
 
     def league_and_results(self, directory):
-        """Leave a loop with a league on one of two boards, a model's name, and an exclusion of results."""
+        """Leave a loop with a league on one of two boards, a book, a model's name, and an exclusion of results."""
         ringraft("game", "init", str(directory / "boards"))
         path = directory / "boards" / "game.yaml"
         text = path.read_text().replace("name: nim", "name: piles\nboards: {low: {sweeps: 2}, high: {sweeps: 3}}")
+        text = text.replace('"{candidate}",', '"{candidate}", "{first_game}",')
         path.write_text(text.replace('"{out}/games.jsonl"]', '"{out}/games.jsonl", "{opponent}"]'))
         self.command("game add", str(directory / "boards"))
         nowhere = {"labels": {"by": "nobody"}}
         loop = {"board_type": "piles.high", "endless": True, "max_lag": 2, "league": ["greedy"]}
         self.post("/loop/start", {**loop, "requirements": nowhere})
+        match = {"board_type": "piles.high", "candidate": "greedy", "opponent": "random", "num_games": 2}
+        self.add("from-a-book", "evaluation", config=match, requirements=nowhere)
         self.post("/elo/name", {"config": "hex8_2p", "agent": hashlib.sha256(MODEL).hexdigest(), "name": "first"})
         result = {"board_type": "hex8", "candidate": "mcts-8", "opponent": "random", "wins": 1, "losses": 9}
         self.post("/elo/result", result)

@@ -27,6 +27,7 @@ RELEASES = {
     "0.7.0": Release("a974dfd", 11),
     "0.8.0": Release("5ca3057", 12),
     "0.9.0": Release("d2a1c72", 13),
+    "0.10.0": Release("57e6787", 14),
 }
 
 
