@@ -45,7 +45,7 @@ def results(name, num_games, **params):
     return {step.name: step.result for step in report.steps}
 
 
-@pytest.mark.parametrize("name", ["alphazero", "circle", "discs", "game2048", "katago", "ppo", "uci"])
+@pytest.mark.parametrize("name", ["alphazero", "alphazero_jax", "circle", "discs", "game2048", "katago", "ppo", "uci"])
 def test_only_game_yaml_mentions_ringraft(name):
     assert "match" in manifest.load(EXAMPLES / name).stages
     manifests = ("game.yaml", "real.yaml")
@@ -65,6 +65,16 @@ def test_alphazero_passes_the_game_check():
         found["train from a model"]["samples"] == found["train"]["samples"] + found["train from a model"]["positions"]
     )
     assert found["match against rollouts"]["games"] == 3
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_alphazero_jax_passes_the_game_check_and_learns_as_a_script():
+    for name in ("flax", "mctx", "optax", "pgx"):
+        need_module(name)
+    assert results("alphazero_jax", 8, steps=2)["match against random"]["games"] == 8
+    last = json.loads(output_of("alphazero_jax", "script.py", "--generations=4").splitlines()[-1])
+    assert last["against_first"]["wins"] > 2 * last["against_first"]["losses"]
 
 
 @pytest.mark.long
