@@ -876,7 +876,12 @@ class Attempt:
                 await self._left.list_for_result(listed)
                 body["artifacts"] = [*listed, *await self._name_not_kept(self._left.not_kept)]
             finished = Finished(**self._masking.request(body))
-            await asyncio.to_thread(note_finished, self.directory, finished, has_earlier_files=self._has_earlier_files)
+
+            def note_success() -> None:
+                secret_names = self._masking.secret_names(sources.output)
+                note_finished(self.directory, finished, secret_names, has_earlier_files=self._has_earlier_files)
+
+            await asyncio.to_thread(note_success)
             listed, cluster, note = body.get("artifacts"), self._services.cluster, self._log.note
             if self._has_earlier_files:
                 stored = await keep_with_earlier(self.work_id, self.token, listed, sources, staging, cluster, note)

@@ -16,6 +16,7 @@ from ringraft.client import ClientError
 from ringraft.data.transfer import TransferFailed
 from ringraft.state.model import WAITING_CHARS_MAX
 from ringraft.worker.attempt.driver import Services
+from ringraft.worker.attempt.masking import Masking
 from ringraft.worker.attempt.reclaiming import REQUEST_S, reclaim
 from ringraft.worker.attempt.states import REPLACED_CODES, REQUEUED_CODES
 from ringraft.worker.attempt.waiting import upload_wait
@@ -25,6 +26,7 @@ from ringraft.worker.files.partial_artifacts import record_partial
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.files.staging import StoredArtifacts, storage_failure
 from ringraft.worker.process.run_files import Leftover, clear_leftovers
+from ringraft.worker.reporting.redaction import Redactor
 from ringraft.worker.reporting.reports import Cluster
 
 logger = logging.getLogger(__name__)
@@ -85,20 +87,23 @@ async def end_leftovers(services: Services, node_id: str, *, renew_s: float, ret
 async def _end(leftover: Leftover, services: Services, node_id: str, renew_s: float, retry_s: float) -> None:
     """Store and replicate the artifacts, spool the report, and remove the attempt's directories."""
     reports, lease = services.reports, _Lease(leftover, node_id, services.cluster)
+    masking = Masking(services.cluster, services.staging.files, is_job=False)
+    masking.redactor = Redactor(await reports.on_disk(leftover.secret_names))
     await lease.renew()
     holding = asyncio.create_task(lease.hold(renew_s))
     try:
         stored = await _store(leftover, services)
+        await masking.rename_stored(stored.files)
         await _upload(leftover, stored, services, lease, retry_s)
         verb, body = "complete", replace(leftover.finished, artifacts=stored.artifacts).body()
         if lease.lost_code is not None and lease.lost_code not in REPLACED_CODES:
-            await _add_to_ended_item(leftover, stored.artifacts, services)
+            await _add_to_ended_item(leftover, stored.artifacts, services, masking)
     except Exception as error:  # Otherwise the same leftover would end each start of the worker.
         logger.exception("cannot store a finished item's files action=leftover_failed work_id=%s", leftover.work_id)
         verb, body = "fail", storage_failure(error)
     finally:
         holding.cancel()
-    await reports.put(verb, leftover.work_id, leftover.token, body)
+    await reports.put(verb, leftover.work_id, leftover.token, masking.request(body))
     await reports.on_disk(remove_tree, leftover.directory)
     await reports.on_disk(remove_tree, checkpoint_path(services.runs_dir, leftover.work_id).parent)
 
@@ -134,7 +139,7 @@ async def _upload(
         await asyncio.sleep(retry_s)
 
 
-async def _add_to_ended_item(leftover: Leftover, artifacts: Any, services: Services) -> None:
+async def _add_to_ended_item(leftover: Leftover, artifacts: Any, services: Services, masking: Masking) -> None:
     """Keep the files for ``work download`` if the item was cancelled, or has failed while its worker was down."""
     listed = artifacts if isinstance(artifacts, list) else []
     entries = [entry for entry in listed if isinstance(entry, dict) and {"name", "sha256", "bytes"} <= entry.keys()]
@@ -144,4 +149,4 @@ async def _add_to_ended_item(leftover: Leftover, artifacts: Any, services: Servi
         hides_files = "withheld" in item and len(item["history"]) > 1
         if item["state"] != "COMPLETED" and not hides_files:
             item = {**item, "lease": {"token": leftover.token}}
-            await record_partial(item, [*entries], services.staging, services.cluster, logger.info)
+            await record_partial(item, [*entries], services.staging, masking, logger.info)

@@ -5,7 +5,9 @@ Output and metrics are streams, which the same ``Redactor`` masks as they are re
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.filenames import FileName
@@ -55,6 +57,13 @@ class Masking:
         """Return the files that were left out, for the list of them that the worker stores."""
         mask = self.redactor.value
         return rows if self._is_job else [row._replace(name=mask(row.name), reason=mask(row.reason)) for row in rows]
+
+    def secret_names(self, directory: Path) -> list[str]:
+        """Return the names of the files and folders below ``directory`` that would be masked. Blocks on the disk."""
+        if self._is_job or not self.redactor.has_secrets:
+            return []
+        names = {name for _, folders, files in os.walk(directory) for name in (*folders, *files)}
+        return sorted(name for name in names if self.redactor.name(name) != name)
 
     async def rename_stored(self, files: Iterable[str]) -> None:
         """Mask the names that this node's store has recorded, which go with the files. Raises StoreError."""

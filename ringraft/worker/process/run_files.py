@@ -13,7 +13,7 @@ import logging
 import os
 import signal
 import stat
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -51,6 +51,8 @@ FINISHED_FILE: Final = "finished.json"
 """Records a success whose artifacts are still being stored, so that a restarted worker can finish the job."""
 RESUMED_FILE: Final = "resumed"
 """Marks such a success if the files of earlier attempts are among its artifacts."""
+SECRET_NAMES_FILE: Final = "secret-names.json"
+"""Lists the names of such a success's files that have a secret. A restarted worker no longer has the secrets."""
 FILE_BYTES_MAX: Final = 1_000_000
 """The size limit of a result file, including spawned items. The cluster accepts no larger request body."""
 ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
@@ -276,6 +278,11 @@ class Leftover:
     has_earlier_files: bool = False
     """Whether earlier attempts have saved files that belong to the result."""
 
+    def secret_names(self) -> list[str]:
+        """Return what ``note_finished`` was given. Blocks on the disk."""
+        names: list[str] = read_json(self.directory / SECRET_NAMES_FILE, os.geteuid()) or []
+        return names
+
 
 def boot_id() -> str:
     """An id that changes at each reboot. Files that were never fsynced can be trusted only within the same boot."""
@@ -285,9 +292,13 @@ def boot_id() -> str:
         return str(round(psutil.boot_time()))
 
 
-def note_finished(directory: Path, finished: Finished, *, has_earlier_files: bool = False) -> None:
+def note_finished(
+    directory: Path, finished: Finished, secret_names: Sequence[str] = (), *, has_earlier_files: bool = False
+) -> None:
     """Record a success, so that a restarted worker stores the artifacts instead of running the item again."""
     with contextlib.suppress(OSError):
+        if secret_names:
+            write_new(directory / SECRET_NAMES_FILE, json.dumps(secret_names))
         if has_earlier_files:
             write_new(directory / RESUMED_FILE, "")
         write_new(directory / FINISHED_FILE, json.dumps({"boot_id": boot_id(), "body": finished.body()}))

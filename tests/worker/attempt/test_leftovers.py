@@ -74,6 +74,26 @@ async def test_a_job_that_has_failed_while_its_worker_was_down_gets_its_files(re
     assert [entry["name"] for entry in cluster.items["a"]["partial_artifacts"]] == ["model.pt"]
 
 
+async def test_a_secret_in_the_name_of_a_file_is_masked_after_the_restart(cluster, monkeypatch, make, transfer):
+    key = "k3y-0123456789abcdef"
+
+    async def read_secrets(*arguments):
+        return {"KEY": key}
+
+    monkeypatch.setattr(driver, "read_secrets", read_secrets)
+    monkeypatch.setattr("ringraft.worker.leases.slots.GRACE_DEFAULT_S", 0)
+    command = ["sh", "-c", "echo x >$RINGRAFT_OUTPUT_DIR/$KEY.log"]
+    config = Config({"stage": {"command": command, "collect": True}}, drain_s=0.05)
+    cluster.add("a", "stage")
+    await (worker := make(config, transfer=transfer)).start()
+    await until(lambda: [attempt["phase"] for attempt in worker.status()["running"]] == ["uploading"])
+    await worker.stop()
+    transfer.is_failing = False
+    await make(config, transfer=transfer, incarnation=2).start()
+    await until(lambda: cluster.state("a") == "COMPLETED")
+    assert [entry["name"] for entry in cluster.reports["complete"][0]["artifacts"]] == ["***"]
+
+
 async def test_a_bug_in_storing_them_fails_the_jobs_and_not_the_worker(restart, cluster, monkeypatch):
     monkeypatch.setattr(Staging, "keep", lambda *arguments: 1 / 0)
     await restart()
