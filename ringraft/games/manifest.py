@@ -82,10 +82,11 @@ SIMULATIONS: Final = {role: f"{role}_simulations" for role in ("candidate", "opp
 OPTIONS: Final = {role: f"{role}_options" for role in SIMULATIONS}
 """The same for the options of their builds."""
 CLOCK_SCALE: Final = "clock_scale"
-OF_BUILDS: Final = (*OPTIONS.values(), CLOCK_SCALE)
+AGENT_NAMES: Final = {role: f"{role}_name" for role in ("candidate", "opponent")}
+OF_BUILDS: Final = (*OPTIONS.values(), CLOCK_SCALE, *AGENT_NAMES.values())
 _OF_OTHER_SEATS: Final = frozenset(
     name for role in ("opponent", "agents") for name in (role, SIMULATIONS[role], OPTIONS[role])
-)
+) | {AGENT_NAMES["opponent"]}
 _EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
     "selfplay": ("model", "opponent", "num_games", *_EVERYWHERE, "models_dir"),

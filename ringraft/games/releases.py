@@ -24,6 +24,7 @@ ADDED_IN: Final[dict[int, tuple[str, ...]]] = {
     11: (
         "selfplay.optional_gpu", "train.optional_gpu", "match.optional_gpu", "tune.optional_gpu",
         "train.state", SHARED_COMMAND, LARGE_ITEMS, "build.bench_line",
+        "match.{candidate_name}", "match.{opponent_name}",
     ),
 }  # fmt: skip
 """The fields and placeholders that each later release added, such as ``gate``, ``train.files`` or ``train.{state}``.

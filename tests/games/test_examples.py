@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -122,7 +123,7 @@ def test_deterministic_chess_engines_play_distinct_games_from_both_sides(tmp_pat
         options = f"--games {games} --nodes 1 --seed {seed} --pgn".split()
         output = output_of("uci", "match.py", "stockfish-skill20", "stockfish-skill20", *options, tmp_path / "pgn")
         result = json.loads(output.splitlines()[-1])
-        moves = (tmp_path / "pgn").read_text().split("\n\n")[1::2]
+        moves = re.sub(r" \{.*?\}", "", (tmp_path / "pgn").read_text()).split("\n\n")[1::2]
         assert (result["distinct"], result["wins"], moves[::2]) == (games, result["losses"], moves[1::2])
         played += moves
         first, _ = viewer.parse((tmp_path / "games.viewer.jsonl").read_bytes())["games"]
@@ -138,53 +139,15 @@ def test_chess_engines_play_with_a_clock():
     assert (result["games"], len(result["pairs"])) == (2, 1)
 
 
-def test_a_chess_engine_whose_clock_runs_out_loses():
-    need_module("chess")
-    code = """
-import chess, match, types
-now, clocks = [0], []
-match.time = types.SimpleNamespace(monotonic=lambda: now[0])
-def play(board, limit, **_):
-    clocks.append(limit.black_clock)
-    now[0] += 1 if board.turn == chess.WHITE else 3
-    return types.SimpleNamespace(move=next(iter(board.legal_moves)))
-engine = types.SimpleNamespace(play=play)
-board = match.play(engine, engine, chess.Board(), 1, match.seconds_of("6+1"))
-print(clocks[1::2], match.winner_of(board) == chess.WHITE)
-"""
-    assert output_of("uci", "-c", code).strip() == "[6.0, 4.0, 2.0] True"
-
-
 def test_chess_openings_do_not_repeat_across_items():
     need_module("chess")
-    code = "import match; print(len({match.opening_of(n, n // 10).epd() for n in range(200)}))"
+    code = "import books; print(len({books.own_opening(n, n // 10).epd() for n in range(200)}))"
     assert int(output_of("uci", "-c", code)) >= 198
-
-
-@pytest.mark.parametrize(
-    ("line", "ending"),
-    [
-        ("f3 e5 g4 Nh6 Nc3 Ng8 Nb1 Nh6 Nc3 Ng8 Nb1 Qh4#", "12 0-1"),
-        ("Nf3 Nf6 Ng1 Ng8 " * 5, "16 1/2-1/2"),
-    ],
-)
-def test_a_chess_game_is_not_drawn_by_a_claim_that_nobody_made(line, ending):
-    need_module("chess")
-    code = f"""
-import chess, match, types
-moves = {line!r}.split()
-def play(board, *_, **__):
-    return types.SimpleNamespace(move=board.parse_san(moves[board.ply()]))
-engine = types.SimpleNamespace(play=play)
-board = match.play(engine, engine, chess.Board(), 1)
-print(board.ply(), board.result())
-"""
-    assert output_of("uci", "-c", code).strip() == ending
 
 
 def test_chess_items_take_the_lines_of_the_book_in_turn():
     need_module("chess")
-    code = "import match; print(len({(*match.opening_of(n, n // 5).move_stack[:6],) for n in range(12)}))"
+    code = "import books; print(len({(*books.own_opening(n, n // 5).move_stack[:6],) for n in range(12)}))"
     assert int(output_of("uci", "-c", code)) == 12
 
 

@@ -20,7 +20,7 @@ name: duel
 build: {command: [sh, "{game}/build.sh"], bench: [sh, bench.sh, "{build}"], reference_speed: 3000}
 match:
   command: [python3, -S, match.py, "{candidate}", "{candidate_options}", "{opponent}", "{opponent_options}",
-            "{first_game}", "{num_games}", "{clock_scale}", "{out}/games.pgn", "game"]
+            "{first_game}", "{num_games}", "{clock_scale}", "{out}/games.pgn", "{candidate_name}"]
 """
 MATCH = """
 import json, random, subprocess, sys
@@ -144,7 +144,7 @@ def test_a_test_names_its_commits_and_brings_the_games_that_it_counted(author):
     assert author.run("gauntlet", "list").stdout == Naming(status["id"], f"{status['opponents'][0]['llr']:.2f}")
     author.run("gauntlet", "games", status["id"], "--to", path := author.game.parent / "test.pgn")
     names, numbers = zip(*(line.split() for line in path.read_text().splitlines()), strict=True)
-    assert set(names) == {"game"} and [*map(int, numbers)] == [*range(status["games"])]
+    assert set(names) == {status["candidate"]} and [*map(int, numbers)] == [*range(status["games"])]
 
 
 def test_a_tuning_mends_a_spoilt_parameter_and_its_estimate_passes_a_test(author):

@@ -22,6 +22,7 @@ from ringraft.data.store import NoSuchFile
 from ringraft.games import builds, command, faults, manifest, points
 from ringraft.games.description import why_fixed
 from ringraft.games.manifest import (
+    AGENT_NAMES,
     CLOCK_SCALE,
     FILE_NAME,
     OF_BUILDS,
@@ -295,7 +296,7 @@ class _Item:
         options = {name: _text(self.build(name).get("options", {})) for name in (candidate, opponent, *seats)}
         roles = {"candidate": candidate} if self.seats == 1 else {"candidate": candidate, "opponent": opponent}
         for role, name in roles.items():
-            values[role], values[OPTIONS[role]] = self.player(name), options[name]
+            values[role], values[OPTIONS[role]], values[AGENT_NAMES[role]] = self.player(name), options[name], name
             if self.stage.simulations:
                 values[SIMULATIONS[role]] = self.simulations(name)
         if seats:

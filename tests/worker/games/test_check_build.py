@@ -9,7 +9,7 @@ from tests.wording import Naming
 GAME = """
 name: duel
 build: {command: [sh, make.sh], bench: [cat, "{build}/engine"], bench_line: true}
-match: {command: [sh, match.sh, "{candidate}", "{opponent}", "{num_games}", build]}
+match: {command: [sh, match.sh, "{candidate}", "{opponent}", "{num_games}", "{opponent_name}"]}
 """
 MAKE = """echo '{"signature": 4711}' > engine"""
 
