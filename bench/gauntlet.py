@@ -1,6 +1,6 @@
 """Measures how often a gauntlet passes a candidate of known strength, with simulated games on a simulated fleet.
 
-    python -m bench.gauntlet                    1,000 gauntlets for each row; about six minutes
+    python -m bench.gauntlet                    1,000 gauntlets for each row; six minutes, and 35 more for retried
     python -m bench.gauntlet --runs 200 --only late
 
 It runs the gauntlet's own planner, and is seeded, so the figures do not depend on the machine.
