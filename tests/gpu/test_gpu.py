@@ -141,6 +141,15 @@ def test_a_job_that_asks_for_no_gpu_cannot_open_it(jobs):
     assert "CUDA_ERROR_NO_DEVICE" in jobs.output("hidden")
 
 
+def test_a_stage_gets_its_optional_gpu_in_the_check_and_in_the_cluster(gpu, jobs, tmp_path):
+    script = f'test "$CUDA_VISIBLE_DEVICES" = {gpu.uuid} && echo "$1" > "$2"'
+    stage = {"command": ["sh", "-c", script, "sh", "{seed}", "{out}/games"], "optional_gpu": {"count": 0.25}}
+    (tmp_path / "game.yaml").write_text(json.dumps({"name": "mine", "selfplay": stage}))
+    jobs.dev.type(f"ringraft game check {tmp_path}")
+    assert "optional_gpu" not in jobs.dev.type(f"ringraft game add {tmp_path}").stderr
+    jobs.dev.type("ringraft work add selfplay board_type=mine num_games=1 --wait")
+
+
 @only_real
 def test_pytorch_computes_on_the_gpu_of_its_job(gpu, jobs):
     assert jobs.run("torch", "--gpus 1", "torch") == {"count": 1, "uuid": gpu.uuid, "is_right": True}
