@@ -75,7 +75,7 @@ def test_the_stage_gpu_runs_only_where_a_gpu_is_listed(run, tmp_path):
     assert (done.returncode, done.stdout.splitlines()[-1]) == (0, "gpu: skipped")
     add_tool(tmp_path, "nvidia-smi", "echo 'GPU 0: NVIDIA L4 (UUID: GPU-1)'")
     done = run("gpu")
-    assert done.returncode == 0 and "tests/gpu -k real" in done.stdout
+    assert done.returncode == 0 and "tests/gpu -k real" in done.stdout and "bench.one_machine" in done.stdout
 
 
 def test_an_unknown_stage_is_refused(run):
