@@ -24,9 +24,10 @@ from ringraft.data.store import FILE_BYTES_MAX, StoreError
 from ringraft.games import builds, manifest, points, viewer
 from ringraft.games.document import Plain
 from ringraft.games.loop_settings import LoopSettings
-from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, data_matcher
+from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage, data_matcher
 from ringraft.games.stage_hashes import hash_stages
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.state.matching import gpu_count
 from ringraft.state.training import play_stats
 from ringraft.state.training.match_counts import COUNTS
 from ringraft.state.training.results import is_viewer_file
@@ -44,6 +45,7 @@ from ringraft.worker.games.slot import Slot
 from ringraft.worker.games.timing import Timing
 from ringraft.worker.machine.local_gpus import local_gpus
 from ringraft.worker.plan import UNREAD_INPUTS
+from ringraft.worker.process.environment import thread_counts
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, Recording, RunContext
 from ringraft.worker.process.run_files import Finished
 from ringraft.worker.reporting.logs import ItemLog
@@ -184,6 +186,7 @@ def check(source: Path, options: Options) -> Report:
         report.warnings += _process_warnings(game)
         boards = [game.on_board(name) for name in options.boards or game.boards] or [game]
         report.warnings += (warning for board in boards for warning in _false_as_text(board))
+        report.warnings += _unshared_commands(game)
         keeps_files = wanted is not None and why_temporary is None
         trial = _Trial(source, root, game, options, report, keeps_files=keeps_files)
         if trial.setup():
@@ -272,6 +275,28 @@ def _false_as_text(game: Manifest) -> Iterator[str]:
         for name, value in game.params.items():
             if isinstance(value, str) and value.lower() in ("no", "off"):
                 yield f"a warm stage gets params.{name} as the text {value!r}; write false if you mean a boolean"
+
+
+def _unshared_commands(game: Manifest) -> Iterator[str]:
+    """Warn of stages that have the same warm command, but cannot share its process."""
+
+    def surroundings(declared: Stage) -> dict[str, object]:
+        requirements = declared.requirements or {}
+        return {
+            "env": declared.env,
+            "secrets": declared.secrets,
+            "GPU": gpu_count(declared.optional_gpu or requirements.get("gpu")),
+            "cpus": thread_counts(requirements.get("cpus")),
+        }
+
+    warm = {name: declared for name, declared in game.stages.items() if declared.warm}
+    for (name, declared), (other_name, other) in itertools.combinations(warm.items(), 2):
+        differences = [key for key, value in surroundings(declared).items() if value != surroundings(other)[key]]
+        if differences and declared.command == other.command:
+            yield (
+                f"{name} and {other_name} have the same warm command, but start a process each; "
+                f"give them the same {' and '.join(differences)} to share one"
+            )
 
 
 def _gate_warnings(game: Manifest) -> Iterator[str]:

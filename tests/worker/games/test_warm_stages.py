@@ -18,6 +18,7 @@ from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.supervisor import Program
 from ringraft.worker.process.warm import WarmPool
 from ringraft.worker.reporting.logs import ItemLog
+from tests.wording import Naming
 from tests.worker.kit import alive
 
 PROGRAM = """
@@ -119,6 +120,13 @@ def test_a_placeholder_that_differs_for_each_item_is_refused(tmp_path):
 def test_a_check_runs_a_warm_stage(tmp_path):
     report = check.check(write_game(tmp_path / "game"), check.Options(print, print, 2, {}))
     assert ({step.state for step in report.steps}, report.warnings) == ({"ok"}, [])
+
+
+def test_a_check_says_why_stages_with_the_same_warm_command_share_no_process():
+    play = {"command": ["play"], "warm": True, "optional_gpu": {"count": 1}}
+    stages = {"selfplay": play, "train": play | {"requirements": {"cpus": 4}}, "match": play | {"command": ["match"]}}
+    game = manifest.parse(json.dumps({"name": "g", **stages}).encode())
+    assert list(check._unshared_commands(game)) == [Naming("selfplay", "train", "cpus")]
 
 
 def test_a_state_is_asked_for_by_a_field_only_in_a_warm_training():
