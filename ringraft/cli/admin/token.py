@@ -29,7 +29,7 @@ UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": DAY_S, "w": 7 * DAY_S}
 
 @click.group()
 def token() -> None:
-    """Create, list, revoke and confirm API tokens.
+    """Manage API tokens.
 
     \b
     Examples:

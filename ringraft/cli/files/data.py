@@ -124,7 +124,7 @@ commands.read("where", Files.where, "List the nodes that have a file.", _print_p
 commands.write("pin", Files.pin, "Protect a file from garbage collection.", "{sha256} is {status}",
                example="data pin \"$SHA256\" --note 'opening book'",
                options=[SHA256, click.option("--note", help="A description of the file.")])  # fmt: skip
-commands.write("unpin", Files.unpin, "Stop keeping a pinned file, upload, former best model or kept state.",
+commands.write("unpin", Files.unpin, "Stop keeping a pinned file, upload, model or state.",
                "{sha256} is {status}", example='data unpin "$SHA256"', options=[SHA256],
                loss=losses.of_pin)  # fmt: skip
 commands.read(

@@ -99,7 +99,7 @@ report.print_survey([Result(name, "", facts=facts)])
 report.print_results([Result(name, long)], more={})
 sys.argv = ["ringraft", "demo"]
 voter = {"node_id": name, "applied_index": 10**9, "behind": 0, "url": f"http://{name}.example.com:8770"}
-stdout_console().print(screen.cluster_table({"voters": [voter], "leader_id": name}, None), screen.states_table({}))
+stdout_console().print(screen.cluster_table({"voters": [voter], "leader_id": name}, None))
 """
 LONG = "sweep-learning-rate-0.0003-seed-17"
 ERROR = "RuntimeError: CUDA out of memory. Tried to allocate 20.00 GiB on GPU 0 with 79.15 GiB of capacity. " * 3

@@ -151,6 +151,7 @@ IRRELEVANT_GAME_FIELDS = {
     ),
     "it only names the files that the worker gives a trainer": ("stable_names",),
     "it is how a warm stage writes {opponent}": ("opponent",),
+    "it is how a warm stage writes {state}": ("state",),
     "it only says how a program is stopped": ("grace_s",),
     "it only says which new versions restart an engine": ("files",),
     "a loop's requirements, which are drawn, have the same effect": ("requirements", "optional_gpu"),
