@@ -35,6 +35,7 @@ from chaos.live.processes import Nodes
 from chaos.machine import machine_line
 from ringraft.client import Client
 from ringraft.client.plans import Gauntlets
+from ringraft.games import manifest
 
 SCENARIOS: Final = {"large": "--workers 5 --slots 80 --item-s 30 --span-s 75"}
 EXAMPLE: Final = Path(__file__).parent.parent / "examples" / "uci"
@@ -109,10 +110,11 @@ async def play_gauntlet(client: Client, games: int, **fields: Any) -> tuple[floa
 
 async def play_alone(game: Path, games: int, seed: int, options: dict[str, int]) -> tuple[float, list[int]]:
     """Return the same for one process of match.py. ``options`` are the candidate's."""
-    began_s = time.perf_counter()
+    params, began_s = manifest.load(game).params, time.perf_counter()
     process = await asyncio.create_subprocess_exec(
         "python3", "match.py", ENGINE, ENGINE, "--games", str(games), "--seed", str(seed),
         "--options", json.dumps(options), "{}", "--pgn", "games.pgn",
+        "--resign", str(params["resign"]), "--draw", str(params["draw"]),
         cwd=game, stdout=subprocess.PIPE, start_new_session=True,
     )  # fmt: skip
     output, _ = await process.communicate()
