@@ -65,7 +65,7 @@ SECTIONS = {
         "completion": ("support.completion:completion", "Print a shell completion script."),
     },
     "Security and recovery": {
-        "token": ("admin.token:token", "Create, list and revoke API tokens."),
+        "token": ("admin.token:token", "Manage API tokens."),
         "secret": ("admin.secret:secret", "Store API keys for jobs and games."),
         "tls": ("admin.tls:tls", "Create and inspect TLS certificates."),
         "audit": ("admin.audit:audit", "Read or annotate the audit log."),
