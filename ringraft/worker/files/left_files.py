@@ -288,10 +288,12 @@ class _Collection:
             self._note_place(path, file)
             if file.file_type == stat.S_IFLNK:
                 self._links.append((name, path))
-            elif file.file_type != stat.S_IFREG:
-                self.omissions.add(name, 0, SPECIAL)
-            elif not any(Path(path).is_relative_to(listed) for listed in self._listed_paths):
+            elif any(Path(path).is_relative_to(listed) for listed in self._listed_paths):
+                continue
+            elif file.file_type == stat.S_IFREG:
                 self._add_file(name, path)
+            else:
+                self.omissions.add(name, 0, SPECIAL)
 
     def _note_place(self, path: str, file: File) -> None:
         if file.file_type == stat.S_IFREG:
