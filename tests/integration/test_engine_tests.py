@@ -23,7 +23,10 @@ match:
             "{first_game}", "{num_games}", "{clock_scale}", "{out}/games.pgn", "{candidate_name}"]
 """
 MATCH = """
-import json, random, subprocess, sys
+import json, os, random, subprocess, sys
+if (once := json.loads(sys.argv[2]).get("CrashOnce")) and not os.path.exists(once):
+    open(once, "w").close()
+    os.abort()
 def strength(build, options):
     return float(subprocess.check_output([f"{build}/engine", str(json.loads(options).get("Margin", 100))]))
 lead, first, games = strength(*sys.argv[1:3]) - strength(*sys.argv[3:5]), int(sys.argv[5]), int(sys.argv[6])
@@ -145,6 +148,12 @@ def test_a_test_names_its_commits_and_brings_the_games_that_it_counted(author):
     author.run("gauntlet", "games", status["id"], "--to", path := author.game.parent / "test.pgn")
     names, numbers = zip(*(line.split() for line in path.read_text().splitlines()), strict=True)
     assert set(names) == {status["candidate"]} and [*map(int, numbers)] == [*range(status["games"])]
+
+
+def test_a_crash_that_was_played_again_stays_in_the_status(author, tmp_path):
+    words = (f"candidate=git:main,CrashOnce={tmp_path}/1", "opponents=git:crippled", "games_per_round=20", "--wait")
+    shown = author.run("gauntlet", "start", "duel", *words).stdout
+    assert shown == Naming("with the games that have no result", "without a result", "played again", "signal 6")
 
 
 def test_a_tuning_mends_a_spoilt_parameter_and_its_estimate_passes_a_test(author):
