@@ -131,7 +131,7 @@ class Eviction(Duty):
 
     async def _choose(self, runs: Set[str], voter: str, lacking: Room) -> list[Candidate]:
         """Return the oldest files on ``voter`` that may go, up to what it lacks. Raises ArchiveBusy, VolumeFault."""
-        if (in_use := await self._replicator.references(is_short=True)) is None:
+        if (in_use := await self._replicator.references_when_short()) is None:
             return []
         spared = await self._spared(runs)
         permanent, announced = self._replicator.retention.permanent, self._replicator.catalog

@@ -301,6 +301,11 @@ class FileReplicator(Duty):
                 return None
         return found
 
+    async def references_when_short(self) -> Set[str] | None:
+        """Like ``references``. No plan is made meanwhile: it would lack the retention, and copy evicted files back."""
+        async with self._lock:
+            return await self.references(is_short=True)
+
     async def permanent_files(self) -> FileSet:
         """Return the files that stay without a reference, until they are deleted. Raises ArchiveBusy."""
         return await read_permanent(

@@ -86,7 +86,11 @@ class Count:
             await asyncio.sleep(0)
         if store is None:
             return names
-        now_wall_s = self._node.clock.wall_ms() / 1000
+        try:
+            now_wall_s = await store.now_wall_s()
+        except StoreFault as fault:
+            self._faults.append(f"the unused files in the store are not counted: {fault}")
+            return names
         for index, number in product(list(store.indexes.values()), range(SHARDS)):
             async for some in index.search(number, now_wall_s, lambda keys: 0.0 * keys + IDLE_S):
                 names.update(unowned([name for name, entry in some if now_wall_s - entry.used_wall_s > IDLE_S]))

@@ -308,10 +308,10 @@ async def _take_inventory(call: Call, op: DeleteRuns, is_dry_run: bool) -> Inven
         if batch.owner in deleted or batch.owner.endswith(op.outputs):
             made_by[batch.owner] += b"".join(batch.files) if batch.is_made and not is_dry_run else b""
     outputs: dict[str, list[Submission]] = {}
-    warnings = count.warnings()
     if UNUSED in op.outputs:
         made_by[UNUSED], outputs[UNUSED] = bytearray().join(await count.add_unused()), []
         deleted.add(UNUSED)
+    warnings = count.warnings()
     for named in sorted(set(op.outputs) - {UNUSED}):
         chosen, on_spared = _choose_outputs(call, named, count.files.submissions.get(named, {}))
         warnings += on_spared
