@@ -63,7 +63,7 @@ class Training:
 
     def run(self, *arguments: str, line: dict[str, Any] | None = None) -> str:
         command = ["sh", "python.sh", *arguments]
-        return subprocess.check_output(command, cwd=self.directory, input=line and json.dumps(line), text=True)
+        return subprocess.check_output(command, cwd=self.directory, input=json.dumps(line), text=True)
 
 
 @dataclass(frozen=True)

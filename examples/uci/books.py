@@ -1,5 +1,7 @@
 """Openings: from a book in books/, or from twelve lines with random moves. As a program, it prepares the books."""
 
+from __future__ import annotations
+
 import io
 import math
 import random

@@ -1,5 +1,7 @@
 """Talks to a UCI engine: a build, or one of engines.json. As a program, it lists the latter."""
 
+from __future__ import annotations
+
 import json
 import os
 import re

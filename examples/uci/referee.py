@@ -1,5 +1,7 @@
 """Plays one game between two engines. A side that crashes, hangs, moves illegally or oversteps its time loses it."""
 
+from __future__ import annotations
+
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -32,7 +32,9 @@ def fail(make, cluster):
     return run_until_failure
 
 
-@pytest.mark.parametrize(("owner", "name"), [(Staging, "keep"), (LeftFiles, "exist"), (LeftFiles, "add_to_output")])
+@pytest.mark.parametrize(
+    ("owner", "name"), [(Staging, "keep"), (Attempt, "_left_files"), (LeftFiles, "list_for_result")]
+)
 async def test_a_finished_job_fails_once_with_the_error_and_keeps_its_files(fail, monkeypatch, owner, name):
     monkeypatch.setattr(owner, name, bug)
     report, kept = await fail()
