@@ -141,11 +141,17 @@ def run_export(rig: Rig, size: int) -> Ways:
 @case((5000, 50_000), "files", "dataset export")
 def backup_tiny(rig: Rig, size: int) -> Ways:
     """A first backup of a run with so many tiny files of games. It also takes the files of the cases before it."""
-    run = f"hex8:{rig.new_name()}"
+    name = rig.new_name()
+    run = f"hex8:{name}"
     for first in range(0, size, TINY_FILES_PER_IMPORT):
         for number in range(min(TINY_FILES_PER_IMPORT, size - first)):
             (rig.inputs / f"{number}.games").write_bytes(os.urandom(TINY_FILE_BYTES))
         _import_games(rig, TINY_FILES_PER_IMPORT, run)
+    # A backup takes only the games in a window, so a training that never starts has them all in its own.
+    training: dict[str, object] = {"work_type": "training", "config": {"board_type": "hex8"}, "target_node": "nobody"}
+    training["game_dataset"] = {"name": name, "window_games": size}
+    work_id = rig.queue.wait_for(rig.queue.client.post("/work/add", training))["work_id"]
+    rig.cleanup.callback(rig.ringraft, "work", "cancel", work_id)
 
     def back_up() -> None:
         if (count := json.loads(rig.ringraft("backup", "create", "backup", "--json"))["files"]["new"]) < size:
