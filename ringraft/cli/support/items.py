@@ -42,6 +42,7 @@ RESULT_CHARS_MAX = 200
 """The longest field of a result on a terminal. A file, a pipe and ``-o wide`` get the whole result as JSON."""
 LIST_CHARS_MAX = 60
 MATCHES_SHOWN = 5
+ARTIFACTS_SHOWN = 20
 """The most ids that the error for an ambiguous id prefix lists."""
 POLL_S = 0.5
 """The polling interval of ``work watch``. A long poll returns only when an item finishes."""
@@ -166,7 +167,7 @@ def print_outcomes(found: Sequence[Item], *, quiet: bool = False) -> None:
         if is_terminal() and isinstance(result, dict) and output_format() is not OutputFormat.WIDE:
             print_fields((f"result.{name}", clip(as_text(value), RESULT_CHARS_MAX)) for name, value in result.items())
             result = None
-        rest = {"result": None if result is None else as_text(result), "artifacts": artifact_names(item)}
+        rest = {"result": None if result is None else as_text(result), "artifacts": _first_artifacts(item)}
         print_fields({**rest, "error": item["error"]}.items(), whole=True)
         if item["state"] == "FAILED":
             echo_err(f"to see its output: ringraft work logs {item['work_id']}")
@@ -239,6 +240,14 @@ def artifact_names(item: Item) -> str:
     if not isinstance(artifacts, list):
         return as_text(artifacts)
     return ", ".join(as_text(one.get("name", one) if isinstance(one, dict) else one) for one in artifacts)
+
+
+def _first_artifacts(item: Item) -> str:
+    artifacts = item.get("artifacts")
+    if not isinstance(artifacts, list) or len(artifacts) <= ARTIFACTS_SHOWN:
+        return artifact_names(item)
+    first = artifact_names({"artifacts": artifacts[:ARTIFACTS_SHOWN]})
+    return f"{first} and {len(artifacts) - ARTIFACTS_SHOWN} more, which ringraft work show lists"
 
 
 def not_kept_lines(item: Item) -> str:
