@@ -56,7 +56,7 @@ def view(
     """
     gain, trend, state = findings.gain, findings.trend, findings.state
     answer, sentences = _first_answer(findings, generations, run, key, in_gate)
-    figure = _figure(gain, generations, mean_score)
+    figure = _figure(findings, generations, mean_score)
     if gain is not None and fall is not None and fall.status == "confirmed":
         measured, best = generations[gain.model], generations[findings.best or gain.model]
         if measured < fall.since <= best:
@@ -106,10 +106,13 @@ def view(
     return verdict
 
 
-def _figure(gain: Gain | None, generations: Mapping[str, int], score: ratings.MeanPoints | None) -> str | None:
+def _figure(findings: Findings, generations: Mapping[str, int], score: ratings.MeanPoints | None) -> str | None:
     """The gain and the mean score, each with the generation that has it."""
+    gain = findings.gain
     measured = generations[gain.model] if gain else None
     parts = [f"{gain.lead.text()} at generation {measured}"] if gain else []
+    if gain and findings.first and generations[gain.first] > generations[findings.first]:
+        parts.append(f"measured only from generation {generations[gain.first]} on")
     if score is not None:
         when = "" if score["generation"] == measured else f" at generation {score['generation']}"
         parts.append(f"a mean score of {mean_text(score['points'])}{when}")

@@ -107,6 +107,7 @@ def test_a_perfect_score_against_the_first_model_does_not_lower_the_gain(record,
 def test_a_first_model_that_can_no_longer_play_stops_no_answer(earlier, first):
     verdict = shown([*earlier, milestone("g8", "random", 20, 0), milestone("g8", "g5", 90, 30)], run_of(9))
     assert (verdict["answer"], verdict["generation"], verdict["first_generation"]) == ("Yes", 9, first)
+    assert verdict["stronger"]["figure"].endswith("measured only from generation 6 on") is (first == 6)
 
 
 @pytest.mark.parametrize(
