@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import math
 import random
+import re
 import shutil
 import struct
 import sys
@@ -18,6 +19,8 @@ GIVEN, PREPARED = Path("books"), Path(".books")
 FORMATS = (".epd", ".pgn")
 OFFSET = struct.Struct("<Q")
 """A book's index has the offset of each opening, so that a match need not read millions of lines."""
+POSITION = re.compile(rb"(?=\S*K)(?=\S*k)([1-8a-zA-Z]+/){7}[1-8a-zA-Z]+\s+[wb]\s")
+"""How a line of EPD begins. Reading millions of positions in full would take minutes."""
 TRIES_MAX = 1000
 LINES = [
     "e4 e5 Nf3 Nc6 Bb5 a6",
@@ -126,8 +129,12 @@ def write_index(path: Path) -> int:
     """Write the index of a book, and return the number of its openings."""
     is_pgn, count, offset, is_in_tags = path.suffix.lower() == ".pgn", 0, 0, False
     with path.open("rb") as book, Path(f"{path}.index").open("wb") as index:
-        for line in book:
+        for number, line in enumerate(book, 1):
             if text := line.removeprefix(b"\xef\xbb\xbf").strip():
+                if b"\r" in text:
+                    sys.exit(f"line {number} of {path.name} ends with a lone CR; save the book with LF or CRLF")
+                if not is_pgn and not POSITION.match(text):
+                    sys.exit(f"line {number} of {path.name} is no position: {text[:80]!r}; remove it")
                 is_tag = text.startswith(b"[") and text.endswith(b'"]')
                 if not is_pgn or (is_tag and not is_in_tags):
                     index.write(OFFSET.pack(offset))

@@ -125,3 +125,15 @@ def test_an_engine_with_openbenchs_conventions_is_built_with_its_network_and_ben
         (tmp_path / name).write_text(text)
     run(tmp_path, "sh", UCI / "build.sh")
     assert json.loads(run(tmp_path, "python3", UCI / "bench.py", "./built-engine")) == {"signature": 4711, "speed": 950}
+
+
+@pytest.mark.parametrize(
+    "text", [f"# my book\n{START}\n", f"{START}\r{START}\r", "8/8/8/8/8/8/8/8 w - -\n"], ids=["title", "CR", "no kings"]
+)
+def test_a_book_with_a_line_that_is_no_position_is_refused_before_any_game(tmp_path, capfd, text):
+    need_module("chess")
+    (tmp_path / "books").mkdir()
+    (tmp_path / "books" / "bad.epd").write_bytes(text.encode())
+    with pytest.raises(subprocess.CalledProcessError):
+        run(tmp_path, "python3", UCI / "books.py")
+    assert "line 1 of bad.epd" in capfd.readouterr().err
