@@ -17,7 +17,7 @@ from pathlib import Path
 
 for line in sys.stdin:
     item = json.loads(line)
-    answer, trainings = {}, None
+    answer, trainings = None, None
     if item["stage"] == "selfplay":
         Path(item["out"], "games").write_text(item["work_id"])
     elif item["stage"] == "train":
@@ -29,7 +29,7 @@ for line in sys.stdin:
         answer = {"wins": item["num_games"], "draws": 0, "losses": 0}
     with open(sys.argv[1], "a") as journal:
         print(json.dumps([os.getpid(), item["stage"], trainings]), file=journal)
-    print(json.dumps(answer), flush=True)
+    print(json.dumps({"result": answer}), flush=True)
 """
 
 
