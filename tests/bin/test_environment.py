@@ -92,7 +92,7 @@ def test_missing_python_gives_a_clear_error(tmp_path: Path) -> None:
         (tmp_path / tool).symlink_to(str(shutil.which(tool)))
     ended = subprocess.run(
         [str(shutil.which("sh")), str(ROOT / "bin" / "ringraft")],
-        env={"PATH": str(tmp_path)},
+        env={"PATH": str(tmp_path), "RINGRAFT_VENV": str(tmp_path / "venv")},
         text=True,
         capture_output=True,
     )

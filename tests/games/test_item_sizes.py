@@ -32,7 +32,7 @@ def test_a_match_plays_as_many_games_at_once_as_self_play_on_the_same_hardware(s
     assert declaration.decode(stored).parallel_games == expected
 
 
-@pytest.mark.parametrize("value", ["0", "5001", "many", "2.5"])
+@pytest.mark.parametrize("value", ["0", "100001", "many", "2.5"])
 def test_a_bad_number_is_refused_by_its_name(value):
     with pytest.raises(manifest.ManifestError, match=rf"selfplay\.parallel_games: .*{value}"):
         game(f"parallel_games: {value}", "")

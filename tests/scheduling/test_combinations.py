@@ -282,7 +282,7 @@ def test_a_pool_rents_at_a_quota_that_engines_fill_only_for_what_no_worker_can_r
 def test_a_pool_rents_at_a_quota_for_a_job_that_waits_for_another_submitters_room(owner, missing):
     jobs = [long_job(owner, model="H100", from_ms=1), job("admin", model="H100")]
     run = played([FOUR, H100], jobs, [replace(ENGINES[0], model="A100")], quota("", 2), hours=2)
-    assert f"of {owner} (rule" in why(run) and missing_slots(run) == missing
+    assert f"job-9 of {owner}" in why(run) and missing_slots(run) == missing
 
 
 def test_a_pool_rents_nothing_for_an_item_whose_lease_is_kept_for_an_earlier_one():

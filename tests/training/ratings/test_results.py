@@ -31,6 +31,8 @@ from tests.training.ratings.rating import rate
 MODEL = "ab" * 32
 agents = st.sampled_from(["random", "mcts-8", f"{MODEL}@32", "x", "y"])
 
+ATTEMPT = {"node_id": "w1", "outcome": "completed", "reason": None}
+
 
 @st.composite
 def items(draw: st.DrawFn) -> dict[str, Any]:
@@ -47,7 +49,7 @@ def items(draw: st.DrawFn) -> dict[str, Any]:
         "work_type": kind,
         "state": draw(st.sampled_from(["COMPLETED", "COMPLETED", "FAILED"])),
         "group": None,
-        "history": [{"node_id": "w1"}],
+        "history": [ATTEMPT],
         "finished_at": f"2026-01-01T00:00:{second:02d}.000Z",
         "result": None,
     }
@@ -103,7 +105,7 @@ def test_neither_order_nor_repeats_nor_restarts_matter(
 
 async def test_result_table_is_rebuilt_from_the_archive(tmp_path: Path) -> None:
     item = {
-        "work_id": "e1", "work_type": "evaluation", "state": "COMPLETED", "group": None, "history": [{"node_id": "w1"}],
+        "work_id": "e1", "work_type": "evaluation", "state": "COMPLETED", "group": None, "history": [ATTEMPT],
         "finished_at": "2026-01-01T00:00:00.000Z", "result": {"wins": 3, "draws": 0, "losses": 1},
         "config": {"board_type": "hex5", "candidate": MODEL, "opponent": "random"},
     }  # fmt: skip
@@ -169,7 +171,7 @@ def test_agent_identity_is_the_model_and_its_simulations() -> None:
 async def test_results_of_earlier_releases_are_kept_and_completed_from_their_items(tmp_path: Path) -> None:
     """One result has left the archive, and was not rated. The other lacks its node and its distinct games."""
     item = {
-        "work_id": "e1", "work_type": "evaluation", "state": "COMPLETED", "group": None, "history": [{"node_id": "w1"}],
+        "work_id": "e1", "work_type": "evaluation", "state": "COMPLETED", "group": None, "history": [ATTEMPT],
         "finished_at": "2026-01-01T00:00:00.000Z", "result": {"wins": 30, "draws": 0, "losses": 10, "distinct": 4},
         "config": {"board_type": "hex5", "candidate": MODEL, "opponent": "random"},
     }  # fmt: skip
