@@ -9,7 +9,7 @@ for each stage, as on Slurm or SkyPilot. The loops have one voter, and one worke
 for. Without a real GPU it is only declared, and JAX computes on the CPUs. The example's setup installs JAX if
 ``python3`` lacks it.
 
-A short run of the script first finds the training steps with which its generation takes ``--seconds``. The first three
+Short runs of the script first find the training steps with which its generation takes ``--seconds``. The first three
 generations are not timed, because they compile. The script plays a gate and 400 rating games, and a loop plays those
 and its milestones.
 """
@@ -42,7 +42,7 @@ from ringraft.responses.work import WorkItem
 GAME: Final = "pgx"
 UNTIMED: Final = 3
 MATCH_GAMES: Final = 400
-TRIAL_STEPS: Final = (20, 220)
+TRIAL_STEPS, TRIAL_GROWTH = 100, 8
 SEPARATE_GENERATIONS: Final = 2
 """Each of them compiles everything, so all take equally long."""
 POLL_S: Final = 1.0
@@ -99,12 +99,17 @@ def run_script(training: Training, untimed: int = UNTIMED) -> Figure:
 
 def find_steps(training: Training, seconds: Sequence[float]) -> list[int]:
     """Return the training steps with which a generation of the script takes each of these times."""
-    few, many = TRIAL_STEPS
-    short_s, long_s = (
-        run_script(replace(training, generations=4, steps=steps), untimed=1).seconds for steps in TRIAL_STEPS
-    )
-    step_s = (long_s - short_s) / (many - few)
-    return [max(1, few + round((wanted_s - short_s) / step_s)) for wanted_s in seconds]
+
+    def generation_s(steps: int) -> float:
+        return run_script(replace(training, generations=3, steps=steps), untimed=1).seconds
+
+    steps = TRIAL_STEPS
+    short_s = long_s = generation_s(steps)
+    while long_s < 2 * short_s:  # A smaller difference would be mostly noise.
+        steps *= TRIAL_GROWTH
+        long_s = generation_s(steps)
+    step_s = (long_s - short_s) / (steps - TRIAL_STEPS)
+    return [max(1, TRIAL_STEPS + round((wanted_s - short_s) / step_s)) for wanted_s in seconds]
 
 
 def run_separately(training: Training, directory: Path) -> Figure:
