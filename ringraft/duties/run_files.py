@@ -55,6 +55,8 @@ FILES_AT_ONCE: Final = 500
 """Files that are examined between two yields to the event loop, which takes about two milliseconds."""
 ITEMS_AT_ONCE: Final = 500
 """Archived items in one read."""
+FINISHED_ITEMS_MAX: Final = 20
+"""So many items of a group are remembered, to be named in one command."""
 PINS: Final = "pins"
 UPLOADS: Final = "uploads"
 UNGROUPED: Final = "items without a group"
@@ -117,6 +119,8 @@ class RunFiles:
         """Why each volume that was left out could not be read."""
         self.groups: dict[str, str] = {}
         """The name of each group among the owners so far."""
+        self.finished: dict[str, dict[str, list[bytes]]] = {}
+        """For each group in the queue, the files that some of its finished items have made, by their ids."""
         self.submissions: dict[str, dict[str, Submission]] = {}
         """Those of each group or item that is singled out, by submitter."""
 
@@ -177,7 +181,15 @@ class RunFiles:
             if (batches or singled_out) and (owner := self._owner_of(item, singled_out)):
                 for batch in batches:
                     joined.setdefault((owner, batch.part, batch.is_made), []).extend(batch.files)
+                if item.end is not None and (group := self.groups.get(owner, "")) in self._tables.indexes.groups:
+                    self._note_finished(group, item, batches)
         return [Batch(owner, part, files, is_made) for (owner, part, is_made), files in joined.items()]
+
+    def _note_finished(self, group: str, item: Item, batches: Sequence[Batch]) -> None:
+        finished = self.finished.setdefault(group, {})
+        made = [sha256 for batch in batches if batch.is_made for sha256 in batch.files]
+        if made and len(finished) < FINISHED_ITEMS_MAX:
+            finished[item.spec.work_id] = made
 
     def _owner_of(self, item: Item, singled_out: Collection[str]) -> str | None:
         """Return None if the item's files were deleted."""

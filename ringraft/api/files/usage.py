@@ -17,9 +17,10 @@ from ringraft.api.files.sync import leader_replicator
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
+from ringraft.base.disk_use import disk_bytes
 from ringraft.base.schema import Boolean, Field
 from ringraft.duties.file_replication import FileReplicator
-from ringraft.duties.run_files import UNGROUPED, UNUSED, Part, Space, Taken, entry_context
+from ringraft.duties.run_files import UNGROUPED, UNUSED, Part, RunFiles, Space, Taken, entry_context
 from ringraft.problems.files import lacks_inodes
 from ringraft.responses import deletion
 from ringraft.responses.deletion import DataUsage, GroupSpace, RunSpace
@@ -147,8 +148,21 @@ def _advice(tables: Tables, replicator: FileReplicator, choices: list[_Choice]) 
 def _can_be_deleted(tables: Tables, choice: _Choice) -> bool:
     if choice.run is not None:
         return choice.run in all_runs(tables) and not why_not(tables, DeleteRuns((choice.run,)), entry_context(tables))
-    members = () if choice.group is None else tables.indexes.groups.get(choice.group, ())
+    return choice.group is None or _is_finished(tables, choice.group)
+
+
+def _is_finished(tables: Tables, group: str) -> bool:
+    members = tables.indexes.groups.get(group, ())
     return all(item.end is not None for item in filter(None, map(tables.item, members)))
+
+
+async def _finished_items(files: RunFiles, group: str) -> _Choice:
+    """Return the finished items of a group that cannot be deleted as a whole, because others are unfinished."""
+    made = files.finished[group]
+    names = list({sha256.hex() for hashes in made.values() for sha256 in hashes})
+    sizes = [size for size in await files.sizes(names, is_old=True) if size is not None]
+    taken = Taken(len(sizes), sum(map(disk_bytes, sizes)))
+    return _Choice(Space(freed=taken, alone=taken), " ".join(f"--item {work_id}" for work_id in made))
 
 
 async def _count(call: Call) -> None:
@@ -173,6 +187,8 @@ async def _count(call: Call) -> None:
     for owner in largest:
         group = names[owner]
         choices.append(_Choice(spaces[owner], "--item ID" if group is None else f"--group {group}", group=group))
+        if group and group in count.files.finished and not _is_finished(call.node.replica.machine.tables, group):
+            choices.append(await _finished_items(count.files, group))
     warnings = [*count.warnings(), *holds]
     call.request.app[USAGE].last = _UsageCount(rows, groups, spaces[UNUSED], choices, warnings, wall_ms, due_s)
 

@@ -244,6 +244,8 @@ def _check_finished(tables: Tables, output: str, submissions: Collection[Submiss
             group = item.spec.new.group or ""
             selected = f"--group {group}" if output == deletions.group_owner(group) else item.spec.work_id
             fix = f"wait for it, or run 'ringraft work cancel {selected}'"
+            if output == deletions.group_owner(group):
+                fix += ", or name the finished items with --item"
             raise Problem("conflict", f"the item {item.spec.work_id} is unfinished: {fix}")
 
 
@@ -423,7 +425,7 @@ def _why_kept(tables: Tables, owner: str, keys: tuple[str, ...]) -> str:
     if owner == UPLOADS:
         return "they were uploaded; after 'ringraft data unpin', 'ringraft delete --unused' frees them"
     if owner == ELSEWHERE:
-        return "they are code, inputs or imports; 'ringraft delete --unused' frees them afterwards"
+        return "they are code, inputs or imports; 'ringraft delete --unused' frees them once unused for an hour"
     reasons = []
     parent = generations.ancestry_of(tables, owner).forked_from
     if parent is not None and parent[0] in keys:

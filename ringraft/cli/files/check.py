@@ -35,7 +35,7 @@ WITHOUT_A_COPY = {
     "--state DIR; then forget the lost one: ringraft data unpin SHA256",
     "model": "forget an earlier model: ringraft data unpin SHA256",
     "pin": "remove the pin: ringraft data unpin SHA256",
-    "input": "cancel the item: ringraft work cancel ID; or forget the upload: ringraft data unpin SHA256",
+    "input": "forget the upload: ringraft data unpin SHA256; or cancel an unfinished item: ringraft work cancel ID",
     "artifact": "delete the job's other files too: ringraft delete --item ID, or --group NAME",
     "games": "trainings go on with the other games; 'ringraft dataset delete' forgets all",
 }

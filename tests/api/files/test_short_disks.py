@@ -195,12 +195,17 @@ async def test_the_advice_names_what_can_be_deleted_and_frees_what_is_lacking(vo
 
     voters.job("x" * 50_000, group="large")
     voters.job("a", "b", "c", group="many")
-    voters.job("y" * 90_000, *"defg", group="waiting")
+    voters.job("y" * 30_000, group="waiting")
     voters.do(ops.Add(NewItem("later", b"\x80", group="waiting")))
     play(voters, "a", "z" * 90_000, *"hijk")
     await start_loop(voters, "a")
     assert await advice({}) == ["ringraft delete --group large"]
     assert await advice({"room_files": 0}) == ["ringraft delete --group many"]
+    voters.job("w" * 40_000, group="waiting")
+    finished = [
+        item.spec.work_id for item in voters.tables.items.values() if item.end and item.spec.new.group == "waiting"
+    ]
+    assert await advice({}) == [f"ringraft delete --item {finished[0]} --item {finished[1]}"]
 
 
 async def test_inputs_stay_after_a_deletion_until_the_unused_files_are_deleted(voters):
