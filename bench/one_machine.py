@@ -1,6 +1,6 @@
 """Compares a loop on one machine with the user's own script, on examples/alphazero_jax.
 
-    python -m bench.one_machine                    generations of 10 s and of 2 s; about 12 minutes on 2 cores
+    python -m bench.one_machine                    generations of 10 s and of 2 s; about 13 minutes on 2 cores
     python -m bench.one_machine --seconds 10       only the first
     python -m bench.one_machine --real             Othello and a large network, for a real GPU
 
