@@ -310,7 +310,7 @@ def test_data_check_finds_an_object_that_someone_has_deleted(stored):
     stored.post("n1", "/data/pin", {"sha256": sha256}).ok()
     asyncio.run(stored.bucket.delete([stored.key(sha256)]))
     found = eventually(lambda: (one := stored.get("n1", "/data/check").ok())["state"] == "done" and one)
-    assert [row["files"] for row in found["items"]] == [[sha256]]
+    assert {row["kind"]: row["files"] for row in found["items"]} == {"input": [sha256], "pin": [sha256]}
     stored.post("n1", "/data/unpin", {"sha256": sha256}).ok()
     eventually(lambda: stored.get("n1", "/data/check").ok()["state"] == "done")
 

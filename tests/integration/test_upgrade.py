@@ -280,7 +280,7 @@ def test_gauntlets_tournaments_and_searches_finish_through_a_rolling_upgrade(clu
         post(f"/work/types/{work_type}/resume")
     eventually(lambda: all(status(kind)["state"] != "running" for kind in PLANS))
     ends = {kind: (status(kind)["state"], status(kind)[field]) for kind, (_, field, _) in PLANS.items()}
-    assert ends == {"gauntlet": ("done", 1200), "tournament": ("done", 48), "cmaes": ("done", 16)}
+    assert ends == {"gauntlet": ("done", 1200), "tournament": ("done", 96), "cmaes": ("done", 16)}
     assert status("cmaes")["best"]["weights"] == status("cmaes")["mean_weights"]
     with cluster.queue() as queue:
         played = [item.config for item in queue.items(work_type="evaluation", group=names["gauntlet"])]
