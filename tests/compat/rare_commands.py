@@ -6,7 +6,7 @@ Copy this file into a release's ``tests/``, and name it to ``record_logs.py``.
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION
-from tests.state.support import Queue, row
+from tests.state.support import Queue, new_item, row
 
 
 def test_a_receiver_is_resealed_and_gets_a_notice_at_the_second_try():
@@ -45,3 +45,17 @@ def test_a_store_folder_and_lengths_are_set():
     queue.done(ops.SetLengths((("selfplay", "nim_2p", 500),)))
     assert queue.machine.tables.store_folders[""].folder == "a-c"
     assert queue.machine.tables.lengths["selfplay", "nim_2p"].length == 500
+
+
+def test_a_training_that_was_kept_for_one_worker_is_freed_after_an_upgrade():
+    queue = Queue(version=12)
+    queue.done(ops.RegisterNode("w1", 1, ("worker",), None, b"\x80", (), "0.8.0"))
+    queue.done(ops.ImportGames("hex8_2p", "", b"1" * 32, items=((0, 1, 1, ((b"2" * 32, 1),)),)))
+    for name in ("first", "second"):
+        queue.done(ops.Add(new_item(name, work_type="training", class_key="hex8_2p", window=(0, 0, 5))))
+        if name == "first":
+            [item] = queue.claim("w1")
+            queue.done(ops.Complete(name, item["lease"]["token"], b"\x80"))
+    queue.done(ops.FormVoters("f", (row("v1", COMMAND_VERSION),)))
+    queue.done(ops.FreeItem("second", "w1"))
+    assert not queue.machine.tables.indexes.kept
