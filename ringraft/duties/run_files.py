@@ -516,4 +516,4 @@ def _unsigned(keys: array[int]) -> NDArray[Any]:
 
 def _not_among(table: NDArray[Any], names: Sequence[str]) -> list[str]:
     is_among = among(table, _unsigned(array("q", map(hash, names))))
-    return [names[place] for place in (~is_among).nonzero()[0]]
+    return [names[place] for place in (~is_among).nonzero()[0].tolist()]
