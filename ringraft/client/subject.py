@@ -85,6 +85,16 @@ def part(name: str) -> str:
     return quote(name, safe=":")
 
 
+async def or_none(asked: Awaitable[T]) -> T | None:
+    """The answer to a read; None for a 404."""
+    try:
+        return await asked
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        return None
+
+
 async def if_found(asked: Awaitable[Mapping[str, Any]]) -> Mapping[str, Any]:
     """The answer to a read; empty for a 404."""
     try:

@@ -276,7 +276,7 @@ def games_in_files(done: Any) -> str:
     return f"{plural(done['games'], 'game')} in {plural(done['files'], 'file')}"
 
 
-def printed(text: object) -> Callable[[Any], None]:
+def printed(text: object) -> Callable[[object], None]:
     """The view that prints an id, a hash or a path on stdout."""
     return lambda _: print_ids([text])
 

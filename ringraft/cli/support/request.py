@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, overload
 
 import click
 
@@ -27,38 +27,73 @@ from ringraft.cli.support.tables import Table, print_table
 from ringraft.cli.support.watch import Body, watchable
 from ringraft.client.subject import Subject
 
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    from ringraft.responses.parts import Items, Page
+
+    T = TypeVar("T", default=Any)
+else:
+    from typing import TypeVar
+
+    T = TypeVar("T")
+Document = TypeVar("Document", bound=Mapping[str, Any])
+
 Answer = Any
 Cell = str | Callable[[Any], Any]
+Columns = dict[str, Callable[[T], object]]
+"""Maps each column's heading, with the markers of ``tables.py``, to the function that gives a row's cell."""
 Option = Callable[[Callable[..., Any]], Callable[..., Any]]
-Method = Callable[..., Awaitable[Answer]]
-View = Callable[[Answer], object]
+Method = Callable[..., Awaitable[T]]
+View = Callable[[T], object]
 
 YES = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 DRY_RUN = click.option("--dry-run", is_flag=True, help="Only say what would change.")
 
 
-@dataclass(frozen=True, slots=True)
-class Rows:
-    """The view that prints a list in a JSON response as a table.
+class Listing(NamedTuple):
+    """A table, and the value in the answer that it shows."""
 
-    ``member`` is the response's field that holds the list, or empty if the response itself is the list. If the field
-    holds a mapping, each value becomes a row and its name becomes the field ``key``.
-    """
+    table: Table
+    source: object
+
+
+class Rows(Generic[T]):
+    """The view that prints rows of the type ``T`` as a table. Annotate it: ``ROWS: Rows[Schedule] = Rows(...)``."""
 
     member: str
-    columns: Mapping[str, Cell]
-    """Maps each column heading, with the markers of ``tables.py``, to a field name or a function of the row."""
-    empty: str | None = None
-    """What a terminal gets in place of a table without rows."""
+    columns: Any
+    empty: Any
 
-    def __call__(self, answer: Answer) -> None:
-        print_table(tuple(self.columns), self.cells(answer), empty=self.empty)
+    @overload
+    def __init__(self, columns: Columns[T], /, empty: str | None = None) -> None: ...
+    @overload
+    def __init__(self: Rows[Any], member: str, columns: Mapping[str, Any], /, empty: str | None = None) -> None: ...
+    def __init__(self, *given: Any, **named: Any) -> None:
+        given = (*given, named.get("empty"))
+        self.member, self.columns, self.empty, *_ = *(given if isinstance(given[0], str) else ("", *given)), None
+
+    def __call__(self, rows: Iterable[T]) -> None:
+        print_table(tuple(self.columns), self.cells(rows), empty=self.empty)
+
+    def items(self, answer: Items[T]) -> None:
+        """The view of an answer that has the rows as its ``items``."""
+        self(answer["items"])
+
+    def of(self, rows: Iterable[T], *, source: object = None) -> Listing:
+        """A table for ``print_fields_and``. ``source`` is the answer's value, if the rows were made from it."""
+        return Listing(Table(tuple(self.columns), self.cells(rows)), rows if source is None else source)
 
     def cells(self, answer: Answer) -> list[list[Any]]:
         found = answer.get(self.member, ()) if self.member else answer
         if isinstance(found, dict):
             found = [{"key": key, **each} for key, each in found.items()]
         return [[row[cell] if isinstance(cell, str) else cell(row) for cell in self.columns.values()] for row in found]
+
+
+def print_rows(rows: Iterable[T], columns: Columns[T], empty: str | None = None) -> None:
+    """Print a table whose cells take their type from ``rows``. Without rows, a terminal gets the message ``empty``."""
+    Rows(columns, empty)(rows)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +107,7 @@ class Commands:
     group: click.Group | None = None
 
     def read(
-        self, name: str, method: Method, doc: str, view: View, *, example: str, options: Sequence[Option] = (),
+        self, name: str, method: Method[T], doc: str, view: View[T], *, example: str, options: Sequence[Option] = (),
         can_watch: bool = True,
     ) -> click.Command:  # fmt: skip
         async def ask(target: Target, **given: Any) -> None:
@@ -81,8 +116,8 @@ class Commands:
         return self._add(name, with_examples(doc, example), watchable(ask) if can_watch else ask, options)
 
     def write(
-        self, name: str, method: Method, doc: str, message: str | Callable[[Answer], str], *, example: str,
-        options: Sequence[Option] = (), loss: Callable[..., Awaitable[Loss]] | None = None,
+        self, name: str, method: Method[Document], doc: str, message: str | Callable[[Document], str], *,
+        example: str, options: Sequence[Option] = (), loss: Callable[..., Awaitable[Loss]] | None = None,
     ) -> click.Command:  # fmt: skip
         """``message`` may name the options and the answer's fields.
 
@@ -95,7 +130,8 @@ class Commands:
             answer = await method(self.subject(target.client), **given)
             warn(answer.get("warnings", ()))
             render(
-                answer, lambda _: echo_err(message(answer) if callable(message) else message.format_map(given | answer))
+                answer,
+                lambda _: echo_err(message(answer) if callable(message) else message.format_map({**given, **answer})),
             )
 
         return self._add(name, with_examples(doc, example), ask, options)
@@ -107,13 +143,29 @@ class Commands:
         return command
 
 
-def listed(method: Method, *, is_paged: bool = True) -> Method:
+def listed(method: Method[list[T]], *, is_paged: bool = True) -> Method[Items[T]]:
     """Give the rows that ``method`` returns the form of their route's answer."""
 
-    async def call(subject: Subject, **given: Any) -> Answer:
-        return {"items": await method(subject, **given)} | ({"next_cursor": None} if is_paged else {})
+    async def call(subject: Subject, **given: Any) -> Items[T]:
+        rows = await method(subject, **given)
+        page: Page[T] = {"items": rows, "next_cursor": None}
+        return page if is_paged else {"items": rows}
 
     return call
+
+
+def print_fields_and(answer: Mapping[str, Any], *listings: Listing) -> None:
+    """Print as name-value lines the fields of an answer that no table shows, and then the tables."""
+    tables = [listing.table for listing in listings if listing.table or len(listings) == 1]
+    fields = []
+    if output_format() is not OutputFormat.ID:
+        others = {name: value for name, value in answer.items() if all(value is not source for _, source in listings)}
+        fields = list(_flatten(others))
+        print_fields(fields)
+    for index, table in enumerate(tables):
+        if is_terminal() and (fields or index):
+            echo()
+        stdout_console().print(table)
 
 
 def fields_and(*rows: Rows) -> View:

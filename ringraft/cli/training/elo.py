@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import replace
 from itertools import groupby, zip_longest
 from typing import Any
 
@@ -129,7 +128,7 @@ def _anchored_first(rows: Iterable[Answer]) -> list[Answer]:
 
 def _with_csv_columns(rows: Rows, columns: dict[str, Cell]) -> Rows:
     """Programs read the other columns of CSV by their places, so these come last."""
-    return replace(rows, columns={**rows.columns, **columns}) if wants_csv() else rows
+    return Rows(rows.member, {**rows.columns, **columns}, rows.empty) if wants_csv() else rows
 
 
 @elo.command()
@@ -296,7 +295,9 @@ def _print_history(page: Answer) -> None:
     counts: dict[str, Cell] = {"WINS#": "wins", "DRAWS#": "draws", "LOSSES#": "losses"}
     rows = _with_csv_columns(HISTORY, counts | _agent_columns(page))
     if any(row.get("points_lead") is not None for row in page["items"]):
-        rows = replace(rows, columns=with_columns(rows.columns, {"!POINTS AHEAD#": _points_lead}, before="!RESULT"))
+        rows = Rows(
+            rows.member, with_columns(rows.columns, {"!POINTS AHEAD#": _points_lead}, before="!RESULT"), rows.empty
+        )
     rows(page)
     if even := _even_wins(page):
         echo_err(even)

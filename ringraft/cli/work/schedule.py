@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,8 +12,11 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import ago, echo_err, printed, render
 from ringraft.cli.support.reasons import readable, warn
-from ringraft.cli.support.request import Answer, Commands, Rows, listed
+from ringraft.cli.support.request import Commands, Rows, listed
 from ringraft.client.automation import Schedules
+
+if TYPE_CHECKING:
+    from ringraft.responses.scheduling import Schedule, ScheduleChanged
 
 
 @click.group()
@@ -65,28 +68,36 @@ async def create(target: Target, work_type: str, config: tuple[str, ...], priori
     render(done, printed(done["schedule_id"]), "the schedule already exists" if done["status"] == "exists" else "")
 
 
-ROWS = Rows("items", {
-    "SCHEDULE": "schedule_id", "TYPE": lambda one: one["item"]["work_type"],
-    "WHEN": lambda one: one["cron"] or f"every {one['every_s']} s", "?ZONE": "time_zone",
-    "!NEXT": lambda one: "paused" if one["is_paused"] else one["next_at"], "LAST": lambda one: ago(one["last_at"]),
-    "FIRED#": lambda one: one["counts"]["fired"], "?SKIPPED#": lambda one: one["counts"]["skipped"],
-    "?MISSED#": lambda one: one["counts"]["missed"], "REFUSED#": lambda one: one["counts"]["refused"],
-}, "no schedules")  # fmt: skip
+ROWS: Rows[Schedule] = Rows(
+    {
+        "SCHEDULE": lambda row: row["schedule_id"],
+        "TYPE": lambda row: row["item"]["work_type"],
+        "WHEN": lambda row: row["cron"] or f"every {row['every_s']} s",
+        "?ZONE": lambda row: row["time_zone"],
+        "!NEXT": lambda row: "paused" if row["is_paused"] else row["next_at"],
+        "LAST": lambda row: ago(row["last_at"]),
+        "FIRED#": lambda row: row["counts"]["fired"],
+        "?SKIPPED#": lambda row: row["counts"]["skipped"],
+        "?MISSED#": lambda row: row["counts"]["missed"],
+        "REFUSED#": lambda row: row["counts"]["refused"],
+    },
+    "no schedules",
+)
 
 
-def _print_one(found: Answer) -> None:
-    ROWS({"items": [found]})
-    if found["why"]:
-        echo_err(f"the last item was refused: {readable(found['why'])}")
+def _print_one(shown: Schedule) -> None:
+    ROWS([shown])
+    if shown["why"]:
+        echo_err(f"the last item was refused: {readable(shown['why'])}")
 
 
-def _changed(done: Answer) -> str:
+def _changed(done: ScheduleChanged) -> str:
     return f"{done['schedule_id']}: {done['status']} {done.get('work_id') or ''}".rstrip()
 
 
 ID = (click.argument("schedule_id", shell_complete=completion.schedule_ids),)
 commands = Commands(Schedules, schedule)
-commands.read("list", listed(Schedules.all), "List schedules.", ROWS, example="schedule list")
+commands.read("list", listed(Schedules.all), "List schedules.", ROWS.items, example="schedule list")
 commands.read("show", Schedules.get, "Show a schedule and how often it has fired.", _print_one,
               example="schedule show nightly", options=ID)  # fmt: skip
 commands.write("pause", Schedules.pause, "Pause a schedule.", _changed, example="schedule pause nightly", options=ID)
@@ -94,5 +105,5 @@ commands.write("resume", Schedules.resume, "Resume a paused schedule at its next
                example="schedule resume nightly", options=ID)  # fmt: skip
 commands.write("run", Schedules.run, "Add a schedule's item now.", _changed, example="schedule run nightly", options=ID)
 commands.write("delete", Schedules.delete, "Delete a schedule; the items that it added remain.",
-               "{schedule_id} is deleted", example="schedule delete nightly", options=ID,
+               lambda done: f"{done['schedule_id']} is deleted", example="schedule delete nightly", options=ID,
                loss=losses.of_schedule)  # fmt: skip
