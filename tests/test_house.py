@@ -94,7 +94,7 @@ def test_no_module_imports_itself_through_others() -> None:
 
 
 def test_state_is_pure() -> None:
-    pure = ("state", "responses", "run_key")  # The state's views have the types of the responses.
+    pure = ("state", "bounds", "responses", "run_key")  # The state's views have the types of the responses.
     wrong = [
         f"{path}:{line} imports {module}"
         for path, tree in source_trees().items()

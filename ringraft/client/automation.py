@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from ringraft.client.fields import fields_of
 from ringraft.client.subject import Subject, given, part
 
 if TYPE_CHECKING:
+    from ringraft.requests.schedules import NewSchedule
     from ringraft.responses import scheduling
 
 
@@ -51,7 +53,8 @@ class Schedules(Subject):
         self, item: Mapping[str, Any], *, key: str | None = None, **fields: Any
     ) -> scheduling.ScheduleCreated:
         """The fields are those of ``POST /schedules``, such as ``cron`` or ``every_s``. Returns the ``schedule_id``."""
-        return await self._write("/schedules", given(**fields, item=dict(item)), key)
+        body = fields_of(lambda: NewSchedule)(**given(**fields), item=dict(item))
+        return await self._write("/schedules", body, key)
 
     async def all(self) -> list[scheduling.Schedule]:
         return await self._all("/schedules")

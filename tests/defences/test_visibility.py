@@ -126,7 +126,7 @@ def paths_of(route, marked):
     for chosen in product(*(values.get(name, ("secretive",)) for name in names)):
         path = route.path.format(**dict(zip(names, chosen, strict=True)))
         yield path
-        yield from (f"{path}?{name}={value}" for name, value in queries.items() if name in route.query)
+        yield from (f"{path}?{name}={value}" for name, value in queries.items() if name in route.query_object(1).fields)
 
 
 def walk(cluster, marked, who):

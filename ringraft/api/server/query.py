@@ -11,25 +11,16 @@ from ringraft.base.schema import (
     Array,
     Boolean,
     Fault,
-    Field,
     Integer,
     Nullable,
     Number,
     Object,
     Schema,
-    String,
 )
+from ringraft.requests import base
 
-PAGE_DEFAULT = 100
-
-PAGE_MAX = 1000
-
-CURSOR_CHARS_MAX = 512
-
-PAGING = {
-    "limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
-    "cursor": Field(String(CURSOR_CHARS_MAX, 1), "`next_cursor` from the previous page.", refers=True),
-}
+CURSOR_CHARS_MAX, PAGE_DEFAULT, PAGE_MAX = base.CURSOR_CHARS_MAX, base.PAGE_DEFAULT, base.PAGE_MAX
+PAGING = dict(base.Paging.schema().fields)
 
 
 def parse_text(schema: Schema, text: str) -> object:

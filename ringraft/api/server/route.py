@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any
+from typing import Any, TypeVar
 
 from aiohttp import web
 
@@ -17,12 +17,15 @@ from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.node_signature import NodeSignature
 from ringraft.auth.principals import NOBODY, Principal, Role
 from ringraft.base.schema import Boolean, Choice, Field, Number, Object
+from ringraft.requests.base import Request, RequestSchema
 from ringraft.state.commands import Op
 from ringraft.state.model import Command
 from ringraft.telemetry.trace import NO_SPAN, Span
 
 Handler = Callable[["Call"], Awaitable["Mapping[str, object] | list[Any] | Reply | web.StreamResponse"]]
 """It returns its route's ``Answer.body``, or a ``Reply`` for another status, content type or header."""
+
+R = TypeVar("R", bound=Request)
 
 JSON_TYPE = "application/json"
 
@@ -80,7 +83,7 @@ class Route:
     tag: str
     answers: Sequence[Answer] = ()
     problems: tuple[str, ...] = ()
-    query: Mapping[str, Field] = field(default_factory=dict)
+    query: RequestSchema | Mapping[str, Field] = field(default_factory=dict)
     body: Object | None = None
     body_forms: tuple[Mapping[str, Any], ...] = ()
     """JSON Schemas of which the body must match one. They are only documented; the handler enforces them."""
@@ -143,7 +146,7 @@ class Route:
 
     def query_object(self, timeout_s_max: float) -> Object:
         """The route's query schema, including the common parameters."""
-        fields: dict[str, Field] = dict(self.query)
+        fields: dict[str, Field] = dict(self.query.fields if isinstance(self.query, RequestSchema) else self.query)
         fields["timeout_s"] = Field(
             Number(0, timeout_s_max, above=True), "Seconds to wait for a leader and for the commit.", refers=True
         )
@@ -216,6 +219,16 @@ class Call:
         """The path parameters."""
         return self.request.match_info
 
+    def body_as(self, request: type[R]) -> R:
+        """The validated body. ``request`` is the class of the route's ``body``, or a base of it."""
+        assert self.route is not None and _declares(self.route.body, request)
+        return request.of(self.body)
+
+    def query_as(self, request: type[R]) -> R:
+        """The validated query. ``request`` is the class of the route's ``query``, or a base of it."""
+        assert self.route is not None and _declares(self.route.query, request)
+        return request.of(self.query)
+
     def left_s(self) -> float:
         """Seconds until the deadline; never negative."""
         return max(0.0, self.end_s - asyncio.get_running_loop().time())
@@ -239,6 +252,10 @@ class Call:
         if principal is None or not principal.may(self.route.roles):
             return True
         return self.route.path not in OPEN_TO_BANNED and is_banned(self.service.tables(), principal)
+
+
+def _declares(schema: object, request: type[Request]) -> bool:
+    return isinstance(schema, RequestSchema) and issubclass(schema.request, request)
 
 
 CALL: web.RequestKey[Call] = web.RequestKey("call", Call)

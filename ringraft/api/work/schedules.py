@@ -7,13 +7,13 @@ from typing import cast
 
 from ringraft.api.server.bodies import item_object
 from ringraft.api.server.leader import commit
-from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Submission, Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.schema import ID, NAME, Checker, Choice, Fault, Field, Nullable, Number, Object, String
+from ringraft.base.schema import ID, Checker, Fault, Field, Object
 from ringraft.duties.cron import InvalidSchedule, check, next_after
+from ringraft.requests.schedules import NewSchedule, PagingByName
 from ringraft.responses.parts import Page
 from ringraft.responses.scheduling import Overlap, Schedule, ScheduleChanged, ScheduleCreated
 from ringraft.state.commands import (
@@ -27,13 +27,11 @@ from ringraft.state.commands import (
 from ringraft.state.model import Limits
 from ringraft.state.queue.scheduling.policy import OPERATOR
 from ringraft.state.records import ScheduleOrder, ScheduleRecord
-from ringraft.state.schedules.decide import EVERY_MIN_MS, OVERLAPS, SPAN_MAX_MS
 from ringraft.state.schedules.decide import page as page_of
 from ringraft.state.training.games import STAGE_TYPES
 from ringraft.state.view import rfc3339, seconds, unpacked
 from ringraft.training.requests import match_conditions, model_names
 
-CRON_CHARS_MAX = 200
 NAMED = {"id": Field(ID, "The schedule's id.")}
 CONTROL_OPS: dict[str, type[PauseSchedule | RunSchedule | DeleteSchedule]] = {
     "pause": PauseSchedule,
@@ -57,30 +55,7 @@ class Schedules:
 
     def __init__(self, submission: Submission) -> None:
         self._submission = submission
-        span_s = SPAN_MAX_MS / 1000
-        self.body = Object(
-            {
-                "schedule_id": Field(Nullable(ID), "Default: a generated id."),
-                "cron": Field(
-                    String(CRON_CHARS_MAX, 1, what="a cron expression"),
-                    "Five fields, such as `0 3 * * *`, or a nickname such as `@daily`.",
-                    refers=True,
-                ),
-                "every_s": Field(Number(EVERY_MIN_MS / 1000, span_s), "An interval in seconds, counted from now."),
-                "time_zone": Field(
-                    Nullable(NAME), "The time zone of `cron`, such as Europe/Berlin. Default: UTC.", refers=True
-                ),
-                "overlap": Field(
-                    Nullable(Choice(OVERLAPS)),
-                    "The action if an item is due while the previous one is unfinished. Default: skip.",
-                ),
-                "catch_up_s": Field(
-                    Nullable(Number(0, span_s)), "Seconds for which a missed item may still start. Default: 0."
-                ),
-                "item": Field(_item_object(submission.limits), "The item to add.", required=True),
-            },
-            one_of=("cron", "every_s"),
-        )
+        self.body = NewSchedule.schema(item=_item_object(submission.limits))
         self._create = Verb("schedules", Role.SUBMITTER, True, False, Checker(self.body))
         self._control_verbs = {
             name: Verb(f"schedules/{name}", Role.SUBMITTER, True, False, _NAMED_BODY)
@@ -89,25 +64,19 @@ class Schedules:
 
     async def create(self, call: Call) -> ScheduleCreated:
         """Create a schedule."""
-        body, faults = call.body, list[Fault]()
-        earlier = _find(call, body.get("schedule_id") or "")
+        asked, faults = call.body_as(NewSchedule), list[Fault]()
+        earlier = _find(call, asked.schedule_id or "")
         stored = None if earlier is None else earlier.order.item
-        item = self._submission.new_item(body["item"], call.principal, "/item", faults, stored)
+        item = self._submission.new_item(asked.item, call.principal, "/item", faults, stored)
         if item.work_type in STAGE_TYPES:
-            config, tables = body["item"].get("config") or {}, call.node.replica.machine.tables
+            config, tables = asked.item.get("config") or {}, call.node.replica.machine.tables
             model_names.refuse_best(tables, config, item.class_key, faults, "/item/config")
         if faults:
             raise problem_from_faults(faults)
-        every_s, cron = body.get("every_s"), body.get("cron", "")
-        order = ScheduleOrder(
-            item,
-            cron,
-            None if every_s is None else round(every_s * 1000),
-            body.get("time_zone") or "UTC",
-            body.get("overlap") or "skip",
-            round((body.get("catch_up_s") or 0) * 1000),
-        )
-        op = CreateSchedule(order, _next(call, order), body.get("schedule_id"), call.principal.known_name)
+        every_ms = None if asked.every_s is None else round(asked.every_s * 1000)
+        catch_up_ms = round(asked.catch_up_s * 1000)
+        order = ScheduleOrder(item, asked.cron, every_ms, asked.time_zone, asked.overlap, catch_up_ms)
+        op = CreateSchedule(order, _next(call, order), asked.schedule_id, call.principal.known_name)
         created: ScheduleCreated = await commit(call, call.command(self._create, op), self._create)
         warnings = match_conditions.item_warnings(call.node.replica.machine.tables, item)
         return {**created, "warnings": warnings} if warnings else created
@@ -143,9 +112,9 @@ def _find(call: Call, schedule_id: str) -> ScheduleRecord | None:
 
 async def schedules(call: Call) -> Page[Schedule]:
     """Return a page of schedules, sorted by id."""
-    tables = call.node.replica.machine.tables
-    found, next_cursor = page_of(tables.schedules, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
-    return {"items": [view(one) for one in found], "next_cursor": next_cursor}
+    query = call.query_as(PagingByName)
+    records, next_cursor = page_of(call.node.replica.machine.tables.schedules, query.cursor, query.limit)
+    return {"items": [view(record) for record in records], "next_cursor": next_cursor}
 
 
 async def schedule(call: Call) -> Schedule:
@@ -203,8 +172,7 @@ def routes(submission: Submission) -> list[Route]:
                   "start."),
         Route("GET", "/schedules", schedules, (Role.READER,), "List schedules", "work",
               answers=[Answer(200, "A page, sorted by id.", Page[Schedule])],
-              query={**PAGING, "cursor": Field(NAME, "`next_cursor` from the previous page.", refers=True)},
-              consistency=Consistency.STALE),
+              query=PagingByName.schema(), consistency=Consistency.STALE),
         Route("GET", "/schedules/{id}", schedule, (Role.READER,), "Get a schedule", "work",
               answers=[Answer(200, "The schedule.", Schedule)], problems=("not_found",), path_fields=NAMED,
               consistency=Consistency.LINEARIZABLE),

@@ -10,6 +10,7 @@ from dataclasses import replace
 from heapq import nsmallest
 from typing import Any
 
+from ringraft.bounds import EVERY_MIN_MS, SPAN_MAX_MS
 from ringraft.state.model import Done, NewItem, Rejected, WorkState
 from ringraft.state.queue.decide.add import NewItems, full
 from ringraft.state.queue.decide.control import key_lifetime
@@ -20,9 +21,6 @@ from ringraft.state.schedules import commands as ops
 from ringraft.state.schedules.records import ScheduleOrder, ScheduleRecord, ScheduleTables
 
 OVERLAPS = ("skip", "queue", "cancel", "allow")
-EVERY_MIN_MS = 1_000
-SPAN_MAX_MS = 366 * 86_400_000
-"""The longest interval, and the longest catch-up window."""
 WHY_CHARS_MAX = 500
 
 

@@ -1,0 +1,1 @@
+"""The bodies and queries of the API's requests, each declared once. ``base`` says how they are declared and used."""
