@@ -43,8 +43,8 @@ class NodeSignature:
     principal: Principal
     request_id: str
     body_sha256: str
-    at_s: float | None
-    """The signing time by the sender's wall clock; None if the sender's version does not include it."""
+    at_s: float
+    """The signing time by the sender's wall clock."""
     nonce: str
 
     def check_body(self, raw: bytes) -> None:
@@ -63,12 +63,6 @@ class ReplayGuard:
 
     def take(self, signature: NodeSignature) -> None:
         """Raise Problem (403) for a request that was already accepted, or is too old to check."""
-        if signature.at_s is None:
-            raise Problem(
-                "forbidden",
-                f"{signature.sender} runs an earlier version that does not timestamp its signatures, and this request "
-                f"needs the role admin; send it directly to this node until {signature.sender} is upgraded",
-            )
         now_s = self._wall_s()
         # The negated comparison also rejects NaN.
         if not abs(now_s - signature.at_s) <= AGE_S_MAX:
@@ -156,7 +150,7 @@ class NodeSigner:
         try:
             claims = json.loads(base64.urlsafe_b64decode(text))
             principal = Principal(claims["name"], Role(claims["role"]), claims["node"])
-            at_s, nonce = float(claims["at"]) if "at" in claims else None, str(claims.get("nonce", ""))
+            at_s, nonce = float(claims["at"]), str(claims["nonce"])
             signature = NodeSignature(claims["from"], principal, claims["id"], claims["body"], at_s, nonce)
             addressee = claims["to"]
         except (ValueError, KeyError, TypeError):

@@ -16,8 +16,6 @@ ACTIVITY_BEFORE_STEP = {"judge": "training", "promote": "gate", "end": "final ma
 PURPOSE_NAMES: Final = {"play": "self-play", "train": "training", "final": "final match", "test": "match"}
 """The manual's words for the purposes of a loop's items, where they differ."""
 ITEM_NAMES: Final = {"training": "training", "plan": "gate", "selfplay": "self-play item", "evaluation": "match item"}
-NO_TREND: Final = {"answer": "Too early", "detail": ""}
-"""A voter of release 0.9 leaves such a trend out."""
 
 
 def format_dollars(dollars: float) -> str:
@@ -131,12 +129,12 @@ def verdict_text(verdict: Mapping[str, Any]) -> str:
 
 
 def has_trend(verdict: Mapping[str, Any]) -> bool:
-    return bool(verdict.get("trend", NO_TREND)["answer"] != NO_TREND["answer"])
+    return bool(verdict["trend"]["answer"] != "Too early")
 
 
 def trend_text(verdict: Mapping[str, Any]) -> str:
     """Whether training is still gaining, and the reason."""
-    return "{answer}. {detail}".format_map(verdict.get("trend", NO_TREND))
+    return "{answer}. {detail}".format_map(verdict["trend"])
 
 
 def both_answers(verdict: Mapping[str, Any]) -> str:

@@ -16,8 +16,6 @@ from typing import Final, NamedTuple
 from ringraft.base.approval import directory_fault
 
 DIRECTORY_NAME: Final = "ringraft-dev"
-STATE_FILE: Final = "dev.json"
-"""The state file of the first dev cluster. Clients of release 0.2 read no other."""
 STATE_FILES: Final = "dev*.json"
 APPROVED: Final = "approved-bundles"
 

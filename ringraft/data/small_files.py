@@ -1,7 +1,6 @@
 """A batch of small files, as nodes upload and download it. ``client/small_files.py`` has the reason and the limits.
 
-Each file is still stored by itself, under its own hash. What a batch does not deliver is sent as single files, also to
-a voter of 0.9, which takes no batches.
+Each file is still stored by itself, under its own hash. What a batch does not deliver is sent as single files.
 """
 
 from __future__ import annotations

@@ -124,7 +124,7 @@ def _locks_of(source: Source, workspace: Path) -> Path:
 def _release_id(wheel: Path, version: str, locks: Path, bundled: Path) -> str:
     """Return the id under which a voter serves this release to bare machines, if the wheel carries these locks.
 
-    Otherwise, as for wheels before 0.3.0, the package does not say all that is installed, and the bundle's pins do.
+    With other locks the package does not say all that is installed, and the bundle's pins do.
     """
     with zipfile.ZipFile(wheel) as archive:
         names = [name for name in archive.namelist() if name.startswith("ringraft/") and not name.endswith(NOT_RUN)]

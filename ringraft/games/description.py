@@ -32,8 +32,6 @@ class Tuning:
     worst: float | None = None
     """The score of a candidate whose evaluation failed. None means the lowest score of its generation."""
     seed_bits: int = 31
-    omitted: tuple[str, ...] = ()
-    """The fields that the stage's items leave out."""
     fault: Callable[[Params, Sequence[float]], str | None] = lambda params, weights: None
     """Returns why a search with these parameters cannot start from these weights, or None."""
 

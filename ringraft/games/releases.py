@@ -1,6 +1,6 @@
 """Which release's workers can read a game.yaml. A worker refuses a field or a placeholder that it does not know.
 
-A release is its minor version: 9 stands for 0.9.
+A release is its minor version: 10 stands for 0.10.
 """
 
 from __future__ import annotations
@@ -12,15 +12,11 @@ from ringraft.games.loop_settings import SETTINGS
 from ringraft.state.records import NodeRecord
 from ringraft.state.training.releases import release_of, release_of_command_version
 
-OLDEST_SUPPORTED: Final = 9
+OLDEST_SUPPORTED: Final = 10
 """Earlier workers get no items."""
 SHARED_COMMAND: Final = "the same warm command in several stages"
 LARGE_ITEMS: Final = "items of more than 5,000 games"
 ADDED_IN: Final[dict[int, tuple[str, ...]]] = {
-    10: (
-        "build", "match.{candidate_options}", "match.{opponent_options}", "match.{agents_options}",
-        "match.{clock_scale}", "tune.{options}",
-    ),
     11: (
         "selfplay.optional_gpu", "train.optional_gpu", "match.optional_gpu", "tune.optional_gpu",
         "train.state", SHARED_COMMAND, LARGE_ITEMS, "build.bench_line",

@@ -16,17 +16,14 @@ HEARTBEATS_PER_S: Final = 10
 PACE_S_MAX: Final = 30.0
 HUGE_NODES_MIN: Final = 2048
 HUGE_PACE_S: Final = 60.0
-"""At ``PACE_S_MAX``, the reports of 5,000 workers would take most of the leader's core.
-
-A voter of an earlier release expects ``PACE_S_MAX``. It suspects a worker only after two and a half intervals.
-"""
+"""At ``PACE_S_MAX``, the reports of 5,000 workers would take most of the leader's core."""
 LEASE_PACES: Final = 3
 """Workers lengthen their leases to this many intervals, and so renew once in each."""
 
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    """What the answer to a heartbeat tells a worker about its other requests. Older voters give none."""
+    """What the answer to a heartbeat tells a worker about its other requests."""
 
     pace_s: float = 0.0
     lease_s: float = 0.0

@@ -28,11 +28,7 @@ log = logging.getLogger(__name__)
 
 
 REFRESH_BEATS = 5
-REFRESH_MEMBERS = 8
-"""An unchanged member list is fetched again every 5 heartbeats, to refresh ages and loads.
-
-An older voter's long list is fetched every (members / 8) heartbeats, so a response carries 8 members on average.
-"""
+"""An unchanged member list is fetched again every 5 heartbeats, to refresh ages and loads."""
 
 JITTER = 0.2
 """A stretched interval is shortened by up to this share, so that workers that joined together do not stay in step."""
@@ -346,7 +342,7 @@ class WorkerMembership:
 
     async def _send(self, address: str) -> Answer | None:
         self._beats += 1
-        is_stale = self._beats % max(REFRESH_BEATS, len(self._members) // REFRESH_MEMBERS) == 0
+        is_stale = self._beats % REFRESH_BEATS == 0
         return await self._exchange(address, BRIEF_VIEW if self._answer is None or is_stale else self._answer.view)
 
     async def _exchange(self, address: str, view: str) -> Answer | None:

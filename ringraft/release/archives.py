@@ -90,7 +90,7 @@ class Release:
     pip: Distributions | None
     start: Distributions
     deferred: Distributions
-    """These two are ``dependencies``, which installers of earlier releases download whole."""
+    """These two are ``dependencies``. A machine keeps its first installer, and one before 0.9 downloads that whole."""
     deferred_modules: tuple[str, ...]
 
     @property

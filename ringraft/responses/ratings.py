@@ -115,7 +115,7 @@ class Bucket(TypedDict):
     bucket: int
     count: int
     digest: str
-    nodes_digest: str | None
+    nodes_digest: str
 
 
 class Buckets(TypedDict):

@@ -53,10 +53,6 @@ class Work:
     """Set if it runs under a lease."""
 
     @property
-    def has_gpu(self) -> bool:
-        return need_of(self.requirements).gpus > 0
-
-    @property
     def is_loop_stage(self) -> bool:
         """Whether it is a loop's training or match."""
         return is_loop(self.key.source) and self.key.shape.work_type != SELFPLAY

@@ -22,7 +22,7 @@ const SIZE = 20;
 const TINT_MAX = 0.55;
 
 /**
- * Resolves to null for a run without models, and on a voter of an earlier release.
+ * Resolves to null for a run without models.
  * @type {(config: string, params: Params) => Promise<Matrix | null>}
  */
 export function loadMatrix(config, params) {

@@ -87,11 +87,11 @@ def test_sigterm_before_it_is_ready_ends_a_worker_with_0(tmp_path: Path) -> None
 
 
 def test_a_limit_in_the_raft_log_overrides_a_later_local_setting(tmp_path: Path) -> None:
-    claim = {"node_id": "w1", "max_items": 20}
-    first = single_voter(tmp_path, "--set", "queue.claim_items_max=50").start().wait_ready()
-    eventually(lambda: call(first.url, "POST", "/work/claim", claim).status == 200)
+    limit, claim = "queue.claim_items_max", {"node_id": "w1", "max_items": 20}
+    first = single_voter(tmp_path, "--set", f"{limit}=50").start().wait_ready()
+    eventually(lambda: call(first.url, "GET", "/admin/config").ok()["settings"][limit]["origin"] == "log")
     assert first.terminate() == 0
-    again = single_voter(tmp_path, "--set", "queue.claim_items_max=10").start().wait_ready()
+    again = single_voter(tmp_path, "--set", f"{limit}=10").start().wait_ready()
     try:
         call(again.url, "POST", "/work/claim", claim).ok()
         problem = call(again.url, "POST", "/work/claim", {**claim, "max_items": 51}).refused(422, "invalid_field")

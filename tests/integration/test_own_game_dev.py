@@ -26,7 +26,7 @@ class Dev:
         settings = (*STEADY, "--set", "worker.lease_s=5", "--set", "worker.slots=2", "--restart-after", "1")
         self.process = self.begin("dev", "--port", str(free_ports(3)[0]), *settings)
         assert self.process.stdout.readline().startswith("http://")
-        [state] = directory.glob("ringraft-dev-*/dev.json")
+        [state] = directory.glob("ringraft-dev-*/dev-*.json")
         self.nodes = json.loads(state.read_text())["nodes"]
         self.urls = [self.nodes[name]["url"] for name in ("n1", "n2", "n3")]
         self.environment["RINGRAFT_ADDR"] = ",".join(self.urls)

@@ -116,8 +116,20 @@ class User:
         promotions = self.promotions()
         eventually(lambda: self.promotions() > promotions)
 
+    def reported_bytes(self):
+        return next(node["disk_bytes"] for node in self.get("/sync/status")["nodes"] if node["node_id"] == "n1")
+
     def promotions(self):
         return self.cluster.get("n1", "/models/toy_2p").body.get("promotions", 0)
+
+
+def stored_bytes(disk):
+    """The loop adds and deletes files meanwhile."""
+    blocks = 0
+    for path in (disk / "files").glob("??/" + "?" * 64):
+        with contextlib.suppress(FileNotFoundError):
+            blocks += path.stat().st_blocks
+    return 512 * blocks
 
 
 def write_files(directory, files):
@@ -151,9 +163,7 @@ def test_following_the_advice_on_a_disk_without_bytes_and_then_without_inodes_lo
 
         waiting = user.fill("tiny")
         eventually(lambda: "inodes for only" in user.status())
-        [voter] = [node for node in user.get("/sync/status")["nodes"] if node["node_id"] == "n1"]
-        stored = [path.stat() for path in (disk / "files").glob("*/" + "?" * 64)]
-        assert voter["disk_bytes"] == pytest.approx(sum(512 * one.st_blocks for one in stored), rel=0.03)
+        eventually(lambda: user.reported_bytes() == pytest.approx(stored_bytes(disk), rel=0.03))
         assert os.statvfs(disk).f_favail > 90, "the reserve"
         # The loop takes the inodes that are too few for the job, and then gives up its own games.
         assert "toy_2p" in eventually(lambda: user.problems().get("files_evicted"))["cause"]

@@ -177,10 +177,8 @@ async def _own_access(call: Call, order: PoolOrder) -> _Access:
 
 
 async def _access_of(call: Call, node_id: str, order: PoolOrder) -> _Access:
-    pool, known = pool_of(order), call.node.replica.machine.tables.pools.get(pool_of(order).name)
+    pool = pool_of(order)
     query = {"provider": pool.spec.provider} | pool.spec.place
-    # A voter of an earlier release knows no query.
-    query = {} if known is not None and known.order.site == order.site else query
     try:
         [row] = (await ask_voter(call.service, node_id, f"/pools/{pool.name}/access", query))["items"]
     except (PeerError, TimeoutError, aiohttp.ClientError, OSError):

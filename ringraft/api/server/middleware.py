@@ -144,7 +144,7 @@ class Middleware:
         if raw is not None:
             call.body = self._parse(raw)
         if checker is not None and not checker.accepts(call.body):
-            await self._recheck(call, route, checker)
+            await self._recheck(call, route)
         note_worker(call, route)
         call.wait_s = float(call.query.get("wait_s") or (isinstance(call.body, dict) and call.body.get("wait_s")) or 0)
         call.end_s += call.wait_s
@@ -278,16 +278,15 @@ class Middleware:
         call.held_bytes += size_bytes
         capacity.held_bytes += size_bytes
 
-    async def _recheck(self, call: Call, route: Route, checker: Checker) -> None:
-        """Validate a rejected body again once the cluster's limits are known.
+    async def _recheck(self, call: Call, route: Route) -> None:
+        """Validate a rejected body again once the cluster's limits are known. They may have come while it was read.
 
         Raises Problem (422) if it still fails.
         """
         if not self._service.has_limits.is_set():
             await self._service.wait_limits(call.end_s)
-            newest = self._endpoints[route.method, route.path].checker
-            assert newest is not None
-            checker = newest
+        checker = self._endpoints[route.method, route.path].checker
+        assert checker is not None
         if not checker.accepts(call.body):
             raise problem_from_faults(checker.faults(call.body))
 

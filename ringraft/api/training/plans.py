@@ -55,7 +55,7 @@ from ringraft.state.records import ItemSpec, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.games import TRAINING, with_game
 from ringraft.state.training.outliers import MATCH_TYPES, set_aside
-from ringraft.state.training.plans import STREAMING_PLANNERS, TESTS_SINCE
+from ringraft.state.training.plans import STREAMING_PLANNERS
 from ringraft.training import catalog
 from ringraft.training.history.deleted import is_deleted_plan
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
@@ -76,8 +76,6 @@ LIST_DEFAULT, LIST_MAX = 50, 200
 STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 """The config of every plan step but the first has one of these keys, with the id of its plan."""
 PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.", required=True)
-NEWER_FIELDS = frozenset({builds.FIELD, "elo_model", "parameters", "priority"})
-"""A leader of release 0.9 would ignore them."""
 PLAYED_WITH = "played_with"
 """The key of a test's config that has its match's parameters with the defaults, which a later version may change."""
 NOUNS = {"cmaes": "CMA-ES search", "spsa": "tuning"}
@@ -186,8 +184,6 @@ class Plans:
         # A worker's own executor may have agents of any name.
         is_open = game.source == catalog.EXECUTOR and "model" not in body
         variant = RunKey.of(key).variant
-        if tables.version < TESTS_SINCE and (newer := sorted(NEWER_FIELDS & body.keys())):
-            raise Problem("upgrading", f"{newer[0]} works once every voter is upgraded; see `ringraft node members`")
         body = build_requests.resolved(tables, game, body, key, faults)
         body = agent_names.resolved(tables, body, variant)
         faults += agent_names.malformed(body)

@@ -125,8 +125,6 @@ def _reserve(port: int, directory: Path) -> Path:
 
     Raises CommandFailed if a running cluster has the port or the directory.
     """
-    from ringraft.client.dev_cluster import STATE_FILE
-
     base = _state_directory()
     with (base / START_LOCK).open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -139,7 +137,7 @@ def _reserve(port: int, directory: Path) -> Path:
                     where, flag = f"on port {port}", "--port"
                 message = f"a dev cluster is already running {where} (pid {other.pid}); give this one another {flag}"
                 raise CommandFailed(ExitCode.USAGE, message)
-        path = base / (f"dev-{os.getpid()}.json" if (base / STATE_FILE).exists() else STATE_FILE)
+        path = base / f"dev-{os.getpid()}.json"
         _write_state(path, LocalCluster(directory, 0, first_port=port))
     return path
 

@@ -20,7 +20,6 @@ import unicodedata
 from bisect import bisect
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import Any, Final, NamedTuple
@@ -128,10 +127,7 @@ def _distinct(entries: dict[str, Entry]) -> dict[str, Entry]:
 
 
 async def _has_imports(ratings: Ratings, game: str) -> bool:
-    """A leader of release 0.9 refuses the question. Any other refusal comes again with the results."""
-    with suppress(ApiError):
-        return (await ratings.import_results(game, _id_of(_hashed()), [], dry_run=True))["has_imports"]
-    return True
+    return (await ratings.import_results(game, _id_of(_hashed()), [], dry_run=True))["has_imports"]
 
 
 @dataclass(frozen=True, slots=True)

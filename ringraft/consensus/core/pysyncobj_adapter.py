@@ -8,10 +8,8 @@ messages, and it polls no sockets.
 from __future__ import annotations
 
 import _socket
-import hashlib
 import socket
 from collections.abc import Callable, Iterable, Mapping
-from pathlib import Path
 from typing import Any, Protocol
 from zlib import crc32
 
@@ -372,10 +370,3 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:
         raise AssertionError("PySyncObj must not apply a command: RaftLog applies the entries")
-
-
-def installed_source() -> str:
-    """The SHA-256 of the installed library's modules, for comparison with ``REVIEWED_SOURCE``."""
-    modules = sorted(Path(library.__file__).parent.glob("*.py"))
-    lines = (f"{module.name} {hashlib.sha256(module.read_bytes()).hexdigest()}\n" for module in modules)
-    return hashlib.sha256("".join(lines).encode()).hexdigest()

@@ -29,7 +29,7 @@ ANSWER_S: Final = 10.0
 REPROBE_S: Final = 1.0
 """The pause between probes while the store fails, and the shortest pause at all."""
 PROBE_EVERY_S: Final = 30.0
-"""The interval of a probe that does not state it, as before 0.9: the default of ``data.sync_s``."""
+"""The default of ``data.sync_s``. It also stands for a stored probe that does not state its interval."""
 PROBE_LATE_S: Final = 60.0
 """A voter whose probe is overdue by this long counts as stopped. That allows for a slow store and for a restart."""
 TRIAL_EVERY_S: Final = 600.0

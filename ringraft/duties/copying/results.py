@@ -117,8 +117,10 @@ def _buckets(report: dict[str, Any]) -> dict[int, Bucket]:
     found = {}
     for row in rows:
         match row:
-            case {"bucket": int(number), "count": int(count), "digest": str(digest)} if 0 <= number < BUCKETS:
-                found[number] = Bucket(count, digest, row.get("nodes_digest"))
+            case {"bucket": int(number), "count": int(count), "digest": str(digest), "nodes_digest": str(of_nodes)} if (
+                0 <= number < BUCKETS
+            ):
+                found[number] = Bucket(count, digest, of_nodes)
             case _:
                 raise PeerError("another voter sent a malformed digest of its game results")
     return found

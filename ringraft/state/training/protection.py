@@ -14,13 +14,6 @@ from ringraft.state.training.records import (
     TrainingTables,
 )
 
-PROTECTION_SINCE = 9
-LASTING_SINCE = 10
-"""The version since which a check plays several generations, against a typical one."""
-TRENDS_SINCE = 11
-"""The version since which the state has the rise after a fall, and the gain of a plateau."""
-OUTCLASSED_SINCE = 12
-"""The version since which it knows that the first model no longer scores."""
 TREND_MATCHES_SINCE = 13
 """The version since which rejected models are kept as opponents, and checks allow for draws and void games."""
 

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import astuple
-from typing import Final
 
 from ringraft.state.legacy import ids
 from ringraft.state.training.deletions import dropped_results
 from ringraft.state.training.records import CampaignRecord, ResultExclusion, ResultSelection, TrainingTables
-
-RESULT_EXCLUSIONS_SINCE: Final = 10
 
 
 def rules_of(tables: TrainingTables, variant: str) -> tuple[ResultExclusion, ...]:

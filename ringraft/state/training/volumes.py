@@ -25,7 +25,6 @@ from ringraft.state.training.records import DatasetRecord, Selection, TrainingTa
 from ringraft.state.training.totals import Totals
 
 VOLUMES_SINCE = 8
-STAYS_OPEN_SINCE = 9
 VOLUME_PAGES_MAX = 128
 """The most pages in a volume, about 12,000 files. Removing them from the state's digest takes a few milliseconds."""
 VOLUMES_MAX = 20_000

@@ -85,7 +85,6 @@ def _described(name: str, counts: tuple[int, ...], defaults: Params) -> Descript
             weight_max=WEIGHT_MAX,
             worst=0.0,
             seed_bits=53,
-            omitted=("board_type", "num_players"),  # Workers of release 0.1 refuse a cmaes item that names its game.
             fault=partial(_tuning_fault, name),
         ),
         extra="selfplay",

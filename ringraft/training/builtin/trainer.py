@@ -19,7 +19,6 @@ import numpy.typing as npt
 from ringraft.base.atomic_file import write_durably
 from ringraft.base.schema import Checker
 from ringraft.games.arguments import CONTENT
-from ringraft.state.training.results import evaluation_config
 from ringraft.training.builtin.agents import load_game, return_scale
 from ringraft.training.builtin.boards import Board, board_of
 from ringraft.training.builtin.learner import learner_for
@@ -38,7 +37,6 @@ from ringraft.training.builtin.network import (
     read_arrays,
     unpack,
 )
-from ringraft.training.plan_item import plan_item
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import ArgumentError, FileMissing, Outcome, Task, artifact
 
@@ -139,21 +137,7 @@ def run(task: Task) -> Outcome:
     for name, _ in checkpoints[:-CHECKPOINTS_KEPT]:
         task.forget(name)
     summary = {**result(plan, positions, losses, adam, model, missing), "files": len(paths), "engine": learner.name}
-    return Outcome(summary, (model,), then=gauntlet_plan(task, summary["model"]))
-
-
-def gauntlet_plan(task: Task, model: str) -> dict[str, Any] | None:
-    """Return the item that starts the new model's test against the best model, or None if no test is wanted.
-
-    From command version 6, voters add this item for any trainer. Older voters do not.
-    """
-    fields = evaluation_config(task.config, bytes.fromhex(model), is_of_campaign=task.campaign is not None)
-    if fields is None:
-        return None
-    then = plan_item(task.work_id, task.work_id, fields)
-    # The cluster assigns the id, because one derived from the training's id could be too long.
-    del then["work_id"]
-    return then
+    return Outcome(summary, (model,))
 
 
 def batches(plan: Plan, positions: Positions, rows: npt.NDArray[Any], epoch: int) -> Iterator[Batch]:

@@ -55,7 +55,7 @@ def _is_paused(step: Item) -> bool:
 
 def _may_stream(tables: Tables, step: Item) -> bool:
     """A loop's tests keep to their share of its games, so they play in rounds."""
-    if tables.version < plans.TESTS_SINCE or loops.loop_id_of(tables, step):
+    if loops.loop_id_of(tables, step):
         return False
     return unpacked_map(step.spec.new.config).get("planner") in plans.STREAMING_PLANNERS
 
@@ -105,7 +105,7 @@ def take_step(tables: Tables, item: Item) -> TakeStep:
 def _plan(tables: Tables, loop: LoopRecord | None, item: Item, done: Finished) -> tuple[Step, Failures | None]:
     """Run the planner. If a round has failed and tries are left, repeat it, and also return the count of tries."""
     config = unpacked_map(item.spec.new.config)
-    standing = replace(inputs.read_standing(tables, item, config), is_leader=True)
+    standing = inputs.read_standing(tables, item, config)
     workers = _match_workers(tables, item, Game.of(changed(config, standing.changes)))
     if (standing.workers or 0) > 1:
         standing = replace(standing, match_workers=[name for name in workers if name not in standing.set_aside])

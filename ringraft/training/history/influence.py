@@ -105,8 +105,7 @@ def _row(tables: Tables, key: str, ban: Selection, affected: Mapping[int, Genera
         "generations": numbers,
         "trained_on_it": [number for number in numbers if _was_trained_by(ban, affected[number])],
         "rollback_to": target,
-        # `node ban` of release 0.9 takes the last word as the generation.
-        "rollback": None if target is None else f"ringraft model rollback {key}@{target} # generation {target}",
+        "rollback": None if target is None else f"ringraft model rollback {key}@{target}",
     }
 
 

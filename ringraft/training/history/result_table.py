@@ -75,8 +75,6 @@ FILLED: Final = "game_results_filled"
 """The key in ``meta`` that says that the archived items have been read."""
 OLD_TABLES: Final = ("result", "result_bucket", "result_config")
 """Those of releases up to 0.3."""
-OLD_COMMAND_VERSION: Final = 7
-"""The newest items that release 0.3 can read. A body starts with its version."""
 VOID_RESULTS: Final = 5000
 """Void games are shown by worker for this many results, which one short read adds up."""
 DIGEST_MOD: Final = 1 << 256
@@ -98,13 +96,12 @@ class Bucket:
 
     count: int
     digest: str
-    """Leaves out the nodes, so that it equals that of a voter of release 0.3."""
-    nodes_digest: str | None = None
-    """None from such a voter."""
+    """Leaves out the nodes, which ``nodes_digest`` covers."""
+    nodes_digest: str
 
     def may_add_to(self, ours: Bucket | None) -> bool:
         """Whether another voter's bucket can have something that ``ours`` lacks."""
-        return ours is None or self.digest != ours.digest or self.nodes_digest not in (None, ours.nodes_digest)
+        return ours is None or self.digest != ours.digest or self.nodes_digest != ours.nodes_digest
 
 
 class VoidGames(NamedTuple):
@@ -135,9 +132,6 @@ class ResultTable:
             for result in results_of(self._render_body(row.body), row.finished_wall_ms, row.node_id)
         )
         add(connection, results)
-        if any(row.work_type in WORK_TYPES and row.body[0] > OLD_COMMAND_VERSION for row in rows):
-            # Keeps release 0.3 from crashing on this item in a rebuild, before it can say why it refuses to start.
-            connection.execute("INSERT OR IGNORE INTO meta VALUES ('results_version', 3)")
 
 
 def create(connection: sqlite3.Connection) -> None:

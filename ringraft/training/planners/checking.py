@@ -50,7 +50,7 @@ class ExtraGames(NamedTuple):
 
 
 def stored_counts(tally: Tally) -> list[float]:
-    """Return a tally as the list that a plan's config has. Earlier releases can read no longer one."""
+    """Return a tally as the list that a plan's config stores."""
     counts: list[float] = [tally.wins, tally.draws, tally.losses]
     return [*counts, tally.pairs, tally.equal_pairs] if tally.pairs else counts
 

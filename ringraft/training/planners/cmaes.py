@@ -161,8 +161,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
         filled_scores = [worst if score is None else score for score in scores]
         state = tell(state, candidates, filled_scores)
         mean_score = sum(filled_scores) / len(filled_scores)
-        # Workers of release 0.9 read a fourth entry, in which they kept the best candidate.
-        history.append([_rounded(max(known)), _rounded(mean_score), round(state["_sigma"], 5), None])
+        history.append([_rounded(max(known)), _rounded(mean_score), round(state["_sigma"], 5)])
     if generation >= search.settings.generations or (state is not None and should_stop(state)):
         return Step(_report(search, history, _position(state), generation, len(failed)) | {"state": "done"})
     if state is None:
@@ -218,7 +217,7 @@ def _report(
 
 
 def with_mean_as_best(report: dict[str, Any]) -> dict[str, Any]:
-    """Return a report whose ``best`` is the estimate. A worker of release 0.9 writes a lucky try, or no weights."""
+    """Return a report whose ``best`` is the estimate. Those that release 0.9 stored have a lucky try, or no weights."""
     match report:
         case {"history": [*_, {"mean": score}], "mean_weights": weights}:
             return {**report, "best": {"score": score, "weights": weights}}
@@ -251,7 +250,6 @@ def _item(search: Search, generation: int, candidates: Any, place: int, tries: i
         "candidate": place,
         # All candidates of a generation use the same seed, so only their weights differ.
         "seed": derived_seed(search.settings.seed, generation, bits=search.tuning.seed_bits),
-        **dict.fromkeys(search.tuning.omitted),
     }
     if search.parameters:
         config["options"] = estimate(search.parameters, candidates[place])

@@ -73,8 +73,6 @@ class Standing:
     """Their ids, unless ``workers`` is below 2. Only the leader's steps are told them."""
     has_dataset: bool = False
     """Whether the run's trainings can name a window of its games."""
-    is_leader: bool = False
-    """Whether the leader takes this step, and not a worker."""
     changes: Mapping[str, Any] = field(default_factory=dict)
     """What ``loop set`` has changed since the loop's start."""
     peer: str | None = None
@@ -97,7 +95,7 @@ class Standing:
     """The only sizes of its loop's match items. None outside loops, and if the match is not warm."""
     games: RunGames = field(default_factory=RunGames)
     milestones: Schedule | None = None
-    """None before the first best model, and while a voter is older than 0.7."""
+    """None before the first best model."""
     stream: Stream | None = None
 
     def has_newer_best(self, candidate: str) -> bool:

@@ -95,8 +95,6 @@ def acting_as(user: User | None) -> Iterator[None]:
     if user is None:
         yield
         return
-    if not hasattr(_LIBC, "setfsuid"):
-        raise OSError("a worker with worker.user runs bundles and 'ringraft run' items only on Linux")
     if os.getgroups():
         os.setgroups([])  # All threads share these groups. Root needs none, and programs get their user's.
     acting = _ACTING_UID.set(user.uid)

@@ -306,9 +306,7 @@ async def test_another_priority_holds_for_waiting_and_later_games(fleet):
 
 
 async def test_builds_are_named_by_their_content_and_one_that_fails_ends_only_its_test(fleet):
-    await fleet.register("old", 4, "0.9.0")
     started = await fleet.post("/gauntlet/start", **OF_BUILDS)
-    assert await fleet.claim(node_id="old") == []
     (item,) = await fleet.claim(1)
     names = item["config"]["candidate"], item["config"]["opponent"]
     assert item["config"]["builds"] == dict(zip(names, BUILDS.values(), strict=True))

@@ -24,7 +24,7 @@ from ringraft.cli.demo.training import Plan
 from ringraft.cli.demo.verify import FileAudit, audit
 from ringraft.cli.support.connect import DEFAULT_ADDRESS, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.client.dev_cluster import APPROVED, DIRECTORY_NAME, STATE_FILE, approval_directory
+from ringraft.client.dev_cluster import APPROVED, DIRECTORY_NAME, approval_directory
 from tests.node import processes
 from tests.waiting import until
 
@@ -121,7 +121,7 @@ def test_a_command_without_an_address_reaches_another_voter_of_the_dev_cluster(t
     urls = {"n1": f"http://{DEFAULT_ADDRESS}", "n2": "http://127.0.0.1:2", "w1": "http://127.0.0.1:3"}
     nodes = {name: {"url": url} for name, url in urls.items()}
     state = {"pid": os.getpid() if is_running else 2**30, "directory": str(tmp_path), "nodes": nodes}
-    (private_directory(DIRECTORY_NAME) / STATE_FILE).write_text(json.dumps(state))
+    (private_directory(DIRECTORY_NAME) / "dev-1.json").write_text(json.dumps(state))
     found = []
 
     @click.command()

@@ -1,5 +1,6 @@
 """The installed PySyncObj is the reviewed version, and it never uses pickle."""
 
+import hashlib
 import pickle
 import socket
 from pathlib import Path
@@ -12,12 +13,14 @@ import pytest
 
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core import log
-from ringraft.consensus.core.pysyncobj_adapter import REVIEWED_SOURCE, installed_source
+from ringraft.consensus.core.pysyncobj_adapter import REVIEWED_SOURCE
 from tests.consensus.raft_kit import cluster, run
 
 
 def test_installed_pysyncobj_is_the_reviewed_version() -> None:
-    assert installed_source() == REVIEWED_SOURCE, (
+    modules = sorted(Path(pysyncobj.__file__).parent.glob("*.py"))
+    lines = (f"{module.name} {hashlib.sha256(module.read_bytes()).hexdigest()}\n" for module in modules)
+    assert hashlib.sha256("".join(lines).encode()).hexdigest() == REVIEWED_SOURCE, (
         "pysyncobj is not the source of version 0.3.17, of which consensus/core/log.py replaces private methods. "
         "Install pysyncobj==0.3.17, or compare each replaced method with the new source and then change REVIEWED_SOURCE"
     )

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ringraft.training.builtin.boards import BOARDS
-from ringraft.worker.task import FileMissing, Task
+from ringraft.worker.task import FileMissing
 
 np = pytest.importorskip("numpy")
 pytest.importorskip("pyspiel")
@@ -243,15 +243,3 @@ def test_model_file_round_trips(tmp_path: Path) -> None:
     (tmp_path / "model").write_bytes(network.to_bytes())
     with pytest.raises(FileDamaged, match="not finite"):
         Network.load(tmp_path / "model")
-
-
-def test_campaign_model_gets_a_gauntlet_unless_judge_is_null(tmp_path: Path) -> None:
-    def follows(campaign: str | None, **config: Any) -> Any:
-        return trainer.gauntlet_plan(
-            Task("one", "training", 1, config, tmp_path, tmp_path, campaign=campaign), "0" * 64
-        )
-
-    assert follows(None) is None
-    assert follows(None, judge={})["config"] == follows("c1")["config"]
-    assert follows("c1", judge={"num_games": 8})["config"]["num_games"] == 8
-    assert follows("c1", judge=None) is None

@@ -25,9 +25,6 @@ WEIGHTS_MAX = 1024
 PAUSED_TYPES_MAX = 1024
 """The most work types that can be paused at once."""
 
-PAUSE_REASONS_SINCE = 7
-"""Since this version, the leader can pause a type."""
-
 
 @decides(ops.SetPriority)
 def set_priority(tables: QueueTables, op: ops.SetPriority, at: EntryContext) -> Decision | Rejected:

@@ -16,7 +16,6 @@ from ringraft.state.queue.records import SEQS_PER_ENTRY, Item
 from ringraft.state.queue.storage.item_codec import unpack_one
 from ringraft.state.queue.tables import QueueTables
 
-UNARCHIVE_SINCE = 7
 STAY_MS_MIN = 60_000
 """The items stay at least this long, so that the command that needs them finds them."""
 

@@ -10,7 +10,6 @@ from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.training import commands as ops
 from ringraft.state.training.records import AgentName, AgentNamesRecord, TrainingTables
 
-NAMES_SINCE: Final = 10
 NAMES_MAX: Final = 1000
 """The most names of one variant. They are part of every snapshot."""
 VARIANTS_MAX: Final = 256

@@ -431,8 +431,7 @@ class LoopStep:
         work_id, error = progress.gate_failure or _first_fault(played, TALLY)
         if not progress.gate_failure and gate.has_void_games([played[work_id]]):
             error += f", and none of all {asked:,} games has a result"
-        # A worker of an earlier release would take the checks for games of the gate.
-        if not progress.gate_failure and opponent != candidate and self._standing.is_leader:
+        if not progress.gate_failure and opponent != candidate:
             progress.gate_failure = [work_id, error]
             return self._wait_for(self._items.make_checks(candidate, opponent), AFTER_GATE)
         if not progress.gate_failure or not gate.is_best_broken(played.values(), candidate):
