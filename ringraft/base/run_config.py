@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ringraft.base.schema import Array, Checker, Field, Integer, Map, Object, String
+from ringraft.payloads.job import JobConfig
 
 RUN_TYPE: Final = "ringraft.run"
 """The work type of these items. ``run`` itself stays free for users' own executors."""
@@ -56,6 +57,7 @@ CONFIG: Final = Object(
         "values": Field(Map(TEXT, MEMBERS_MAX, String(128, 1)), "The value of each `{NAME}` in `command` and `env`."),
     }
 )
+assert tuple(CONFIG.fields) == JobConfig.__struct_fields__
 CHECKER: Final = Checker(CONFIG)
 
 _PLACEHOLDER: Final = re.compile(r"(?<!\$)\{([^{}]+)\}")
@@ -69,7 +71,8 @@ def placeholders(text: str) -> list[str]:
 
 def used_placeholders(config: Mapping[str, Any]) -> set[str]:
     """Return the names of the placeholders in a config's command and variables."""
-    texts = (*config["command"], *config.get("env", {}).values())
+    job = JobConfig.of(config)
+    texts = (*job.command, *job.env.values())
     return {name for text in texts for name in placeholders(text)}
 
 
@@ -78,13 +81,14 @@ def values_of(config: Mapping[str, Any], out: str = "{out}", checkpoint: str = "
 
     An entry of the config's ``values`` with one of their names overrides the built-in value.
     """
-    index = {"index": str(config["index"])} if "index" in config else {}
-    return {"out": out, "checkpoint": checkpoint, **index, **config.get("values", {})}
+    job = JobConfig.of(config)
+    index = {} if job.index is None else {"index": str(job.index)}
+    return {"out": out, "checkpoint": checkpoint, **index, **job.values}
 
 
 def needs_new_worker(config: Mapping[str, Any]) -> bool | int:
     """Return the first release whose workers can run a config, or else whether it has one of ``NEW_FIELDS``."""
-    if "checkpoint" in used_placeholders(config) and "checkpoint" not in config.get("values", {}):
+    if "checkpoint" in used_placeholders(config) and "checkpoint" not in JobConfig.of(config).values:
         return FIRST_WITH_CHECKPOINT_PLACEHOLDER
     return any(name in config for name in NEW_FIELDS)
 

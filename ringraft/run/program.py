@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ringraft.base import packed_directory, run_config
+from ringraft.payloads.job import JobConfig
 from ringraft.worker.files.workdir import copy_file
 from ringraft.worker.games.results import Run, stored
 from ringraft.worker.plan import Command, Note, Steps
@@ -21,22 +22,22 @@ def plan(task: Task, note: Note) -> Steps[dict[str, Any]]:
 
     An input replaces a file of the bundle with the same name.
     """
-    config, out = task.config, task.output_dir.absolute()
-    for name, sha256 in config.get("inputs", {}).items():
+    job, out = JobConfig.of(task.config), task.output_dir.absolute()
+    for name, sha256 in job.inputs.items():
         target = task.directory / name
         if target.is_dir() and not target.is_symlink():
             shutil.rmtree(target)
         target.unlink(missing_ok=True)
-        if name in config.get("directories", ()):
+        if name in job.directories:
             _unpack(task.file(sha256), target)
         else:
-            _place(task.file(sha256), target, is_executable=name in config.get("executable", ()))
-    values = run_config.values_of(config, str(out), str((task.checkpoint_path or task.checkpoint_dir).absolute()))
-    variables = {name: run_config.fill(text, values) for name, text in config.get("env", {}).items()}
+            _place(task.file(sha256), target, is_executable=name in job.executable)
+    values = run_config.values_of(task.config, str(out), str((task.checkpoint_path or task.checkpoint_dir).absolute()))
+    variables = {name: run_config.fill(text, values) for name, text in job.env.items()}
     variables["RINGRAFT_WORK_ID"] = task.work_id
-    if "index" in config:
-        variables["RINGRAFT_ARRAY_INDEX"] = str(config["index"])
-    command = [run_config.fill(argument, values) for argument in config["command"]]
+    if job.index is not None:
+        variables["RINGRAFT_ARRAY_INDEX"] = str(job.index)
+    command = [run_config.fill(argument, values) for argument in job.command]
     output = yield Command("the command", command, variables)
     result_file = (task.run_dir or task.directory) / RESULT_FILE
     return stored(Run("the command", task.directory, out, result_file, output).optional(), note)
