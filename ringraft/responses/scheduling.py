@@ -3,6 +3,7 @@
 from typing import Literal, NotRequired, TypedDict
 
 from ringraft.responses.parts import Json, Time
+from ringraft.responses.work import ItemRequirements
 
 CampaignState = Literal["ACTIVE", "PAUSED", "DONE", "CANCELLED"]
 Overlap = Literal["skip", "queue", "cancel", "allow"]
@@ -159,7 +160,7 @@ Campaign = TypedDict(
         "share": int,
         "max_attempts": int,
         "timeout_s": float | None,
-        "requirements": Json,
+        "requirements": ItemRequirements,
         "stop": CampaignStop,
         "training": CampaignTraining | None,
         "author": str,

@@ -99,6 +99,19 @@ class RerunOf(TypedDict):
     resume: bool
 
 
+class GpuRequirement(TypedDict, total=False):
+    names: list[str]
+    count: float
+    min_vram_gb: float
+
+
+class ItemRequirements(TypedDict, total=False):
+    gpu: GpuRequirement
+    cpus: float
+    memory_gb: float
+    labels: dict[str, str]
+
+
 class WorkItem(TypedDict):
     work_id: str
     work_type: str
@@ -111,7 +124,7 @@ class WorkItem(TypedDict):
     depends_on: list[str]
     on_dependency_failure: Literal["cancel", "run", "wait"]
     not_before: Time | None
-    requirements: Json
+    requirements: ItemRequirements
     target_node: str | None
     excluded_nodes: list[str]
     unique_key: str | None
@@ -264,7 +277,7 @@ class Demand(TypedDict):
     work_type: str
     config: str
     count: int
-    requirements: Json
+    requirements: ItemRequirements
     target_node: str | None
     excluded_nodes: list[str]
     detail: str

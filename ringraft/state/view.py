@@ -17,6 +17,7 @@ from ringraft.responses.work import (
     ItemDataset,
     ItemGang,
     ItemOrigin,
+    ItemRequirements,
     Lease,
     QueueCounts,
     QueueStatus,
@@ -95,11 +96,23 @@ def git_view(git: tuple[str, bool]) -> GitCommit:
     return {"commit": git[0], "has_changes": git[1]}
 
 
-def requirements_view(packed: bytes) -> dict[str, Any]:
+def stored_requirements(packed: bytes) -> ItemRequirements:
+    """Requirements with the keys that the API adds to them, which the type does not name."""
+    requirements: ItemRequirements = unpacked(packed) if packed else {}
+    return requirements
+
+
+def requirements_view(packed: bytes) -> ItemRequirements:
     """Requirements as submitted, without the keys that the API adds to a ``ringraft run`` item."""
-    return {
-        name: value for name, value in (unpacked(packed) or {}).items() if name not in ("code", "secrets", "new_worker")
-    }
+    requirements = stored_requirements(packed)
+    for name in ("code", "secrets", "new_worker"):
+        _take_added(requirements, name)
+    return requirements
+
+
+def _take_added(requirements: Any, name: str) -> Any:
+    """Remove a key that the API has added, and return its value or None."""
+    return requirements.pop(name, None)
 
 
 def item(one: Item, token: int | None = None) -> WorkItem:
@@ -132,7 +145,7 @@ def item(one: Item, token: int | None = None) -> WorkItem:
         "depends_on": list(new.depends_on),
         "on_dependency_failure": new.on_dependency_failure,  # type: ignore[typeddict-item]
         "not_before": None if not_before_ms is None else rfc3339(not_before_ms),
-        "requirements": (unpacked(new.requirements) or {}) if new.requirements else {},
+        "requirements": stored_requirements(new.requirements) if new.requirements else {},
         "target_node": new.target_node,
         "excluded_nodes": list(new.excluded_nodes),
         "unique_key": new.unique_key,
@@ -165,8 +178,8 @@ def _add_optional_fields(shown: WorkItem, one: Item) -> None:
         shown["requirements"], shown["runs_code"] = requirements_view(new.requirements), True
     if new.game is not None:
         shown["game"] = {"name": new.game[0], "version": new.game[1], "bundle": new.game[2].hex()}
-        if "secrets" in shown["requirements"]:
-            shown["secrets"] = shown["requirements"].pop("secrets")
+        if (secrets := _take_added(shown["requirements"], "secrets")) is not None:
+            shown["secrets"] = secrets
     if new.experiment or new.span is not None or new.has_state:
         shown["game_dataset"] = _dataset(new)
     if new.grace_ms is not None:

@@ -7,7 +7,7 @@ from ringraft.state.queue.scheduling.policy import offered_classes, unsatisfiabl
 from ringraft.state.records import ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.campaigns import shape_of, unmet_campaigns
-from ringraft.state.view import unpacked
+from ringraft.state.view import stored_requirements
 
 DEMANDS_MAX = 20
 """The most shapes in one answer; those with the most items are listed."""
@@ -50,7 +50,7 @@ def unmet_demands(tables: Tables) -> list[Demand]:
                 "work_type": key.work_type,
                 "config": key.variant,
                 "count": 0,
-                "requirements": unpacked(key.requirements) or {},
+                "requirements": stored_requirements(key.requirements),
                 "target_node": key.target_node,
                 "excluded_nodes": list(key.excluded_nodes),
                 "detail": reason,
@@ -64,7 +64,7 @@ def unmet_demands(tables: Tables) -> list[Demand]:
                 "work_type": order.work_type,
                 "config": order.class_key,
                 "count": 1,
-                "requirements": unpacked(order.requirements) or {},
+                "requirements": stored_requirements(order.requirements),
                 "target_node": None,
                 "excluded_nodes": [],
                 "detail": f"campaign {campaign.campaign_id}: {unsatisfiable_because(tables, shape_of(tables, order))}",
