@@ -11,7 +11,8 @@ from typing import Final, NamedTuple
 
 LINE_CHARS_MAX: Final = 200
 CHECKPOINT_WAIT: Final = "waiting to store its checkpoint: "
-"""The start of the only reason with which the item's program goes on running."""
+STARTED_OVER: Final = "starting over: "
+"""The starts of the only two reasons with which the item's program goes on running."""
 _FORM: Final = re.compile(r"waiting for its setup, which has run for ([0-9]{1,9}) s: (.*)")
 
 

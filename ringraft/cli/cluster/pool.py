@@ -14,6 +14,7 @@ from ringraft.cli.support.confirmation import announce, read_loss
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.game_options import checked_params, games_option, param_option
+from ringraft.cli.support.items import WAIT_S, within
 from ringraft.cli.support.output import age, ago, count_bar, echo, echo_err, plural, print_fields, render
 from ringraft.cli.support.quantity import Quantity, fraction, money
 from ringraft.cli.support.request import Answer, Commands, Rows, listed
@@ -276,9 +277,10 @@ commands.write("resume", Pools.resume, "Let a paused pool rent again.", "pool {n
 @pool.command()
 @click.argument("name")
 @click.option("--wait", "waits", is_flag=True, help="Return when the provider has confirmed every deletion.")
+@WAIT_S
 @click.option("--force", is_flag=True, help="Forget the pool without giving its machines back.")
 @cluster_command
-async def remove(target: Target, name: str, waits: bool, force: bool) -> None:
+async def remove(target: Target, name: str, waits: bool, wait_s: float | None, force: bool) -> None:
     """Give a pool's machines back and remove it.
 
     Running items get a minute to end, and then go back to the queue. Once the pool is gone, it prints the spend.
@@ -293,8 +295,9 @@ async def remove(target: Target, name: str, waits: bool, force: bool) -> None:
     machines = [f"its machine {machine['label']}, which runs {plural(machine['items'], 'item')}" for machine in left]
     await announce(lambda: read_loss(target.client, f"the pool {name} at {before['provider']}", *machines))
     done = await pools.remove(name, force=force)
-    if waits and done["status"] == "removing":
-        spend = await _wait_until_gone(pools, name, len(left), spend)
+    if (waits or wait_s is not None) and done["status"] == "removing":
+        async with within(wait_s):
+            spend = await _wait_until_gone(pools, name, len(left), spend)
         done["status"] = "removed"
     if force and left:
         echo_err(f"warning: delete at the provider: {', '.join(one['label'] for one in left)}")

@@ -90,6 +90,12 @@ async def changes(client: Client, work_ids: Iterable[str]) -> AsyncIterator[Item
             await asyncio.sleep(POLL_S)
 
 
+WAIT_S = click.option(
+    "--wait-s", type=click.FloatRange(0), metavar="S", help="Wait at most this many seconds, and then exit with 6."
+)
+"""The limit of every command that waits for work. It implies the command's ``--wait``."""
+
+
 @asynccontextmanager
 async def within(seconds: float | None) -> AsyncIterator[None]:
     """Exit with the timeout code after ``seconds``. None waits forever."""

@@ -14,6 +14,7 @@ from ringraft.base.run_name import RUNS_COMPARED_MAX
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.items import WAIT_S
 from ringraft.cli.support.output import (
     OutputFormat,
     as_text,
@@ -343,8 +344,11 @@ def _match_lines(played: Body) -> list[str]:
 @click.argument("others", nargs=-1, required=True, metavar=FORM, shell_complete=completion.configs)
 @click.option("--games", type=click.IntRange(2, 100_000), default=None, help="Games, or rounds. Default: 200.")
 @click.option("--wait", is_flag=True, help="Show progress and the verdict. Exit 3 if it fails or is cancelled.")
+@WAIT_S
 @cluster_command
-async def match(target: Target, game: str, others: tuple[str, ...], games: int | None, wait: bool) -> int:
+async def match(
+    target: Target, game: str, others: tuple[str, ...], games: int | None, wait: bool, wait_s: float | None
+) -> int:
     """Play two runs or two generations against each other.
 
     The games count for the ratings, and so put both runs on one scale. Prints the match's id, which ringraft
@@ -370,11 +374,11 @@ async def match(target: Target, game: str, others: tuple[str, ...], games: int |
     size, played = started.get("num_games"), started.get("played_games")
     if played:
         echo_err(f"the match plays {played:,} games" + (f", in {size:,} rounds" if played != size else ""))
-    if not wait:
+    if not wait and wait_s is None:
         render(started, printed(started["id"]))
         return ExitCode.OK
     kind = replace(plans.GAUNTLET, advance=lambda report: (report.get("games", 0), size, "playing"))
-    report = await plans.follow(target.client, kind, started["id"])
+    report = await plans.follow(target.client, kind, started["id"], wait_s)
     runs = list(dict.fromkeys(names))
     matches = (await Ratings(target.client).compare(game, runs, consistency="linearizable"))["matches"]
     own = next((one for one in matches if one["id"] == started["id"]), None)

@@ -511,11 +511,11 @@ loop = plans.listing_group(KIND)
 @plans.start_options(KIND)
 @selecting(starts=True)
 @cluster_command
-async def start(target: Target, words: tuple[str, ...], wait: bool, selection: Selection) -> int:
+async def start(target: Target, words: tuple[str, ...], wait: bool, wait_s: float | None, selection: Selection) -> int:
     body = await plans.request_of(target.client, KIND, words)
     if selection.is_several:
-        return await several_loops.start(target.client, KIND, selection, body, wait=wait)
-    return await plans.start_plan(target.client, KIND, body, wait=wait)
+        return await several_loops.start(target.client, KIND, selection, body, wait=wait, wait_s=wait_s)
+    return await plans.start_plan(target.client, KIND, body, wait=wait, wait_s=wait_s)
 
 
 @loop.command(help=plans.status_help(KIND))

@@ -15,7 +15,7 @@ from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
-from ringraft.cli.support.items import parse_pairs
+from ringraft.cli.support.items import WAIT_S, parse_pairs, within
 from ringraft.cli.support.output import (
     OutputFormat,
     age,
@@ -154,12 +154,12 @@ def group_of(kind: Kind) -> click.Group:
     @group.command(help=start_help(kind))
     @start_options(kind)
     @cluster_command
-    async def start(target: Target, words: tuple[str, ...], wait: bool) -> int:
+    async def start(target: Target, words: tuple[str, ...], wait: bool, wait_s: float | None) -> int:
         named, defined = await builds.with_builds(target, kind.read_words(words))
         body = await request_of(target.client, kind, tuple(named))
         if defined:
             body["builds"] = {**body.get("builds", {}), **defined}
-        return await start_plan(target.client, kind, body, wait=wait)
+        return await start_plan(target.client, kind, body, wait=wait, wait_s=wait_s)
 
     @group.command(help=cancel_help(kind))
     @_id_argument(kind)
@@ -241,7 +241,7 @@ def _example(kind: Kind, command: str) -> str:
 def start_options(kind: Kind) -> Option:
     words = click.argument("words", nargs=-1, metavar=f"{kind.form} [KEY=VALUE]…", shell_complete=completion.configs)
     wait = click.option("--wait", is_flag=True, help="Show progress until it ends. Exit 3 if it fails or is cancelled.")
-    return options([words, wait])
+    return options([words, wait, WAIT_S])
 
 
 async def cancel_plan(client: Client, kind: Kind, before: Report) -> None:
@@ -274,14 +274,14 @@ async def request_of(client: Client, kind: Kind, words: tuple[str, ...]) -> dict
     return body
 
 
-async def start_plan(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool) -> int:
+async def start_plan(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool, wait_s: float | None) -> int:
     started = await kind.subject(client).start(body)
     await warn_of_missing_models(client, body)
     warn(started.get("warnings", ()))
-    if not wait:
+    if not wait and wait_s is None:
         render(started, printed(started["id"]))
         return ExitCode.OK
-    report = await with_problems(client, kind, await follow(client, kind, started["id"]))
+    report = await with_problems(client, kind, await follow(client, kind, started["id"], wait_s))
     detailed = {**report, **(await kind.details(client, report) if kind.details else {})}
     state = report["state"]
     hidden = set() if state == "done" else {"why", "error"}
@@ -344,12 +344,13 @@ def setup_lines(report: Report) -> list[str]:
     return lines
 
 
-async def follow(client: Client, kind: Kind, plan_id: str) -> Report:
+async def follow(client: Client, kind: Kind, plan_id: str, wait_s: float | None) -> Report:
     """Wait for a plan to end, and return its last status. On Ctrl-C or an error, say that the plan goes on."""
     echo_err(f"started {plan_id}, waiting")
     try:
         with progress_bars() as bar:
-            return await show_progress(client, kind, plan_id, bar)
+            async with within(wait_s):
+                return await show_progress(client, kind, plan_id, bar)
     except BaseException:
         name = kind.subject.kind
         echo_err(

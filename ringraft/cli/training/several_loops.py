@@ -17,6 +17,7 @@ from ringraft.base.outcomes import both_answers, first_few
 from ringraft.cli.support import losses
 from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
+from ringraft.cli.support.items import within
 from ringraft.cli.support.output import echo, echo_err, plural, render, wants_document
 from ringraft.cli.support.reasons import readable, warn
 from ringraft.cli.support.request import Cell, Rows
@@ -76,12 +77,15 @@ def change_action(settings: Mapping[str, Any], arguments: Sequence[str]) -> Acti
     )
 
 
-async def start(client: Client, kind: Kind, selection: Selection, body: dict[str, Any], *, wait: bool) -> int:
+async def start(
+    client: Client, kind: Kind, selection: Selection, body: dict[str, Any], *, wait: bool, wait_s: float | None
+) -> int:
     """Start a loop for each run of the selection, and return the exit code.
 
     ``--seeds`` leaves the runs that have had a loop as they are, so that it can be repeated, also with a higher number.
     The added runs get the settings of the first one. ``--all-seeds`` leaves the runs whose loop is unfinished.
     """
+    wait = wait or wait_s is not None
     earlier = await _loops_of_seeds(client, selection, argument_of(body)) if selection.takes_seeds else {}
     requests = await selection.requests(client, body, earlier)
     rows: list[Row] = []
@@ -109,7 +113,8 @@ async def start(client: Client, kind: Kind, selection: Selection, body: dict[str
         await warn_of_missing_models(client, body)
         _warn_once(warnings)
         if wait:
-            errors += await _wait(client, kind, rows)
+            async with within(wait_s):
+                errors += await _wait(client, kind, rows)
     except BaseException:
         _note_unfinished(rows, selection.words(argument_of(body)))
         raise

@@ -32,11 +32,12 @@ if TYPE_CHECKING:
 @click.option("--text", multiple=True, metavar="COLUMN", help="Keep this CSV column as text, such as 1.10. Repeatable.")
 @with_scheduling
 @click.option("--wait", is_flag=True, help="Wait for the item and print its result. Exit 3 unless it completes.")
+@items.WAIT_S
 @click.option("--local", is_flag=True, help="Without a quorum, buffer the item on the node and print its key.")
 @cluster_command
 async def add(
     target: Target, work_type: str | None, config: tuple[str, ...], count: int, source: str | None, commas: Any,
-    text: tuple[str, ...], fields: dict[str, Any], wait: bool, local: bool,
+    text: tuple[str, ...], fields: dict[str, Any], wait: bool, wait_s: float | None, local: bool,
 ) -> int:  # fmt: skip
     """Add a work item and print its id.
 
@@ -63,6 +64,7 @@ async def add(
         raise click.UsageError("--from cannot be used with --count or --local")
     if source is None and text:
         raise click.UsageError("--text names a column of --from; in an argument, quote the text: 'version=\"1.10\"'")
+    wait = wait or wait_s is not None
     if local and (count > 1 or wait):
         raise click.UsageError("--local cannot be used with --count or --wait")
     client = target.client
@@ -83,7 +85,7 @@ async def add(
         render(items.one_or_all(answers) if source is None else {"items": answers}, lambda _: _print_ids(answers))
         return ExitCode.OK
     echo_err(f"added {work_ids[0] if len(work_ids) == 1 else plural(len(work_ids), 'item')}, waiting")
-    async with items.explaining_delay(client, work_ids):
+    async with items.within(wait_s), items.explaining_delay(client, work_ids):
         found = [await Items(client).wait(work_id) for work_id in work_ids]
     return await render_outcomes(target, found)
 

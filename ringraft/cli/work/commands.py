@@ -324,7 +324,7 @@ def _print_reasons(answer: Answer) -> None:
 @work.command()
 @click.argument("work_ids", nargs=-1, metavar="[WORK_ID]…", shell_complete=completion.work_ids)
 @click.option("--group", help="All items of this group.")
-@click.option("--wait-s", type=click.FloatRange(0), help="Give up after this many seconds, with exit code 6.")
+@items.WAIT_S
 @click.option("-q", "--quiet", is_flag=True, help="Print only the ids.")
 @cluster_command
 async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wait_s: float | None, quiet: bool) -> int:
@@ -356,7 +356,7 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
 @work.command()
 @click.argument("work_ids", nargs=-1, metavar="[WORK_ID]…", shell_complete=completion.work_ids)
 @click.option("--group", help="All items of this group.")
-@click.option("--wait-s", type=click.FloatRange(0), help="Give up after this many seconds, with exit code 6.")
+@items.WAIT_S
 @cluster_command
 async def watch(target: Target, work_ids: tuple[str, ...], group: str | None, wait_s: float | None) -> int:
     """Print each change of items until they finish.

@@ -21,8 +21,11 @@ RANK = click.option("--rank", type=click.IntRange(0), default=0, help="Which nod
 )
 @RANK
 @click.option("-f", "--follow", is_flag=True, help="Keep printing until the item or the given --attempt ends.")
+@items.WAIT_S
 @cluster_command
-async def logs(target: Target, work_id: str, attempt: int | None, rank: int, follow: bool) -> None:
+async def logs(
+    target: Target, work_id: str, attempt: int | None, rank: int, follow: bool, wait_s: float | None
+) -> None:
     """Print the output of an item's program.
 
     The voters keep the output of every attempt, also when its worker is gone. Attempts are counted in the order in
@@ -36,8 +39,8 @@ async def logs(target: Target, work_id: str, attempt: int | None, rank: int, fol
     from ringraft.client.output import follow_log, read_log
 
     item = await items.read(target.client, work_id)
-    if follow and not wants_document():
-        async with items.explaining_delay(target.client, [item["work_id"]]):
+    if (follow or wait_s is not None) and not wants_document():
+        async with items.within(wait_s), items.explaining_delay(target.client, [item["work_id"]]):
             async for text in follow_log(target.client, item["work_id"], attempt, rank, announce_attempt):
                 _write(text)
         return

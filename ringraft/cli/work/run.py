@@ -74,11 +74,14 @@ LINE_CHARS_MAX = 65_536
 @from_file.COMMAS
 @with_scheduling
 @click.option("--wait", is_flag=True, help="Wait for the items. Exit 3 unless all complete.")
+@items.WAIT_S
 @click.option("-f", "--follow", is_flag=True, help="Like --wait, and print the output. Ctrl-C detaches.")
 @click.option("--download", type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
               help="Wait, then download the command's files into DIR (an array: DIR/WORK_ID).")  # fmt: skip
 @cluster_command
-async def run(target: Target, wait: bool, follow: bool, download: Path | None, **given: Any) -> int:
+async def run(
+    target: Target, wait: bool, wait_s: float | None, follow: bool, download: Path | None, **given: Any
+) -> int:
     """Run a command on the workers.
 
     The command is run without a shell. {out} is replaced by a directory for results, and {checkpoint} by one that the
@@ -105,12 +108,12 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
     warn(job.warnings)
     if "gpu" not in given["fields"].get("requirements", {}) and await _has_gpus(target.client):
         echo_err("note: this job sees no GPU; --gpus 1 would give it one")
-    if not (wait or follow or download):
+    if not (wait or follow or download) and wait_s is None:
         render(_added(job), lambda _: _print_job(job))
         return ExitCode.OK
     echo_err(f"added {_name(job)}, waiting")
     with _detaching(job), outlasting_outages():
-        async with items.explaining_delay(target.client, job.work_ids, job.group):
+        async with items.within(wait_s), items.explaining_delay(target.client, job.work_ids, job.group):
             if follow:
                 await _follow(queue, job, given["fields"].get("gang", {}).get("size", 1))
             with count_bar("finished") as progress:

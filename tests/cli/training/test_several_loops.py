@@ -167,6 +167,14 @@ def test_a_wait_reports_each_loop_while_the_first_runs_and_ctrl_c_names_those_th
     assert "ringraft loop cancel toy:e --all-variants" in farewell
 
 
+@pytest.mark.parametrize("words", [("toy.a:f",), ("toy:f", "--all-variants")])
+def test_wait_s_ends_the_wait_and_not_the_loops(node, loop, words):
+    node.answers["GET", "/loop/status"] = (200, {"state": "paused"})
+    code, _, stderr = loop("start", *words, "--wait-s", "0.2")
+    assert (code, stderr) == (6, Naming("nothing was cancelled", "timed out after 0.2 s"))
+    assert "toy.a_2p:f" in node.runs_in("running")
+
+
 def test_ctrl_c_during_the_wait_for_one_loop_says_how_to_end_it(node, interrupt):
     polls = []
     node.answers["GET", "/loop/status"] = lambda *_: polls.append(1) or (200, {"state": "paused"})

@@ -128,10 +128,21 @@ def test_exit_code_of_a_wait_follows_the_final_state(node: FakeNode, run: Any, s
     assert run("watch", "a1")[0] == expected
 
 
-def test_a_wait_that_times_out_exits_6(node: FakeNode, run: Any) -> None:
-    node.answers["GET", "/work/item/a1"] = (200, item("a1", "RUNNING"))
-    code, _, err = run("watch", "a1", "--wait-s", "0.2")
-    assert code == 6
+@pytest.mark.parametrize("line", ["work watch a1", "work add selfplay", "work logs a1", "run --id a1 -- true"])
+def test_a_wait_that_times_out_exits_6(node: FakeNode, run: Any, line: str) -> None:
+    added = {"status": "added", "work_id": "a1"}
+    node.answers["POST", "/work/add"] = (200, added)
+    node.answers["POST", "/work/add_batch"] = (200, {"items": [added]})
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "PENDING"))
+    node.answers["GET", "/work/item/a1/output"] = (
+        200,
+        {"attempt": 0, "next_offset": 0, "text": "", "is_complete": False},
+    )
+    node.answers["GET", "/whoami"] = (200, {"role": "developer"})
+    options, dashes, command = line.partition(" -- ")
+    group, *words = f"{options} --wait-s 0.2{dashes}{command}".split()
+    code, _, err = run(*words, group=group)
+    assert code == 6, err
     assert "timed out after 0.2 s" in err
 
 
