@@ -17,10 +17,9 @@ from ringraft.client import ApiError, ClientError
 from ringraft.worker.attempt.states import NO_REPORT, Outcome
 from ringraft.worker.files.staging import Wait
 from ringraft.worker.inherited import inherited
+from ringraft.worker.process.ports import PORTS
 from ringraft.worker.reporting.reports import Cluster
 
-PORTS: Final = range(20_000, 30_000)
-"""The range of ``MASTER_PORT``. It is below Linux's ephemeral ports, so outgoing connections do not use it."""
 PORT_STEP: Final = 7919
 """A prime, which spreads consecutive tokens over ``PORTS``."""
 LOOKUPS_MAX: Final = 20

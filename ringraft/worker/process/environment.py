@@ -16,6 +16,7 @@ from ringraft.worker.executors import Executor
 from ringraft.worker.inherited import inherited, search_path
 from ringraft.worker.process.fork_server import ERROR_FILE, ITEM_FILE, RESULT_FILE
 from ringraft.worker.process.launcher import Launcher
+from ringraft.worker.process.ports import port_variables
 from ringraft.worker.process.run_context import TEMPORARY_DIRECTORY, RunContext
 from ringraft.worker.task import METRICS_FILE, PROGRESS_FILE
 from ringraft.worker.visibility import gpu_variables
@@ -56,6 +57,7 @@ def environment(
     """
     from_worker, path = _of_worker(context.launcher, context.passed_variables)
     return {
+        **port_variables(),
         **from_worker,
         **gpu_variables(gpus),
         "PATH": path,

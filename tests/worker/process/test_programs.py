@@ -2,11 +2,13 @@
 
 import ast
 import importlib.util
+import itertools
 import json
 import os
 import resource
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import venv
@@ -19,7 +21,7 @@ from ringraft.config import load_settings
 from ringraft.worker import inherited
 from ringraft.worker.files.output_cleanup import tidy
 from ringraft.worker.files.scratch import LINK_DIRECTORIES, make_short_link, remove_tree
-from ringraft.worker.process import environment, launcher
+from ringraft.worker.process import environment, launcher, ports
 from ringraft.worker.process import run_files as process
 from tests.waiting import until
 from tests.worker.kit import HERE, Config, alive
@@ -159,13 +161,23 @@ async def test_a_command_gets_the_documented_variables_and_no_others(run, monkey
     assert found["PYTHONPATH"] == str(environment.RINGRAFT_ONLY)
     assert found.keys() - given.keys() - declared.keys() - {"CUDA_VISIBLE_DEVICES"} == {
         "PATH", "PYTHONPATH", "HOME", "USER", "LOGNAME", "PWD", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED",
-        "PYTHONFAULTHANDLER",
+        "PYTHONFAULTHANDLER", "MASTER_PORT", "PET_MASTER_PORT",
         "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "RINGRAFT_ITEM_FILE", "RINGRAFT_RESULT_FILE", "RINGRAFT_ERROR_FILE",
         "RINGRAFT_PROGRESS_FILE", "RINGRAFT_OUTPUT_DIR", "RINGRAFT_METRICS_FILE", "RINGRAFT_CHECKPOINT_DIR",
     }  # fmt: skip
     page = (ROOT / "docs" / "reference" / "programs.md").read_text()
     listed = {*found.keys() - given.keys() - declared.keys(), *inherited.INHERITED, *inherited.INHERITED_PREFIXES}
     assert [name for name in listed if f"`{name}" not in page] == []
+
+
+async def test_each_program_gets_a_port_of_its_own_that_is_not_in_use(run, monkeypatch):
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", int(ports.port_variables()["MASTER_PORT"])))
+        port = taken.getsockname()[1]
+        monkeypatch.setattr(ports, "_numbers", itertools.count(ports.PORTS.index(port)))
+        first, second = [variables((await run({"command": ["env"]}))["output"]) for _ in range(2)]
+    assert len({str(port), first["MASTER_PORT"], second["MASTER_PORT"]}) == 3
+    assert first["PET_MASTER_PORT"] == first["MASTER_PORT"]
 
 
 async def test_a_commands_variables_do_not_reach_its_launcher(run, monkeypatch):
