@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ringraft.base.byte_sizes import format_bytes
 from ringraft.base.outcomes import format_dollars
 from ringraft.cli.support.quantity import Quantity
+
+if TYPE_CHECKING:
+    from ringraft.responses.parts import Traffic
 
 
 def size(count: float) -> str:
@@ -15,7 +17,7 @@ def size(count: float) -> str:
     return Quantity.of(format_bytes(count), bytes=count)
 
 
-def traffic_text(traffic: Mapping[str, Any] | None) -> str | None:
+def traffic_text(traffic: Traffic | None) -> str | None:
     """``3 GiB in, 12 MiB out, $0.0130``; None without any."""
     if not traffic or not traffic["in_bytes"] + traffic["out_bytes"]:
         return None

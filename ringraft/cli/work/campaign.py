@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,11 +12,14 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.items import parse_pairs
 from ringraft.cli.support.output import age, echo_err, printed, render
 from ringraft.cli.support.reasons import readable, warn
-from ringraft.cli.support.request import Answer, Commands, Rows, listed
+from ringraft.cli.support.request import Commands, Rows, listed
 from ringraft.cli.support.run_argument import add_field, parse_run, split_run
 from ringraft.cli.work.requirements import with_requirements
 from ringraft.client.automation import Campaigns
 from ringraft.run_key import RUN_FORM, RunKey
+
+if TYPE_CHECKING:
+    from ringraft.responses.scheduling import Campaign, CampaignChanged
 
 
 @click.group()
@@ -77,7 +80,7 @@ async def create(target_: Target, **given: Any) -> None:
     body = _body(given)
     done = await Campaigns(target_.client).create(**body)
     same = "an identical campaign already exists; nothing was changed" if done["status"] == "exists" else ""
-    render(done, printed(done["campaign_id"]), same, lambda _: warn(done.get("warnings", ())))
+    render(done, printed(done["campaign_id"]), same, lambda _: warn(done["warnings"]))
 
 
 def _body(given: dict[str, Any]) -> dict[str, Any]:
@@ -107,8 +110,8 @@ def _add_run(body: dict[str, Any], text: str) -> None:
         body["experiment"] = run.name
 
 
-def _run_of(campaign: Answer) -> str | None:
-    return RunKey.join(campaign["class"] or "", campaign.get("experiment")) or None
+def _run_of(campaign: Campaign) -> str | None:
+    return RunKey.join(campaign["class"] or "", campaign["experiment"]) or None
 
 
 def _sprt(text: str) -> dict[str, float]:
@@ -120,44 +123,57 @@ def _sprt(text: str) -> dict[str, float]:
     return {"elo0": elo0, "elo1": elo1}
 
 
-ROWS = Rows("items", {
-    "CAMPAIGN": "campaign_id", "TYPE": "work_type", "RUN": _run_of,
-    "STATE": lambda one: "HELD" if _is_held(one) else one["state"], "DONE#": "done", "?OPEN#": "open",
-    "TARGET#": "target", "?UNIT": "unit", "LIVE#": lambda one: one["items"]["live"],
-    "FAILED#": lambda one: one["items"]["failed"], "?AGE#": lambda one: age(one["created_at"]),
-}, "no campaigns")  # fmt: skip
+ROWS: Rows[Campaign] = Rows(
+    {
+        "CAMPAIGN": lambda row: row["campaign_id"],
+        "TYPE": lambda row: row["work_type"],
+        "RUN": _run_of,
+        "STATE": lambda row: "HELD" if _is_held(row) else row["state"],
+        "DONE#": lambda row: row["done"],
+        "?OPEN#": lambda row: row["open"],
+        "TARGET#": lambda row: row["target"],
+        "?UNIT": lambda row: row["unit"],
+        "LIVE#": lambda row: row["items"]["live"],
+        "FAILED#": lambda row: row["items"]["failed"],
+        "?AGE#": lambda row: age(row["created_at"]),
+    },
+    "no campaigns",
+)
 
 
-def _is_held(one: Answer) -> bool:
-    return bool(one["held"]) and one["state"] == "ACTIVE"
+def _is_held(shown: Campaign) -> bool:
+    return shown["held"] and shown["state"] == "ACTIVE"
 
 
-def _print_one(found: Answer) -> None:
-    ROWS({"items": [found]})
-    if found["why"]:
-        echo_err(readable(found["why"]))
-    if _is_held(found):
+def _print_one(shown: Campaign) -> None:
+    ROWS([shown])
+    if shown["why"]:
+        echo_err(readable(shown["why"]))
+    if _is_held(shown):
         echo_err("held: enough other work is queued, so campaigns create items only for idle nodes")
-    rule = found["training"]
+    rule = shown["training"]
     if rule is not None:
         echo_err(
             f"training has {rule['new_games']} of the {rule['min_games']} new games it needs, and {rule['files']} files"
         )
 
 
+def _changed(done: CampaignChanged) -> str:
+    return f"{done['campaign_id']} is {done['status']}"
+
+
 ID = (click.argument("campaign_id", shell_complete=completion.campaign_ids),)
-CHANGED = "{campaign_id} is {status}"
 commands = Commands(Campaigns, campaign)
 commands.read("list", listed(Campaigns.all), "List campaigns.\n\nDONE is the completed units of work, such as games. "
-              "LIVE is the number of unfinished items, and OPEN is their units.", ROWS,
+              "LIVE is the number of unfinished items, and OPEN is their units.", ROWS.items,
               example="campaign list")  # fmt: skip
 commands.read("show", Campaigns.get, "Show a campaign's progress.", _print_one,
               example="campaign show hex8-selfplay", options=ID)  # fmt: skip
-commands.write("pause", Campaigns.pause, "Stop creating items; running ones continue, but engines stop.", CHANGED,
+commands.write("pause", Campaigns.pause, "Stop creating items; running ones continue, but engines stop.", _changed,
                example="campaign pause hex8-selfplay", options=ID)  # fmt: skip
-commands.write("resume", Campaigns.resume, "Resume a paused campaign.", CHANGED,
+commands.write("resume", Campaigns.resume, "Resume a paused campaign.", _changed,
                example="campaign resume hex8-selfplay", options=ID)  # fmt: skip
-commands.write("cancel", Campaigns.cancel, "Cancel a campaign and its unfinished items.", CHANGED,
+commands.write("cancel", Campaigns.cancel, "Cancel a campaign and its unfinished items.", _changed,
                example="campaign cancel hex8-selfplay", options=ID, loss=losses.of_campaign)  # fmt: skip
 
 
@@ -175,4 +191,4 @@ async def change_target(target: Target, campaign_id: str, units: str) -> None:
     if units != "none" and not units.isdecimal():
         raise CommandFailed(ExitCode.USAGE, f"{units}: expected a whole number, or 'none' to remove the target")
     done = await Campaigns(target.client).set_target(campaign_id, None if units == "none" else int(units))
-    render(done, CHANGED.format_map(done))
+    render(done, _changed(done))

@@ -13,12 +13,13 @@ import click
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, format_duration, printed, render
-from ringraft.cli.support.request import Answer, Commands, Rows, listed
+from ringraft.cli.support.request import Commands, Rows, listed
 from ringraft.cli.support.watch import watchable
 from ringraft.client.locks import Locks
 
 if TYPE_CHECKING:
     from ringraft.client import Lock
+    from ringraft.responses import scheduling
 
 TTL_S = 30.0
 """The default of ``--ttl``. It is copied from ``ringraft.client.lock``, which would load aiohttp for ``--help``."""
@@ -100,18 +101,25 @@ async def renew(target: Target, name: str, fencing_token: int, ttl_s: float | No
     _render_grant(await Locks(target.client).renew(name, fencing_token, ttl_s=ttl_s))
 
 
-def _render_grant(grant: Answer) -> None:
+def _render_grant(grant: scheduling.LockGrant) -> None:
     held = f"{grant['name']} is held by {grant['holder']} for {format_duration(grant['expires_in_s'])}"
     render(grant, held, printed(grant["token"]))
 
 
-ROWS = Rows("items", {"NAME": "name", "HOLDER": "holder", "TOKEN#": lambda one: one.get("token"),
-                      "EXPIRES IN#": lambda one: format_duration(one["expires_in_s"])},
-            "no locks are held")  # fmt: skip
+ROWS: Rows[scheduling.Lock] = Rows(
+    {
+        "NAME": lambda row: row["name"],
+        "HOLDER": lambda row: row["holder"],
+        "TOKEN#": lambda row: row.get("token"),
+        "EXPIRES IN#": lambda row: format_duration(row["expires_in_s"]),
+    },
+    "no locks are held",
+)
 commands = Commands(Locks, lock)
-commands.read("list", listed(Locks.all), "List the locks that are held.", ROWS, example="lock list")
+commands.read("list", listed(Locks.all), "List the locks that are held.", ROWS.items, example="lock list")
 commands.write(
-    "release", Locks.release, "Release a lock.", "{name} is released", example="lock release deploy 81920",
+    "release", Locks.release, "Release a lock.", lambda done: f"{done['name']} is released",
+    example="lock release deploy 81920",
     options=[click.argument("name"), click.argument("fencing_token", metavar="TOKEN", type=int)],
 )  # fmt: skip
 
@@ -130,7 +138,7 @@ async def show(target: Target, name: str) -> int:
       ringraft lock show deploy
     """
     found = await Locks(target.client).get(name)
-    render(found, f"{name} is not held" if found["holder"] is None else lambda _: ROWS({"items": [found]}))
+    render(found, f"{name} is not held" if found["holder"] is None else lambda _: ROWS([found]))
     return ExitCode.OK if found["holder"] is not None else ExitCode.NOT_FOUND
 
 
