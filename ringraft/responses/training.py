@@ -31,7 +31,7 @@ class ForkPoint(TypedDict):
     generation: int
 
 
-class Branches(TypedDict, total=False):
+class Branches(TypedDict):
     generation: int | None
     """That of the best model."""
     newest_generation: int
@@ -45,7 +45,7 @@ class Branches(TypedDict, total=False):
     """The variant or experiment whose games it trains on."""
 
 
-class Models(Branches):
+class ModelsRow(Branches):
     config: str
     model: str | None
     promoted_at: Time | None
@@ -54,13 +54,16 @@ class Models(Branches):
     games_at: Time | None
     nodes: list[str]
     trained: list[str]
-    has_dataset: NotRequired[bool]
-    files: NotRequired[list[str]]
-    earlier: NotRequired[list[EarlierModel]]
-    experiments: NotRequired[list[str]]
-    generations: NotRequired[dict[str, int]]
+
+
+class Models(ModelsRow):
+    has_dataset: bool
+    files: list[str]
+    earlier: list[EarlierModel]
+    experiments: list[str]
+    generations: dict[str, int]
     """The newest generation of each model in ``trained``."""
-    choices: NotRequired[int]
+    choices: int
     """How often a user has set the best model."""
 
 
@@ -410,12 +413,30 @@ class PlanStatus(Plan):
     """The items that the next step waits for, counted by state."""
 
 
+class FinalMatch(TypedDict):
+    """The games of a loop's last best model against the model that it started with."""
+
+    model: str
+    against: str
+    games: int
+    wins: int
+    draws: int
+    losses: int
+    errors: int
+    """The games without a result."""
+    score: Interval
+    """Its points per game."""
+    scaled_score: NotRequired[float | None]
+    elo: Interval
+    points: NotRequired[MatchPoints]
+
+
 class Outcome(TypedDict, total=False):
     """A loop's name and results. The rows of other plans have at most nulls here."""
 
     name: str | None
     best: str | None
-    final: Json | None
+    final: FinalMatch | None
     gauntlet: str
     files_left_out: int
 
@@ -611,14 +632,20 @@ class LoopSetup(TypedDict):
     last_line: str
 
 
+Activity = Literal["self-play", "waiting for games", "training", "gate", "final match"]
+GateOutcome = Literal["promoted", "rejected", "undecided", "overtaken", "abandoned", "same as the best"]
+
+
 class LoopFigures(Report, Outcome, total=False):
+    failed_error: str
+    """The error of ``failed_item``, in a loop that only the archive knows."""
     params: Json
     endless: bool
     generation: int
     generations: int | None
     first_generation: int
     step: str
-    activity: Literal["self-play", "waiting for games", "training", "gate", "final match"]
+    activity: Activity
     files: int
     campaigns: list[str]
     is_held_back: bool
@@ -633,11 +660,41 @@ class LoopFigures(Report, Outcome, total=False):
     """Its ``from``."""
 
 
+class LoopGeneration(TypedDict):
+    """A model of a loop, and what its gate has decided."""
+
+    generation: int
+    """Counted from 0."""
+    number: NotRequired[int]
+    """Its generation in the run. Loops before release 0.3 have none."""
+    model: str
+    games: int
+    """The new games that it was trained on."""
+    positions: float | None
+    losses: list[float | None] | None
+    """Those of the policy and of the value."""
+    against: str | None
+    score: float | None
+    """Its points per game."""
+    scaled_score: NotRequired[float | None]
+    elo: Interval | None
+    points: NotRequired[MatchPoints]
+    record: NotRequired[list[int]]
+    """The wins, draws and losses of a model that was not promoted."""
+    errors: float | None
+    promoted: bool | None
+    outcome: NotRequired[GateOutcome]
+    is_undecided: NotRequired[bool]
+    is_overtaken: NotRequired[bool]
+    is_abandoned: NotRequired[bool]
+    played_by: NotRequired[list[int | None]]
+    """In a loop's status: the generations that played its new games. 0 is no model, and null any other player."""
+
+
 class LoopReport(LoopFigures):
     state: str
-    history: NotRequired[list[Json]]
-    """One entry for each judged generation. Its ``outcome`` is promoted, rejected, undecided, overtaken, abandoned or
-    same as the best. In a loop's status, ``played_by`` lists the generations that played its new games."""
+    history: NotRequired[list[LoopGeneration]]
+    """One entry for each judged generation."""
     items: NotRequired[dict[str, int]]
 
 
@@ -657,6 +714,8 @@ class LoopUsage(TypedDict, total=False):
     unpriced_share: float
     traffic: Traffic
     ended_at: Time | None
+    best_generation: int | None
+    """The generation of ``best``, if it is one of the run's."""
 
 
 class LoopRow(PlanRow, LoopFigures, LoopUsage):
@@ -729,8 +788,6 @@ class LoopPace(TypedDict):
 
 
 class Loop(Plan, LoopReport, LoopUsage):
-    best_generation: NotRequired[int | None]
-    """The generation of ``best``, if it is one of the run's."""
     engines: NotRequired[LoopEngines]
     pace: NotRequired[LoopPace]
     failures: NotRequired[list[LoopFailures]]

@@ -19,7 +19,6 @@ from ringraft.duties.retention import games_retention_s
 from ringraft.responses.training import Generations, RolledBack
 from ringraft.state.commands import RollBack
 from ringraft.state.model import Done, Rejected
-from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decision import EntryContext
 from ringraft.state.records import Exclusion, GenerationRecord, Rollback
 from ringraft.state.tables import Tables
@@ -31,7 +30,7 @@ from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.games import versions_of
 from ringraft.training.history import listed_games, rollbacks, unplaced_games
 from ringraft.training.history.generations import generation_view, rollback_line
-from ringraft.training.history.loops import scaled_score
+from ringraft.training.history.loops import history_of, scaled_score
 from ringraft.training.requests import variants
 
 PAGE_DEFAULT = 100
@@ -154,8 +153,8 @@ def _gate_warnings(tables: Tables, target: GenerationRecord, best: GenerationRec
         entry.get("number"): scaled_score(entry["score"], loop)
         for loop in tables.loops.values()
         if loop.key == key
-        for entry in unpacked_map(loop.report).get("history", ())
-        if entry.get("promoted") is False and entry.get("score") is not None
+        for entry in history_of(loop)
+        if entry["promoted"] is False and entry["score"] is not None
     }
 
     def fault(one: GenerationRecord) -> str:

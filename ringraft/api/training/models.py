@@ -12,7 +12,7 @@ from ringraft.auth.problems import problem_from_faults
 from ringraft.base.schema import NAME, Boolean, Checker, Fault, Field, Nullable, Object
 from ringraft.games.arguments import CONTENT, NAMED_MODEL
 from ringraft.responses.parts import Items
-from ringraft.responses.training import EarlierModel, Models, Promoted
+from ringraft.responses.training import EarlierModel, Models, ModelsRow, Promoted
 from ringraft.run_key import RunKey
 from ringraft.state.commands import Op, PromoteModel
 from ringraft.state.records import ConfigRecord
@@ -64,15 +64,18 @@ async def promote(call: Call) -> Promoted:
     return {**done, "warnings": lineage_warnings.of_promotion(tables, done["config"], best)}
 
 
-async def models(call: Call) -> Items[Models]:
+async def models(call: Call) -> Items[ModelsRow]:
     """Return every variant that has games or models."""
     tables = call.node.replica.machine.tables
     shared = _experiments(tables)
     records = (tables.configs.get(name) or ConfigRecord(name) for name in sorted(game_catalog.used_keys(tables)))
     rows = (_row(call, record, has_experiments=record.class_key in shared) for record in records)
     # A variant whose games were all played by experiments has nothing of its own to show.
-    own = ("promotions", "games_at", "trained")
-    return {"items": [row for row in rows if row["config"] not in shared or any(map(row.get, own))]}
+    return {"items": [row for row in rows if row["config"] not in shared or _has_history(row)]}
+
+
+def _has_history(row: ModelsRow) -> bool:
+    return bool(row["promotions"] or row["games_at"] or row["trained"])
 
 
 def _experiments(tables: Tables) -> dict[str, list[str]]:
@@ -106,14 +109,14 @@ async def model(call: Call) -> Models:
     }
 
 
-def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> Models:
+def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> ModelsRow:
     tables, games_ms = call.node.replica.machine.tables, record.games_wall_ms
     lineage, dataset = tables.lineages.get(record.class_key), tables.datasets.get(record.class_key)
     # A variant's record also notes the games of its experiments, and none that were imported.
     if has_experiments or games_ms is None:
         games_ms = None if dataset is None else known_time(dataset.next_wall_ms)
     return {
-        **cast(Models, branches_view(tables, record.class_key)),
+        **branches_view(tables, record.class_key),
         "config": record.class_key,
         "model": record.model.hex() or None,
         "promoted_at": rfc3339(record.promoted_wall_ms),
@@ -131,7 +134,7 @@ def routes() -> list[Route]:
     named = {"config": Field(NAME, variants.WHAT)}
     return [
         Route("GET", "/models", models, (Role.READER,), "List the best model of each run", "training",
-              answers=[Answer(200, "Sorted by variant.", Items[Models])], consistency=Consistency.STALE,
+              answers=[Answer(200, "Sorted by variant.", Items[ModelsRow])], consistency=Consistency.STALE,
               query={"holders": Field(Boolean(), "False leaves `nodes` empty. Default: true.")},
               doc="A model is promoted when it beats the previous one in a gate, or in a gauntlet with `promote`. "
                   "The promotion is in the log entry that ends it. "

@@ -5,8 +5,11 @@ An endless loop's entries are made in ``apply``, so their fields and the order o
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ringraft.responses.ratings import MatchPoints
+from ringraft.responses.training import LoopGeneration
 
 ELO_DIGITS = 1
 POINTS_SINCE = 11
@@ -23,8 +26,7 @@ class GateMatch(NamedTuple):
     record: Sequence[int] | None
     """Its wins, draws and losses. None while the cluster's version keeps no such details."""
     is_undecided: bool
-    points: Mapping[str, Any] | None = None
-    """In a game for points: the mean of the ``candidate``, of the ``opponent`` and of the ``lead``, as intervals."""
+    points: MatchPoints | None = None
 
 
 def new_entry(
@@ -35,16 +37,15 @@ def new_entry(
     games: int,
     positions: float | None,
     losses: Sequence[float | None] | None,
-) -> dict[str, Any]:
+) -> LoopGeneration:
     """Return the entry of a model whose gate has not decided. ``number`` is its generation in the run."""
-    has_losses = losses is not None and any(loss is not None for loss in losses)
     return {
         "generation": generation,
         "number": number,
         "model": model,
         "games": games,
         "positions": positions,
-        "losses": losses if has_losses else None,
+        "losses": list(losses) if losses and any(loss is not None for loss in losses) else None,
         "against": None,
         "score": None,
         "elo": None,
@@ -53,23 +54,22 @@ def new_entry(
     }
 
 
-def gate_fields(
-    against: str | None, match: GateMatch | None, *, errors: float | None, is_promoted: bool
-) -> dict[str, Any]:
-    """Return what a gate's decision adds to an entry. ``match`` is None if the model has played no other."""
-    fields: dict[str, Any] = {"against": against, "errors": errors, "promoted": is_promoted}
+def enter_gate(
+    entry: LoopGeneration, against: str | None, match: GateMatch | None, *, errors: float | None, is_promoted: bool
+) -> None:
+    """Write a gate's decision into an entry. ``match`` is None if the model has played no other."""
+    entry.update({"against": against, "errors": errors, "promoted": is_promoted})
     if match is None:
-        return fields
-    fields["score"] = match.score
-    fields["elo"] = {
+        return
+    entry["score"] = match.score
+    entry["elo"] = {
         "value": round(match.elo, ELO_DIGITS),
         "low": round(match.elo_low, ELO_DIGITS),
         "high": round(match.elo_high, ELO_DIGITS),
     }
     if match.points is not None:
-        fields["points"] = dict(match.points)
+        entry["points"] = match.points.copy()
     if not is_promoted and match.record is not None:
-        fields["record"] = list(match.record)
+        entry["record"] = list(match.record)
         if match.is_undecided:
-            fields["is_undecided"] = True
-    return fields
+            entry["is_undecided"] = True

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from typing import Any
 
 from ringraft.archive.store import Archive
 from ringraft.responses.ratings import MeanPoints, Verdict
+from ringraft.responses.training import Generation
 from ringraft.run_key import RunKey
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, Check, ConfigRecord
@@ -23,7 +23,8 @@ from ringraft.training.history.deleted import deleted_models
 from ringraft.training.history.experiments import newest_loop
 from ringraft.training.history.generations import generation_view
 from ringraft.training.history.league import target_sentences
-from ringraft.training.history.progress import models_of_experiments, trained_models
+from ringraft.training.history.loops import history_of
+from ringraft.training.history.progress import ModelRow, TrainingDetails, models_of_experiments, trained_models
 from ringraft.training.history.results import Results
 from ringraft.training.ratings import points
 from ringraft.training.ratings.answers import Fall, view
@@ -40,7 +41,7 @@ REUSED_AGENTS_MIN, REUSED_MS_PER_AGENT, REUSED_MS_MAX = 100, 100, 300_000
 """From this many agents on, a verdict stands for so long. Its fit then takes well under 1 % of a core."""
 RATINGS_WAIT_S = 15.0
 """The time that a reader waits for the ratings. Their computation continues after it gives up."""
-UNTRAINED: dict[str, Any] = {
+UNTRAINED: TrainingDetails = {
     "work_id": None,
     "parent": None,
     "name": None,
@@ -51,13 +52,17 @@ UNTRAINED: dict[str, Any] = {
 """The details of a model that was rated or promoted here, but trained elsewhere."""
 
 
+class _RecordedRow(ModelRow, Generation):
+    """A model whose origin the state has."""
+
+
 @dataclass(frozen=True)
 class Line:
     """The models of a variant or an experiment."""
 
     generations: dict[str, int]
     """The number of each model, oldest first."""
-    rows: list[dict[str, Any]]
+    rows: list[ModelRow]
     """The details of the newest models."""
     best: str | None
     ratings: Ratings
@@ -255,16 +260,16 @@ class VerdictCache:
         return found
 
 
-def _in_gate(tables: Tables, key: str, newest: Sequence[Mapping[str, Any]]) -> frozenset[str]:
+def _in_gate(tables: Tables, key: str, newest: Sequence[ModelRow]) -> frozenset[str]:
     """The models whose gates have not ended. ``newest`` are the details of the last trained ones."""
-    found = set()
+    found: set[str | None] = set()
     for loop in tables.loops.values():
         if loop.key == key and not loop.has_ended:
-            history, step = unpacked_map(loop.report).get("history", ()), tables.items.get(loop.step)
-            found |= {one.get("model") for one in history if one.get("promoted") is None}
+            step = tables.items.get(loop.step)
+            found |= {entry["model"] for entry in history_of(loop) if entry["promoted"] is None}
             found.add(None if step is None else unpacked_map(step.spec.new.config).get("candidate"))
     for row in newest:
-        step = tables.items.get(row["work_id"].lower())
+        step = tables.items.get((row["work_id"] or "").lower())
         for _ in range(GATE_STEPS_MAX):
             if step is None or step.end is None:
                 break
@@ -276,7 +281,7 @@ def _in_gate(tables: Tables, key: str, newest: Sequence[Mapping[str, Any]]) -> f
 def _line(
     key: str,
     record: ConfigRecord | None,
-    models: tuple[list[dict[str, Any]], list[str]],
+    models: tuple[list[ModelRow], list[str]],
     foreign: set[str],
     ratings: Ratings,
     by_simulations: Mapping[int | None, dict[str, Rating]],
@@ -316,7 +321,8 @@ def _with_recorded(line: Line, tables: Tables, key: str, numbers: Sequence[int],
     details = {row["model"]: row for row in line.rows}
     rows = [row for row in line.rows if row["model"] in older]
     for model, one in list(own.items())[-limit:]:
-        rows.append({**UNTRAINED, **details.get(model, {}), **generation_view(tables, one), "at_wall_ms": one.wall_ms})
+        training, origin = details.get(model, UNTRAINED), generation_view(tables, one)
+        rows.append(_RecordedRow({**UNTRAINED, **training, **origin, "at_wall_ms": one.wall_ms}))
     ranges = generations.ancestry_of(tables, key).abandoned
     abandoned = {model for model, one in own.items() if ranges and generations.is_within(ranges, one.number)}
     known = older | {model: one.number for model, one in own.items()}
@@ -331,16 +337,16 @@ def _bests(record: ConfigRecord) -> set[str]:
     return {model.hex() for model in (record.model, *(model for _, model in record.earlier)) if model}
 
 
-def _numbered(rows: list[dict[str, Any]], before: int, best: str | None) -> list[dict[str, Any]]:
+def _numbered(rows: list[ModelRow], before: int, best: str | None) -> list[ModelRow]:
     """Number the models that the state does not: each has the generation that its loop gave it, or else the next.
 
     Once a loop has numbered a model, a guest that was only rated here is left out. It would shift the later numbers.
     """
     numbered, is_of_loop = [], False
     for row in rows:
-        is_of_loop |= "generation" in row
+        is_of_loop |= row["generation"] > 0
         if row["work_id"] is not None or row["model"] == best or not is_of_loop:
-            before = max(before + 1, row.get("generation", 0))
+            before = max(before + 1, row["generation"])
             numbered.append(row | {"generation": before})
     return numbered
 
@@ -369,10 +375,10 @@ def _comparable(
     )
 
 
-def _oldest_first(trained: list[dict[str, Any]], known: Mapping[str, int]) -> list[dict[str, Any]]:
+def _oldest_first(trained: list[ModelRow], known: Mapping[str, int]) -> list[ModelRow]:
     """List the trained models and the other ``known`` ones, whose order decides between equal times."""
-    by_model: dict[str, dict[str, Any]] = {
-        model: {"model": model, "at_wall_ms": at_ms, **UNTRAINED} for model, at_ms in known.items()
+    by_model: dict[str, ModelRow] = {
+        model: {"model": model, "at_wall_ms": at_ms, **UNTRAINED, "generation": 0} for model, at_ms in known.items()
     }
     by_model |= {row["model"]: row for row in trained}
     return sorted(by_model.values(), key=lambda row: row["at_wall_ms"])

@@ -13,7 +13,7 @@ from ringraft.base.setup_wait import setup_wait_in
 from ringraft.client.plans import ENDED
 from ringraft.games.loop_settings import SETTINGS, LoopSettings, changed
 from ringraft.responses.parts import Json
-from ringraft.responses.training import Loop, LoopReport, LoopSetup
+from ringraft.responses.training import Loop, LoopGeneration, LoopReport, LoopSetup
 from ringraft.state.model import WindowSize
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.scheduling.policy import OPERATOR
@@ -98,6 +98,13 @@ def first_generation_of(record: LoopRecord) -> int:
     return first if isinstance(first, int) else 1
 
 
+def history_of(record: LoopRecord) -> list[LoopGeneration]:
+    """Return the stored entries of a loop's newest models. In an endless loop, the last ones may await their gates."""
+    entries: list[LoopGeneration] = unpacked_map(record.report).get("history", ())
+    # A step that was added by hand may hold anything.
+    return [entry for entry in entries if isinstance(entry, dict) and entry.keys() >= LoopGeneration.__required_keys__]
+
+
 def best_of(tables: Tables, key: str) -> str | None:
     return tables.best_model(key).hex() or None
 
@@ -141,13 +148,13 @@ def loop_view(tables: Tables, record: LoopRecord, lookup: Lookup, stuck: str | N
             entry["is_abandoned"] = True
         if is_overtaken(entry, report["history"]):
             entry["is_overtaken"] = True
-        entry["scaled_score"] = scaled_score(entry.get("score"), record)
+        entry["scaled_score"] = scaled_score(entry["score"], record)
     if _has_lost_its_best(tables, record, report.get("best")):
         report["best"] = best_of(tables, record.key)
     if gate.is_needless(report.get("warning") or "", report.get("history", ())):
         del report["warning"]
     if final := report.get("final"):
-        final["scaled_score"] = scaled_score(final.get("score", {}).get("value"), record)
+        final["scaled_score"] = scaled_score(final["score"]["value"], record)
     view: Loop = {
         "id": record.loop_id,
         "error": record.why if has_failed and (record.order or record.failed_item == record.step) else None,
@@ -248,13 +255,13 @@ def scaled_score(points: object, record: LoopRecord) -> float | None:
     return round(between_two(points, players_of(record.class_key)), SCORE_DIGITS)
 
 
-def is_overtaken(entry: Json, history: list[Json]) -> bool:
+def is_overtaken(entry: LoopGeneration, history: list[LoopGeneration]) -> bool:
     """Whether a model lost only to a newer one that passed its gate first. Without a gate it played no match."""
     if entry["promoted"]:
         return False
-    newer = [one["model"] for one in history if one["promoted"] and one["generation"] > entry["generation"]]
-    against = entry.get("against")
-    return against in newer if against else bool(newer) and entry.get("errors") == 0
+    newer = [other["model"] for other in history if other["promoted"] and other["generation"] > entry["generation"]]
+    against = entry["against"]
+    return against in newer if against else bool(newer) and entry["errors"] == 0
 
 
 def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
@@ -275,7 +282,7 @@ def _endless_report(tables: Tables, record: LoopRecord) -> LoopReport:
         "step": AFTER_TRAINING if is_training else AFTER_GATE if record.gates else AFTER_PLAY,
         "best": best_of(tables, record.key),
         "files": next_window(tables, record.key, with_new_games(tables, record, size_of(orders[1]))).totals.files,
-        "history": [entry for entry in report.get("history", ()) if entry["promoted"] is not None],
+        "history": [entry for entry in history_of(record) if entry["promoted"] is not None],
         "items": dict(Counter(str(one.state) for one in live)),
         "campaigns": list(map(campaign_id, orders)),
         "is_held_back": record.state == ACTIVE and is_held_back(tables, orders[0]),

@@ -6,7 +6,7 @@ from itertools import pairwise
 from statistics import median
 from typing import Final
 
-from ringraft.responses.training import EngineStopsRow, LoopEngines, LoopPace
+from ringraft.responses.training import EngineStopsRow, LoopEngines, LoopGeneration, LoopPace
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ACTIVE, LoopRecord, UsageRecord
 from ringraft.state.tables import Tables
@@ -70,8 +70,8 @@ def _games_per_training(loop: LoopRecord, num_games: int) -> float:
     A training of a fixed length takes whatever has arrived, so it keeps up only with ``num_games``. If each training
     gets more games than the last, its length depends on them, and those games are its true rate.
     """
-    history = unpacked_map(loop.report).get("history", ())[-TRAININGS_READ:]
-    games: list[int] = [entry["games"] for entry in history]
+    history: list[LoopGeneration] = unpacked_map(loop.report).get("history", ())[-TRAININGS_READ:]
+    games = [entry["games"] for entry in history]
     is_growing = all(later >= GROWTH_MIN * earlier for earlier, later in pairwise(games))
     if len(games) == TRAININGS_READ and is_growing:
         return max(num_games, median(games))

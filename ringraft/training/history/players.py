@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
-from ringraft.responses.parts import Json
+from ringraft.responses.training import LoopGeneration
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations
 from ringraft.state.training.datasets import fixed_window, games_of, newest_players
@@ -16,7 +16,7 @@ ITEMS_READ_MAX: Final = 10_000
 """A status reads the players of so many items, newest first, which takes a few milliseconds."""
 
 
-def add_players(tables: Tables, key: str, history: Sequence[Json]) -> None:
+def add_players(tables: Tables, key: str, history: Sequence[LoopGeneration]) -> None:
     """Give each entry its ``played_by``, unless its games are too old to be listed, or beyond the limit.
 
     That is a list of generations in ascending order. 0 stands for no model, and a last null for any other player.
@@ -25,7 +25,7 @@ def add_players(tables: Tables, key: str, history: Sequence[Json]) -> None:
     for entry in reversed(history):
         record = tables.generations.get((key, entry.get("number", 0)))
         window = record and fixed_window(record)
-        if not window or window.span.born != dataset.born or not entry.get("games"):
+        if not window or window.span.born != dataset.born or not entry["games"]:
             continue
         # Games that were excluded later were trained on all the same.
         items = newest_players(tables, dataset, Filter(()), 0, window.span.end.items)

@@ -7,7 +7,7 @@ import math
 import sqlite3
 from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NotRequired, TypedDict
 
 import msgpack
 
@@ -46,6 +46,27 @@ LOSSES_MAX: Final = 8
 NAME_CHARS_MAX: Final = 255
 
 
+class TrainingDetails(TypedDict):
+    work_id: str | None
+    parent: str | None
+    name: str | None
+    bytes: int | None
+    losses: dict[str, float]
+    train_stats: dict[str, float | str]
+
+
+class _StoredDetails(TrainingDetails):
+    generation: NotRequired[int]
+    """The number that its loop gave it."""
+
+
+class ModelRow(TrainingDetails):
+    model: str
+    at_wall_ms: int
+    generation: int
+    """0 until it has a number."""
+
+
 class ProgressTables:
     """One row for each completed self-play item until it is folded, and one for each trained model."""
 
@@ -82,7 +103,7 @@ def _add_model(connection: sqlite3.Connection, item: Item) -> None:
     file = next((one for one in listed if isinstance(one, Mapping) and one.get("sha256") == model.hex()), {})
     parent = sha256_of(result.get("from_model")) or sha256_of(unpacked_map(item.spec.new.config).get("model"))
     losses = ((name, value) for name, value in result.items() if _is_loss(name, value))
-    details = {
+    details: _StoredDetails = {
         "work_id": item.spec.work_id,
         "parent": None if parent in (None, model) else parent.hex(),
         "name": file["name"][-NAME_CHARS_MAX:] if isinstance(file.get("name"), str) else None,
@@ -112,29 +133,31 @@ def _is_loss(name: object, value: Any) -> bool:
 
 def trained_models(
     connection: sqlite3.Connection, config: str, limit: int, deleted_wall_ms: int = -1
-) -> tuple[list[dict[str, Any]], list[str]]:
+) -> tuple[list[ModelRow], list[str]]:
     """The newest ``limit`` models of a variant, and the hashes of the older ones. Both are oldest first."""
     values = {"config": config, "deleted": deleted_wall_ms, "limit": limit}
     sql = f"SELECT model FROM {_OF_RUN} ORDER BY at_wall_ms DESC, model DESC LIMIT -1 OFFSET :limit"
     older = [model for (model,) in connection.execute(sql, values)][::-1]
     sql = f"SELECT model, at_wall_ms, details FROM {_OF_RUN} ORDER BY at_wall_ms, model LIMIT :limit OFFSET :older"
     rows = connection.execute(sql, values | {"older": len(older)})
-    return [{"model": model, "at_wall_ms": at_ms, **_read(details)} for model, at_ms, details in rows], older
+    return [_model_row(*row) for row in rows], older
 
 
-def _read(details: str) -> dict[str, Any]:
+def _model_row(model: str, at_wall_ms: int, details: str) -> ModelRow:
     """Release 0.5 stored no ``train_stats``."""
-    return {"train_stats": {}, **json.loads(details)}
+    stored: _StoredDetails = json.loads(details)
+    generation = stored.get("generation", 0)
+    return {"model": model, "at_wall_ms": at_wall_ms, "train_stats": {}, **stored, "generation": generation}
 
 
 def details_of(
     connection: sqlite3.Connection, config: str, models: Sequence[str], deleted_wall_ms: int = -1
-) -> dict[str, dict[str, Any]]:
+) -> dict[str, ModelRow]:
     """The details of those ``models`` that a run has trained. Older versions of SQLite take at most 997."""
     named = {f"model{number}": model for number, model in enumerate(models)}
-    sql = f"SELECT model, details FROM {_OF_RUN} WHERE model IN ({', '.join(f':{name}' for name in named)})"
+    sql = f"SELECT model, at_wall_ms, details FROM {_OF_RUN} WHERE model IN ({', '.join(f':{name}' for name in named)})"
     values = {"config": config, "deleted": deleted_wall_ms, **named}
-    return {model: _read(details) for model, details in connection.execute(sql, values)}
+    return {model: _model_row(model, at_ms, details) for model, at_ms, details in connection.execute(sql, values)}
 
 
 def models_of_experiments(connection: sqlite3.Connection, variant: str) -> set[str]:

@@ -11,6 +11,8 @@ from typing import Any
 
 import msgpack
 
+from ringraft.responses.ratings import Interval, MatchPoints
+from ringraft.responses.training import LoopGeneration
 from ringraft.state.model import (
     ASSIGNED,
     COMPLETED,
@@ -30,7 +32,7 @@ from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of, spa
 from ringraft.state.training.decide import league
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
 from ringraft.state.training.decide.promotion import GAMES
-from ringraft.state.training.history_entries import POINTS_SINCE, GateMatch, gate_fields, new_entry
+from ringraft.state.training.history_entries import POINTS_SINCE, GateMatch, enter_gate, new_entry
 from ringraft.state.training.league import has_failed_against_member
 from ringraft.state.training.match_counts import COUNTS, MATCH_DETAILS_SINCE
 from ringraft.state.training.records import CANCELLED, DONE, FAILED, EngineUsage, Failures, TrainingTables
@@ -276,7 +278,7 @@ class LoopHook(LoopChanges):
             against, played = _text(match, "opponent"), self._read_match(match)
         elif not is_promoted and best is not None and best.model.hex() == entry["model"]:
             against = entry["model"]
-        entry |= gate_fields(against, played, errors=_number(result, "errors"), is_promoted=is_promoted)
+        enter_gate(entry, against, played, errors=_number(result, "errors"), is_promoted=is_promoted)
         self._report(history=history, warning=_text(result, "warning") or None)
         self.record = replace(self.record, gates=max(0, self.record.gates - 1))
         self.emit("LOOP_GENERATION", generation=number, model=entry["model"], promoted=entry["promoted"])
@@ -300,7 +302,7 @@ class LoopHook(LoopChanges):
             points=_points(match.get("points")) if self._tables.version >= POINTS_SINCE else None,
         )
 
-    def _history(self) -> list[dict[str, Any]]:
+    def _history(self) -> list[LoopGeneration]:
         return list(unpacked_map(self.record.report).get("history", ()))
 
     def _report(self, **fields: Any) -> None:
@@ -331,15 +333,21 @@ def _text(result: dict[str, Any], name: str) -> str:
     return value[:WHY_CHARS_MAX] if isinstance(value, str) else ""
 
 
-def _points(reported: Any) -> dict[str, Any] | None:
+def _points(reported: Any) -> MatchPoints | None:
     """Return the mean points in a gauntlet's result, or None unless they are complete."""
     if not isinstance(reported, dict):
         return None
-    means = {
-        side: {part: _number(reported.get(side), part) for part in ("value", "low", "high")}
-        for side in ("candidate", "opponent", "lead")
-    }
-    return None if any(None in interval.values() for interval in means.values()) else means
+    candidate, opponent, lead = (_interval(reported.get(side)) for side in ("candidate", "opponent", "lead"))
+    if candidate is None or opponent is None or lead is None:
+        return None
+    return {"candidate": candidate, "opponent": opponent, "lead": lead}
+
+
+def _interval(reported: object) -> Interval | None:
+    value, low, high = (_number(reported, part) for part in ("value", "low", "high"))
+    if value is None or low is None or high is None:
+        return None
+    return {"value": value, "low": low, "high": high}
 
 
 def _number(result: Any, name: str) -> float | None:

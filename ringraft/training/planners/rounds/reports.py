@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ringraft.state.training.history_entries import GateMatch, gate_fields, new_entry
+from ringraft.responses.training import LoopGeneration
+from ringraft.state.training.history_entries import GateMatch, enter_gate, new_entry
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.standing import Standing
 from ringraft.training.planners.steps import Finished
@@ -40,7 +41,7 @@ def report_progress(loop: Loop, state: str) -> dict[str, Any]:
     }
 
 
-def report_generation(loop: Loop, tally: Tally, errors: int, *, passed: bool) -> dict[str, Any]:
+def report_generation(loop: Loop, tally: Tally, errors: int, *, passed: bool) -> LoopGeneration:
     """Return the candidate's entry in the history. ``tally`` has its games against the best model."""
     progress = loop.progress
     assert progress.candidate is not None
@@ -64,7 +65,8 @@ def report_generation(loop: Loop, tally: Tally, errors: int, *, passed: bool) ->
             is_undecided=loop.judge.gate.decide(tally) is Decision.UNDECIDED,
             points=points.match_view(tally),
         )
-    return entry | gate_fields(progress.best, match, errors=errors, is_promoted=passed)
+    enter_gate(entry, progress.best, match, errors=errors, is_promoted=passed)
+    return entry
 
 
 def report_final(loop: Loop, tally: Tally, errors: int) -> dict[str, Any]:
