@@ -175,7 +175,7 @@ async def test_each_program_gets_a_port_of_its_own_that_is_not_in_use(run, monke
         taken.bind(("127.0.0.1", int(ports.port_variables()["MASTER_PORT"])))
         port = taken.getsockname()[1]
         monkeypatch.setattr(ports, "_numbers", itertools.count(ports.PORTS.index(port)))
-        first, second = [variables((await run({"command": ["env"]}))["output"]) for _ in range(2)]
+        first, second = variables((await run({"command": ["env"]}))["output"]), ports.port_variables()
     assert len({str(port), first["MASTER_PORT"], second["MASTER_PORT"]}) == 3
     assert first["PET_MASTER_PORT"] == first["MASTER_PORT"]
 
