@@ -9,11 +9,27 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 WORK_TYPE: Final = "pool_trial"
 CUDA, FILE, GAME = "cuda", "file", "game"
 """The values of ``step`` in an item's config."""
+
+
+class Step(TypedDict):
+    name: str
+    state: str
+    detail: str
+    seconds: float
+
+
+class Result(TypedDict):
+    """The result of a trial's item."""
+
+    steps: list[Step]
+    warnings: list[str]
+    games_per_hour: float | None
+    games_per_item: int | None
 
 
 def lock_of(pool: str) -> str:

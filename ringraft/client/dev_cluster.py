@@ -11,13 +11,31 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NotRequired, TypedDict
 
 from ringraft.base.approval import directory_fault
 
 DIRECTORY_NAME: Final = "ringraft-dev"
 STATE_FILES: Final = "dev*.json"
 APPROVED: Final = "approved-bundles"
+
+
+class DevNode(TypedDict):
+    url: str
+    pid: int
+    running: bool
+    log: str
+
+
+class DevState(TypedDict):
+    """The content of a state file."""
+
+    pid: int
+    started_s: float
+    directory: str
+    nodes: dict[str, DevNode]
+    port: NotRequired[int | None]
+    secret_file: NotRequired[str | None]
 
 
 def approval_directory(addresses: Iterable[str]) -> Path | None:
@@ -49,7 +67,7 @@ def _clusters_at(addresses: Iterable[str]) -> Iterator[_Cluster]:
     wanted = set(map(_endpoint, addresses))
     for path in sorted(private.glob(STATE_FILES)):
         with suppress(OSError, ValueError, KeyError):
-            state = json.loads(path.read_text("utf-8"))
+            state: DevState = json.loads(path.read_text("utf-8"))
             nodes = {name: _endpoint(node["url"]) for name, node in state["nodes"].items() if node["url"]}
             if not wanted.isdisjoint(nodes.values()):
                 yield _Cluster(state["pid"], Path(state["directory"]), nodes)

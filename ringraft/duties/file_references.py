@@ -11,10 +11,11 @@ import re
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from ringraft.archive.outputs import JobOutput, split_hashes
 from ringraft.data.file_set import FileSet
+from ringraft.responses.files import MissingReference, ReferenceKind
 from ringraft.run_key import RunKey
 from ringraft.state.model import COMPLETED, RUN_TYPE, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
@@ -57,6 +58,11 @@ class Reference(NamedTuple):
     by: str
     """For people, such as ``the best model of hex8_2p``."""
     files: Sequence[str]
+
+    def as_missing(self, files_max: int | None = None) -> MissingReference:
+        """Describe a certain reference whose files are missing, with the first ``files_max`` of them."""
+        kind = cast(ReferenceKind, self.kind)
+        return {"kind": kind, "by": self.by, "count": len(self.files), "files": list(self.files[:files_max])}
 
     @property
     def is_certain(self) -> bool:

@@ -6,6 +6,7 @@ from ringraft.responses.admin import Distrust
 from ringraft.responses.parts import Digest, Json, Store, Time, Traffic, VoterStatus
 
 NodeState = Literal["alive", "suspect", "dead", "left"]
+Severity = Literal["error", "warning", "info"]
 RoleName = Literal["open", "reader", "submitter", "developer", "worker", "peer", "admin"]
 
 
@@ -122,6 +123,41 @@ class ArchiveStatus(TypedDict):
     scanning: bool
 
 
+class RunningAttempt(TypedDict):
+    work_id: str
+    work_type: str
+    token: int
+    phase: str
+    has_slot: bool
+    pid: int | None
+    since_s: float
+    progress: Any
+
+
+class WorkerStatus(TypedDict):
+    phase: str
+    is_drained: bool
+    unhealthy: list[str]
+    gpu_problems: list[str]
+    gpu_notes: list[str]
+    slots: int
+    running: list[RunningAttempt]
+    claimed_ahead: int
+    idle_processes: list[Json]
+    claimed: int
+    acknowledged: int
+    refused: int
+    spooled: int
+    held_reports: list[Json]
+    cache: Json
+    work_types: list[str]
+    missing: dict[str, str]
+    capabilities: Json
+    no_groups: str | None
+    """Why its items do not run in control groups of their own."""
+    last_contact_s: float
+
+
 class ClusterSummary(Leadership):
     cluster_id: str | None
     is_leader: bool
@@ -161,17 +197,20 @@ class ClusterStatus(ClusterSummary, total=False):
     standing: str
     archive: ArchiveStatus
     waiting_requests: int
-    worker: Json
+    worker: WorkerStatus
 
 
-class ListedProblem(TypedDict):
+class ProblemFacts(TypedDict):
     kind: str
     subject: str
-    severity: Literal["error", "warning", "info"]
-    since: Time
+    severity: Severity
     cause: str
     fix: str
     page: str
+
+
+class ListedProblem(ProblemFacts):
+    since: Time
 
 
 class Problems(TypedDict):

@@ -95,10 +95,10 @@ class NodeFiles(TypedDict):
     node_id: str
     files: int
     size_bytes: int
-    disk_bytes: int
+    disk_bytes: NotRequired[int]
     """What the files take on the disk, in whole blocks and with their names."""
     room_bytes: int
-    room_files: int | None
+    room_files: NotRequired[int | None]
     """For how many more files the node has inodes. Null if their number is not fixed, or not known."""
     is_short: bool
     is_up: bool

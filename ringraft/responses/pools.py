@@ -74,21 +74,24 @@ class PoolProblem(Obstacle):
     is_urgent: bool
 
 
-class Pool(TypedDict):
+class PoolSummary(TypedDict):
     name: str
-    provider: str
     state: PoolState
+    machine_count: int
+    price_per_hour: float
+    spend: float
+    budget: float | None
+
+
+class Pool(PoolSummary):
+    provider: str
     gpu: str | None
     gpu_count: int
-    machine_count: int
     running_count: int
     machines_min: int
     machines_max: int
-    price_per_hour: float
     price_max_per_hour: float | None
-    spend: float
     traffic: Traffic
-    budget: float | None
     not_growing: Obstacle | None
     label_prefix: str
     created_at: Time

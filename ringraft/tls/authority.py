@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, TypedDict
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -112,7 +112,20 @@ def check_host(host: str) -> str:
     return host
 
 
-def describe(pem: bytes) -> list[dict[str, Any]]:
+class Description(TypedDict):
+    """What a certificate says."""
+
+    node_id: str | None
+    name: str | None
+    role: str | None
+    hosts: list[str]
+    begins_at: str
+    ends_at: str
+    days_left: float
+    sha256: str
+
+
+def describe(pem: bytes) -> list[Description]:
     """Describe each certificate in a PEM file. Raises ValueError if there is none."""
     return [_described(found) for found in x509.load_pem_x509_certificates(pem)]
 
@@ -175,7 +188,7 @@ def _name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _described(found: x509.Certificate) -> dict[str, Any]:
+def _described(found: x509.Certificate) -> Description:
     def names(kind: type[x509.DNSName] | type[x509.IPAddress]) -> Sequence[str]:
         try:
             alt_names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

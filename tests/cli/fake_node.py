@@ -115,12 +115,12 @@ def status_data(**more: Any) -> dict[str, Any]:
     cluster = {
         "node_id": "n1", "cluster_id": "c-1", "leader_id": "n1", "term": 7, "mode": {"consensus": "raft"},
         "voters": rows, "voters_alive": 3, "quorum_size": 2, "has_quorum": True, "alive_peers": 4,
-        "background_loops": {"load": {"fault": None}},
+        "background_loops": {"load": {"fault": None}}, "out_of_service": [],
     }  # fmt: skip
     work = {
         "total_items": 0, "queues": {}, "demands": [], "leases_by_node": {}, "paused_types": [],
         "backpressure": {"active": False, "items_max": 10},
     }  # fmt: skip
     cluster |= more.pop("status", {})
-    more = {"pools": [], "problems": [], "problems_total": len(more.get("problems", ()))} | more
+    more = {"pools": [], "failed_checks": [], "problems": [], "problems_total": len(more.get("problems", ()))} | more
     return {"status": cluster, "voters": {}, "work": work | more.pop("work", {}), "peers": [], "events": [], **more}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Iterator, Sequence
-from typing import Final, cast
+from typing import Final
 
 import aiohttp
 from aiohttp import web
@@ -22,7 +22,7 @@ from ringraft.consensus.base import ProposalError
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.duties.copying.peers import PeerError
 from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, OwnedFiles, Undecided, find_missing, on_no_voter
-from ringraft.responses.files import DataCheck, Lacking, MissingReference, ReferenceKind
+from ringraft.responses.files import DataCheck, Lacking, MissingReference
 from ringraft.state.training.datasets import WINDOW_FILES_MAX
 
 log = logging.getLogger(__name__)
@@ -166,8 +166,7 @@ async def check(call: Call) -> DataCheck:
 
 def _rows(found: Missing, files_max: int) -> Iterator[MissingReference]:
     for one in found.references[:REFERENCES_SHOWN]:
-        kind = cast(ReferenceKind, one.kind)
-        yield {"kind": kind, "by": one.by, "count": len(one.files), "files": list(one.files[:files_max])}
+        yield one.as_missing(files_max)
 
 
 def routes() -> list[Route]:

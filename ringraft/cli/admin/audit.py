@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import click
 
 from ringraft.cli.support.output import ago, note_limit, plural
-from ringraft.cli.support.request import Answer, Commands, Rows
+from ringraft.cli.support.request import Commands, Rows
 from ringraft.client.admin import Admin
+
+if TYPE_CHECKING:
+    from ringraft.responses.admin import AuditEntry
+    from ringraft.responses.parts import Page
 
 
 @click.group()
@@ -21,24 +27,23 @@ def audit() -> None:
     """
 
 
-ENTRIES = Rows(
-    "items",
+ENTRIES: Rows[AuditEntry] = Rows(
     {
-        "^WHEN": lambda one: ago(one["at"]),
-        "BY": "by",
-        "?NODE": "node_id",
-        "!ACTION": "action",
-        "?EFFECTS": lambda one: ",".join(one.get("effects", ())),
-        "DETAIL~": "detail",
-        "=+NUMBER#": "number",
+        "^WHEN": lambda row: ago(row["at"]),
+        "BY": lambda row: row["by"],
+        "?NODE": lambda row: row["node_id"],
+        "!ACTION": lambda row: row["action"],
+        "?EFFECTS": lambda row: ",".join(row["effects"]),
+        "DETAIL~": lambda row: row["detail"],
+        "=+NUMBER#": lambda row: row["number"],
     },
     "the audit log is empty",
 )
 
 
-def _print_entries(page: Answer) -> None:
-    ENTRIES(page)
-    if page.get("next_cursor"):
+def _print_entries(page: Page[AuditEntry]) -> None:
+    ENTRIES.items(page)
+    if page["next_cursor"]:
         note_limit(f"the newest {plural(len(page['items']), 'row')}")
 
 
@@ -60,7 +65,7 @@ commands.write(
     "note",
     Admin.note,
     "Add your own entry to the audit log.",
-    "added audit entry {number}",
+    lambda done: f"added audit entry {done['number']}",
     example="audit note maintenance --detail 'replaced the disk of gpu-1'",
     options=[
         click.argument("action"),

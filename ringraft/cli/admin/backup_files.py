@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, NotRequired, TypedDict
 
 from ringraft.archive.outputs import outputs_in
 from ringraft.cli.files.check import in_parallel
@@ -29,6 +29,7 @@ from ringraft.rescue.backup import archived_items, head_of
 from ringraft.rescue.file_copies import FileCopies
 from ringraft.rescue.restore import machine_of
 from ringraft.responses.admin import Config
+from ringraft.responses.files import MissingReference
 from ringraft.state.tables import Tables
 
 REFERENCES_SHOWN: Final = 10
@@ -39,6 +40,18 @@ KIND_NAMES: Final = {
     "checkpoint": "checkpoints", "state": "trainers' states", "bundle": "games' code", "best_model": "models",
     "input": "inputs", "pin": "pinned files", "model": "models", "games": "games", "artifact": "artifacts",
 }  # fmt: skip
+
+
+class CopiedFiles(TypedDict):
+    """The JSON of a directory with a backup's files. Only ``backup create`` has the last four fields."""
+
+    directory: str
+    count: int
+    missing: list[MissingReference]
+    new: NotRequired[int]
+    new_bytes: NotRequired[int]
+    expired: NotRequired[int]
+    pruned: NotRequired[int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +95,7 @@ class ReferencedFiles:
         newer = {sha256 for reference, wall_ms in self.owned if wall_ms >= since_ms for sha256 in reference.files}
         return {sha256 for reference, _ in self.owned for sha256 in reference.files} - newer
 
-    async def view(self, present: Collection[str], copies: FileCopies) -> dict[str, Any]:
+    async def view(self, present: Collection[str], copies: FileCopies) -> CopiedFiles:
         """The JSON of a directory that has the files in ``present``."""
         missing = await lacking(self.tables, lambda sha256: sha256 not in present)
         named = {sha256 for reference in missing for sha256 in reference.files}
@@ -91,9 +104,9 @@ class ReferencedFiles:
             absent = (sha256 for sha256 in reference.files if sha256 not in present and sha256 not in named)
             if files := [sha256 for sha256 in absent if sha256 not in (expired or ())]:
                 missing.append(reference._replace(files=files))
-        return {"directory": str(copies.root), "count": len(present), "missing": [_row(one) for one in missing]}
+        return {"directory": str(copies.root), "count": len(present), "missing": [row.as_missing() for row in missing]}
 
-    def json(self, view: dict[str, Any] | None) -> dict[str, Any]:
+    def json(self, view: CopiedFiles | None) -> dict[str, object]:
         """``files`` is null if the command did not handle files."""
         return {"refers_to": dict(self.certain), "files": view}
 
@@ -106,10 +119,6 @@ class ReferencedFiles:
 def default_directory(backup: Path) -> Path | None:
     """Return the directory beside a backup to which its cluster's files were copied, if any. Raises BackupDamaged."""
     return FileCopies.beside(backup, head_of(backup).cluster_id)
-
-
-def _row(one: Reference) -> dict[str, Any]:
-    return {"kind": one.kind, "by": one.by, "count": len(one.files), "files": list(one.files)}
 
 
 @asynccontextmanager
@@ -126,7 +135,7 @@ async def keeping_files(client: Client) -> AsyncIterator[None]:
             await asyncio.wait_for(stack.aclose(), LOCK_WAIT_S)
 
 
-async def download(client: Client, wanted: ReferencedFiles, copies: FileCopies) -> dict[str, Any]:
+async def download(client: Client, wanted: ReferencedFiles, copies: FileCopies) -> CopiedFiles:
     """Download the files that ``copies`` lacks, and return the JSON. Raises ClientError, OSError."""
     retention_s = _shortest_retention_s(await Nodes(client).settings())
     is_in_store = await presigned.has_store(client)
@@ -194,12 +203,12 @@ async def _get(client: Client, sha256: str, copies: FileCopies, is_in_store: boo
     return None
 
 
-def is_complete(view: dict[str, Any]) -> bool:
+def is_complete(view: CopiedFiles) -> bool:
     """Checkpoints do not count: a running item replaces its checkpoint all the time, and can start without one."""
-    return all(one["kind"] == CHECKPOINT for one in view["missing"])
+    return all(reference["kind"] == CHECKPOINT for reference in view["missing"])
 
 
-async def verify(wanted: ReferencedFiles, directory: Path) -> tuple[dict[str, Any], set[str]]:
+async def verify(wanted: ReferencedFiles, directory: Path) -> tuple[CopiedFiles, set[str]]:
     """Read the backup's files. Returns the JSON and the intact files. Raises RescueRefused, OSError."""
     with count_bar("verifying files") as progress:
         copies = FileCopies(directory)
@@ -212,7 +221,7 @@ class Restore:
 
     def __init__(self, wanted: ReferencedFiles, directory: Path | None, *, may_link: bool) -> None:
         self.wanted = wanted
-        self.view: dict[str, Any] | None = None
+        self.view: CopiedFiles | None = None
         self._copies = None if directory is None else FileCopies(directory)
         self._may_link = may_link
 
@@ -223,7 +232,7 @@ class Restore:
             self.view = asyncio.run(self.wanted.view(copied, self._copies))
 
 
-def say_created(wanted: ReferencedFiles, view: dict[str, Any] | None, *, is_in_store: bool) -> None:
+def say_created(wanted: ReferencedFiles, view: CopiedFiles | None, *, is_in_store: bool) -> None:
     if view is None:
         if wanted.certain and is_in_store:
             echo_err(f"its {wanted.described()} stay in the object store; --files DIR copies them too")
@@ -238,17 +247,17 @@ def say_created(wanted: ReferencedFiles, view: dict[str, Any] | None, *, is_in_s
     say_missing(view, "not in the backup, because no node has it")
 
 
-def fail_if_incomplete(view: dict[str, Any], message: str) -> None:
+def fail_if_incomplete(view: CopiedFiles, message: str) -> None:
     """Name the files that the directory lacks. Raises CommandFailed."""
     say_missing(view, f"missing or damaged in {view['directory']}")
     if not is_complete(view):
         raise CommandFailed(ExitCode.ERROR, message)
 
 
-def say_missing(view: dict[str, Any], where: str) -> None:
+def say_missing(view: CopiedFiles, where: str) -> None:
     """Name what refers to the files that a copy lacks."""
-    for one in view["missing"][:REFERENCES_SHOWN]:
-        more = f" and {one['count'] - 1} more" if one["count"] > 1 else ""
-        echo_err(f"warning: {one['by']} is {where}: {one['files'][0]}{more}")
+    for reference in view["missing"][:REFERENCES_SHOWN]:
+        more = f" and {reference['count'] - 1} more" if reference["count"] > 1 else ""
+        echo_err(f"warning: {reference['by']} is {where}: {reference['files'][0]}{more}")
     if (others := len(view["missing"]) - REFERENCES_SHOWN) > 0:
         echo_err(f"warning: and {others} more; --json lists all")

@@ -17,8 +17,8 @@ from ringraft.cli.support.output import (
     wants_everything,
     with_output_options,
 )
-from ringraft.cli.support.request import Rows
 from ringraft.cli.support.settings import overrides
+from ringraft.cli.support.tables import print_table
 from ringraft.client.admin import Admin
 
 VALUE_CHARS_MAX = 60
@@ -67,7 +67,9 @@ def show(config_files: tuple[Path, ...], assignments: tuple[str, ...], changed: 
     rows = [row for row in rows if not changed or row[2] != "default"]
     render(
         {key: {"value": value, "origin": origin} for key, value, origin in rows},
-        Rows("", {"KEY": "key", "!VALUE~": lambda row: _cell(row["value"]), "!ORIGIN~": "origin"}),
+        lambda _: print_table(
+            ("KEY", "!VALUE~", "!ORIGIN~"), [(key, _cell(value), origin) for key, value, origin in rows]
+        ),
     )
 
 

@@ -12,7 +12,7 @@ from ringraft.cli.support.connect import credentials_in
 from ringraft.cli.support.contexts import NAME, Contexts, NamedCluster
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import echo_err, render, with_output_options
-from ringraft.cli.support.request import Rows
+from ringraft.cli.support.tables import print_table
 
 
 def known_contexts(_context: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
@@ -114,9 +114,11 @@ def list_contexts() -> None:
     Examples:
       ringraft context list
     """
-    known = contexts.read()
-    clusters = [{"name": name, **asdict(cluster)} for name, cluster in known.clusters.items()]
-    rows = Rows("items", {"NAME": "name", "!CURRENT": lambda one: "*" if one["name"] == known.current else "",
-                          "ADDRESSES~": "addr", "TOKEN FILE~": "token_file", "CA FILE~": "ca_file"},
-                "no contexts")  # fmt: skip
-    render({"current": known.current, "items": clusters}, rows)
+    saved = contexts.read()
+    clusters = [{"name": name, **asdict(cluster)} for name, cluster in saved.clusters.items()]
+    rows = [
+        (name, "*" if name == saved.current else "", cluster.addr, cluster.token_file, cluster.ca_file)
+        for name, cluster in saved.clusters.items()
+    ]
+    columns = ("NAME", "!CURRENT", "ADDRESSES~", "TOKEN FILE~", "CA FILE~")
+    render({"current": saved.current, "items": clusters}, lambda _: print_table(columns, rows, empty="no contexts"))

@@ -21,13 +21,13 @@ from ringraft.client.secrets import Secrets
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.secrets import Secret
 
-ROWS = Rows(
-    "items",
+ROWS: Rows[Secret] = Rows(
     {
-        "NAME": "name",
+        "NAME": lambda row: row["name"],
         "SET": lambda row: ago(row["set_at"]),
-        "BY": "by",
+        "BY": lambda row: row["by"],
         "!POOLS~": lambda row: ",".join(row["pools"]),
         "!WORKERS~": lambda row: ",".join(row["workers"]),
     },
@@ -115,14 +115,14 @@ commands.read(
     "list",
     listed(Secrets.all, is_paged=False),
     "List the secrets, and the machines that may get them.",
-    ROWS,
+    ROWS.items,
     example="secret list",
 )
 commands.write(
     "remove",
     Secrets.remove,
     "Remove a secret.\n\nRunning programs keep it. Other items that name it wait.",
-    "{name} is removed",
+    lambda done: f"{done['name']} is removed",
     example="secret remove WANDB_API_KEY",
     options=[click.argument("name")],
     loss=_loss,

@@ -12,10 +12,10 @@ import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, render, with_output_options
-from ringraft.cli.support.request import Rows
+from ringraft.cli.support.tables import print_table
 
 if TYPE_CHECKING:
-    from ringraft.tls.authority import Authority
+    from ringraft.tls.authority import Authority, Description
 
 DIRECTORY = Path("tls")
 CA_FILE = "ca.pem"
@@ -128,19 +128,25 @@ def show(files: tuple[Path, ...]) -> int:
     """
     from ringraft.tls.authority import LOCAL_NAMES, describe
 
-    rows = []
+    certificates: list[tuple[str, Description]] = []
     for path in files or sorted(DIRECTORY.glob("*.pem")):
         require_path(path)
         try:
-            rows += [{"file": str(path), **found} for found in describe(path.read_bytes())]
+            certificates += [(str(path), description) for description in describe(path.read_bytes())]
         except (OSError, ValueError) as fault:
             raise CommandFailed(ExitCode.USAGE, f"{path} contains no certificate: {fault}") from None
-    render(rows, Rows("", {
-        "FILE": "file", "SUBJECT": lambda row: row["node_id"] or row["name"], "ROLE": "role",
-        "!DAYS LEFT#": lambda row: f"{row['days_left']:g}",
-        "HOSTS~": lambda row: ", ".join(host for host in row["hosts"] if host not in LOCAL_NAMES) or None,
-    }, "no certificates in tls/"))  # fmt: skip
-    return ExitCode.ERROR if any(row["days_left"] <= 0 for row in rows) else ExitCode.OK
+    rows = []
+    for file, description in certificates:
+        hosts = ", ".join(host for host in description["hosts"] if host not in LOCAL_NAMES)
+        subject = description["node_id"] or description["name"]
+        rows.append((file, subject, description["role"], f"{description['days_left']:g}", hosts or None))
+    render(
+        [{"file": file, **description} for file, description in certificates],
+        lambda _: print_table(
+            ("FILE", "SUBJECT", "ROLE", "!DAYS LEFT#", "HOSTS~"), rows, empty="no certificates in tls/"
+        ),
+    )
+    return ExitCode.ERROR if any(description["days_left"] <= 0 for _, description in certificates) else ExitCode.OK
 
 
 def read_authority(directory: Path) -> Authority:

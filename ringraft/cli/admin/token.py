@@ -7,7 +7,6 @@ import os
 import re
 import secrets
 import unicodedata
-from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,8 +17,11 @@ from ringraft.cli.support.confirmation import Loss, announce, confirm, read_loss
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import ago, echo_err, plural, printed, render
-from ringraft.cli.support.request import Answer, Commands, Rows, listed
+from ringraft.cli.support.request import Commands, Rows, listed
 from ringraft.client.admin import Admin
+
+if TYPE_CHECKING:
+    from ringraft.responses.admin import JoinFacts, Token
 
 ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer", "join")
 DAY_S = 86_400
@@ -163,7 +165,7 @@ def _worker_settings(assignments: tuple[str, ...]) -> dict[str, str]:
     return settings
 
 
-def _explain_joining(target: Mapping[str, Any], as_command: bool) -> None:
+def _explain_joining(target: JoinFacts, as_command: bool) -> None:
     from ringraft.base.address import is_loopback
 
     if all(map(is_loopback, target["addresses"])):
@@ -192,23 +194,31 @@ def _write_token(path: Path, new_token: str, token_id: str) -> None:
         ) from None
 
 
-def _role(row: Answer) -> str:
-    notes = [word for word, field in (("trusted", "trusted"), ("suspended", "is_suspended")) if row.get(field)]
-    return ", ".join((row["role"], *notes))
+def _role(row: Token) -> str:
+    notes = {"trusted": row.get("trusted"), "suspended": row.get("is_suspended")}
+    return ", ".join((row["role"], *(word for word, holds in notes.items() if holds)))
 
 
-def _uses(row: Answer) -> str | None:
+def _uses(row: Token) -> str | None:
     """How many workers a join token has enrolled."""
     return None if "used" not in row else str(row["used"]) + (f" of {row['uses']}" if row["uses"] else "")
 
 
+TOKENS: Rows[Token] = Rows(
+    {
+        "TOKEN ID": lambda row: row["token_id"],
+        "ROLE": _role,
+        "NODE": lambda row: row["node_id"],
+        "NAME": lambda row: row["name"],
+        "?CREATED": lambda row: ago(row["created_at"]),
+        "?BY": lambda row: row["by"],
+        "EXPIRES": lambda row: "expired" if row["is_expired"] else row["expires_at"] or "never",
+        "USED": _uses,
+    },
+    "no tokens",
+)
 Commands(Admin, token).read(
-    "list", listed(Admin.tokens), "List the tokens by id; their secrets are not stored.",
-    Rows("items", {"TOKEN ID": "token_id", "ROLE": _role,
-                   "NODE": "node_id", "NAME": "name",
-                   "?CREATED": lambda row: ago(row["created_at"]), "?BY": "by",
-                   "EXPIRES": lambda row: "expired" if row["is_expired"] else row["expires_at"] or "never",
-                   "USED": _uses}, "no tokens"),
+    "list", listed(Admin.tokens), "List the tokens by id; their secrets are not stored.", TOKENS.items,
     example="token list",
 )  # fmt: skip
 

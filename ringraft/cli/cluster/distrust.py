@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from itertools import groupby
+from typing import TYPE_CHECKING
 
 import click
 
 from ringraft.cli.cluster.nodes import NODE_ID
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import games_in_files, plural, render
-from ringraft.cli.support.request import DRY_RUN, Answer
+from ringraft.cli.support.request import DRY_RUN
 from ringraft.cli.support.times import TimeParamType
 from ringraft.client.nodes import Nodes
+
+if TYPE_CHECKING:
+    from ringraft.responses.admin import ModelsOfNode, TrustChanged
 
 
 @click.command()
@@ -57,7 +61,7 @@ async def unban(target: Target, node_id: str, dry_run: bool) -> None:
     render(done, f"{done['node_id']} {state}", *rows, *_rated(done, verb))
 
 
-def _rated(done: Answer, verb: str) -> list[str]:
+def _rated(done: TrustChanged, verb: str) -> list[str]:
     results, games = done["rated"]["results"], done["rated"]["games"]
     return [f"ratings: {verb} {plural(games, 'game')} in {plural(results, 'result')}"] if results else []
 
@@ -68,30 +72,32 @@ def _ranges(numbers: list[int]) -> str:
     return ", ".join(f"{run[0]}-{run[-1]}" if run[1:] else str(run[0]) for run in runs)
 
 
-def _rollback(models: Answer) -> str:
+def _rollback(models: ModelsOfNode) -> str:
     return f"ringraft model rollback {models['dataset']}@{models['rollback_to']}"
 
 
-def _distrusted(done: Answer) -> list[str]:
+def _distrusted(done: TrustChanged) -> list[str]:
     would = done["dry_run"]
     be, were = ("would be", "would be") if would else ("is", "was" if done["released"] == 1 else "were")
-    found = [f"{done['node_id']} {be} banned" + (f" since {done['since']}" if done["since"] else "")]
+    lines = [f"{done['node_id']} {be} banned" + (f" since {done['since']}" if done["since"] else "")]
     if done["released"] or done["cancelled"]:
         items = f"{plural(done['released'], 'running item')} {were} taken back"
-        found.append(f"{items}, and {plural(done['cancelled'], 'follow-up')} cancelled")
-    for one in done["datasets"]:
-        found.append(f"{one['dataset']}: {'would exclude' if would else 'excluded'} {games_in_files(one['changed'])}")
-    found += _rated(done, "would exclude" if would else "excluded")
-    for one in done["models"]:
-        own = f" ({_ranges(one['trained_on_it'])} on the worker itself)" if one["trained_on_it"] else ""
+        lines.append(f"{items}, and {plural(done['cancelled'], 'follow-up')} cancelled")
+    for dataset in done["datasets"]:
+        lines.append(
+            f"{dataset['dataset']}: {'would exclude' if would else 'excluded'} {games_in_files(dataset['changed'])}"
+        )
+    lines += _rated(done, "would exclude" if would else "excluded")
+    for models in done["models"]:
+        itself = f" ({_ranges(models['trained_on_it'])} on the worker itself)" if models["trained_on_it"] else ""
         what = "were trained on its games or on it, or descend from such a model"
-        found.append(f"{one['dataset']}: the models of generation {_ranges(one['generations'])} {what}{own}")
+        lines.append(f"{models['dataset']}: the models of generation {_ranges(models['generations'])} {what}{itself}")
         anew = "no earlier generation can be gone back to; to be rid of them, start a loop under a new name"
-        found.append(f"  to remove them: {_rollback(one)}" if one["rollback_to"] else f"  {anew}")
+        lines.append(f"  to remove them: {_rollback(models)}" if models["rollback_to"] else f"  {anew}")
     if machine := done["machine"]:
         host = f", and its host {machine['host']} avoided" if machine["host"] else ""
-        found.append(f"its machine {be} given back by pool {machine['pool']}{host}")
+        lines.append(f"its machine {be} given back by pool {machine['pool']}{host}")
     if done["join_token"]:
         fix = f"ringraft token revoke {done['join_token']}"
-        found.append(f"its join token can still enrol it under another name; to stop all new joins with it, run {fix}")
-    return found
+        lines.append(f"its join token can still enrol it under another name; to stop all new joins with it, run {fix}")
+    return lines

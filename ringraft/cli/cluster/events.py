@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypedDict
 
 import click
 
@@ -16,7 +16,6 @@ from ringraft.base.topics import link, page_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo, echo_err, print_ids, render, wants_ids
-from ringraft.cli.support.request import Answer
 from ringraft.client import ApiError, Unreachable
 from ringraft.client.items import LONG_POLL_S
 from ringraft.client.nodes import Nodes
@@ -29,11 +28,25 @@ if TYPE_CHECKING:
 
     from ringraft.client import Client
     from ringraft.client.webhook import Webhook
+    from ringraft.responses.cluster import Event
 
 RETRY_S = 5.0
 """The pause between retries while the cluster does not answer."""
 LOST = "lost"
 """The type of the placeholder event that marks a gap: events that the node has already discarded."""
+
+
+class Gap(TypedDict):
+    """The placeholder event, whose ``type`` is ``LOST``."""
+
+    seq: int
+    type: str
+    data: dict[str, Any]
+
+
+class _Page(TypedDict):
+    items: list[Event | Gap]
+    next: int
 
 
 @click.group()
@@ -66,7 +79,7 @@ async def tail(target: Target, count: int, since: int | None, without: str | Non
     Examples:
       ringraft events tail -n 50 --without WORK --follow
     """
-    newest: deque[Answer] = deque(maxlen=count if since is None else None)
+    newest: deque[Event] = deque(maxlen=count if since is None else None)
     seq, items = await _page(target.client, without, since or 0, 0.0, is_first=since is None)
     while True:
         newest += items
@@ -146,11 +159,11 @@ async def post(target: Target, url: str, secret_file: Path, position: Path | Non
 async def _dashboard_url(client: Client) -> str:
     """The start of links: the cluster's own, or the first address if the cluster does not answer."""
     with suppress(ApiError, Unreachable):
-        return str((await Notifications(client).status())["dashboard_url"])
+        return (await Notifications(client).status())["dashboard_url"]
     return client.addresses[0]
 
 
-def _link(dashboard_url: str, event: dict[str, Any]) -> str | None:
+def _link(dashboard_url: str, event: Event | Gap) -> str | None:
     """The dashboard's page of the loop or item that an event is about."""
     data = event["data"]
     if data.get("loop_id"):
@@ -194,23 +207,23 @@ def _write_position(position: Path | None, seq: int) -> None:
         raise CommandFailed(ExitCode.ERROR, why) from None
 
 
-async def _pages(client: Client, seq: int | None) -> AsyncIterator[dict[str, Any]]:
+async def _pages(client: Client, seq: int | None) -> AsyncIterator[_Page]:
     """Yield pages of the events after ``seq``, or of new events if it is None. Retries while no node answers."""
-    page: dict[str, Any]
+    page: _Page
     while True:
         try:
             if seq is None:
                 page = {"items": [], "next": await Nodes(client).newest_event()}
             else:
-                page = dict(await Nodes(client).events(since=seq, wait_s=LONG_POLL_S))
+                answer = await Nodes(client).events(since=seq, wait_s=LONG_POLL_S)
+                gaps: list[Gap] = [{"seq": seq, "type": LOST, "data": {}}] if answer["lost"] else []
+                page = {"items": [*gaps, *answer["items"]], "next": answer["next"]}
         except (ApiError, Unreachable) as error:
             if isinstance(error, ApiError) and not error.retryable:
                 raise
             echo_err(f"{error}; retrying")
             await asyncio.sleep(RETRY_S)
             continue
-        if page.get("lost"):
-            page["items"].insert(0, {"seq": seq, "type": LOST, "data": {}})
         if page["next"] != seq:
             yield page
         seq = page["next"]
@@ -218,14 +231,14 @@ async def _pages(client: Client, seq: int | None) -> AsyncIterator[dict[str, Any
 
 async def _page(
     client: Client, without: str | None, seq: int, wait_s: float, *, is_first: bool = False
-) -> tuple[int, list[Answer]]:
+) -> tuple[int, list[Event]]:
     page = await Nodes(client).events(limit=PAGE_MAX, without=without or None, since=seq, wait_s=wait_s)
-    if page.get("lost") and not is_first:
+    if page["lost"] and not is_first:
         echo_err("some events are skipped here, because the node has already discarded them")
     return page["next"], page["items"]
 
 
-def _print(event: Answer) -> None:
+def _print(event: Event) -> None:
     if wants_ids():
         print_ids([event["seq"]])
         return

@@ -14,11 +14,11 @@ from ringraft.cli.support.confirmation import announce, read_loss
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, format_duration, render
-from ringraft.cli.support.request import Answer, Commands, Rows
+from ringraft.cli.support.request import Commands, Rows
 from ringraft.client.nodes import Raft
 
 if TYPE_CHECKING:
-    from ringraft.responses.consensus import Copying
+    from ringraft.responses.consensus import Copying, Member
 
 POLL_WAIT_S = 10.0
 """The long-poll duration of one request that waits for a learner to become a voter.
@@ -37,13 +37,21 @@ def members() -> None:
     """
 
 
+MEMBERS: Rows[Member] = Rows(
+    {
+        "NODE": lambda row: row["node_id"],
+        "!ROLE": lambda row: row["role"],
+        "ADDRESS": lambda row: row["address"],
+        "BEHIND#": lambda row: row["behind"],
+        "SEEN#": lambda row: format_duration(row["last_contact_s"]),
+        "?STARTS#": lambda row: row["incarnation"],
+    }
+)
 commands = Commands(Raft, members)
 commands.read(
     "list", Raft.members, "List the voters and learners.\n\n"
     "BEHIND counts log entries, and STARTS counts how often the node was started.",
-    Rows("items", {"NODE": "node_id", "!ROLE": "role", "ADDRESS": "address", "BEHIND#": "behind",
-                   "SEEN#": lambda row: format_duration(row["last_contact_s"]), "?STARTS#": "incarnation"}),
-    example="node members list",
+    MEMBERS.items, example="node members list",
 )  # fmt: skip
 
 
@@ -128,7 +136,7 @@ async def add(target: Target, node_id: str, address: str, wait_s: float) -> int:
     return ExitCode.OK if row["role"] == "voter" or not wait_s else ExitCode.UNKNOWN
 
 
-def _print_added(row: Answer, node_id: str, address: str) -> None:
+def _print_added(row: Member, node_id: str, address: str) -> None:
     if row["role"] != "voter":
         state = "is catching up" if row["connected"] else "is not connected; start it with --join"
         echo_err(f"{node_id} is a learner, {row['behind']} entries behind, and {state}")

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypedDict
 
 import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import echo_err, format_duration, render
-from ringraft.cli.support.request import Answer, Commands, Rows, fields_and
+from ringraft.cli.support.request import Commands, Rows, print_fields_and
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.client import ClientError
@@ -16,32 +16,53 @@ from ringraft.client.nodes import Nodes
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.cluster import GossipPeer, HeldTunnel, RelayStatus, SwimMember
 
 VOTER_S = 3.0
 """How long ``relay status`` waits for each voter."""
 
 
-def _named(model: dict[str, Any]) -> str:
-    return f"{model['config']}:{model['version']}"
+class VoterRelays(TypedDict):
+    """One voter's relay connections, or the ``error`` for which they are unknown."""
+
+    node_id: str
+    holds: list[HeldTunnel]
+    connections_max: int | None
+    error: str | None
+
+
+PEER_ROWS: Rows[GossipPeer] = Rows(
+    {
+        "NODE": lambda row: row["node_id"],
+        "?STARTS#": lambda row: row["incarnation"],
+        "SEQUENCE#": lambda row: row["sequence"],
+        "AGE#": lambda row: format_duration(row["age_s"]),
+        "MODELS~": lambda row: " ".join(f"{model['config']}:{model['version']}" for model in row["models"]),
+    }
+)
+MEMBER_ROWS: Rows[SwimMember] = Rows(
+    {
+        "NODE": lambda row: row["node_id"],
+        "STATE": lambda row: row["state"],
+        "SINCE#": lambda row: format_duration(row["since_s"]),
+        "?STARTS#": lambda row: row["incarnation"],
+        "ADDRESS": lambda row: row["address"],
+        "+VERSION": lambda row: row["version"],
+    }
+)
 
 
 commands = Commands(Nodes)
 PEERS = commands.read(
-    "peers", Nodes.gossip_peers, "List the peers and models that a node knows by gossip.",
-    Rows("items", {"NODE": "node_id", "?STARTS#": "incarnation", "SEQUENCE#": "sequence",
-                   "AGE#": lambda row: format_duration(row["age_s"]),
-                   "MODELS~": lambda row: " ".join(_named(one) for one in row.get("models", ()))}),
+    "peers", Nodes.gossip_peers, "List the peers and models that a node knows by gossip.", PEER_ROWS.items,
     example="gossip peers",
 )  # fmt: skip
 SWIM_STATUS = commands.read(
-    "status", Nodes.swim_status, "Show a node's SWIM settings and counters.", fields_and(), example="swim status"
+    "status", Nodes.swim_status, "Show a node's SWIM settings and counters.", print_fields_and, example="swim status"
 )
 MEMBERS = commands.read(
     "members", Nodes.swim_members, "List the nodes that a node knows by SWIM.",
-    fields_and(Rows("items", {"NODE": "node_id", "STATE": "state",
-                              "SINCE#": lambda row: format_duration(row["since_s"]), "?STARTS#": "incarnation",
-                              "ADDRESS": "address", "+VERSION": "version"})),
-    example="swim members",
+    lambda page: print_fields_and(page, MEMBER_ROWS.of(page["items"])), example="swim members",
 )  # fmt: skip
 
 
@@ -89,16 +110,16 @@ async def status(target: Target) -> None:
     Examples:
       ringraft relay status
     """
-    found = await Nodes(target.client).relay_status()
-    voters = await _of_all_voters(target.client, found) if found["is_holder"] else []
-    render({**found, "voters": voters}, _print_relays)
+    relays = await Nodes(target.client).relay_status()
+    voters = await _of_all_voters(target.client, relays) if relays["is_holder"] else []
+    render({**relays, "voters": voters}, lambda _: _print_relays(relays, voters))
 
 
-def _print_relays(found: Answer) -> None:
-    own, voters = found["own"], found["voters"]
-    through = f" through {own['holder']}" if own["holder"] else ""
-    fault = f" ({own['last_fault']})" if own["last_fault"] else ""
-    echo_err(f"{found['node_id']} is reached: {own['reachable_via']}{through}{fault}")
+def _print_relays(relays: RelayStatus, voters: list[VoterRelays]) -> None:
+    tunnel = relays["own"]
+    through = f" through {tunnel['holder']}" if tunnel["holder"] else ""
+    fault = f" ({tunnel['last_fault']})" if tunnel["last_fault"] else ""
+    echo_err(f"{relays['node_id']} is reached: {tunnel['reachable_via']}{through}{fault}")
     for voter in voters:
         if voter["error"] is None:
             held = f"{len(voter['holds'])} of at most {voter['connections_max']}"
@@ -117,17 +138,22 @@ def _print_relays(found: Answer) -> None:
         print_table(("NODE", "THROUGH", "?STARTS#", "CONNECTED#", "REQUESTS#", "IN FLIGHT#"), sorted(rows))
 
 
-async def _of_all_voters(client: Client, asked: Answer) -> list[dict[str, Any]]:
+async def _of_all_voters(client: Client, asked: RelayStatus) -> list[VoterRelays]:
     """Each voter's relay connections. The others are reached through the one that was ``asked``."""
     import asyncio
 
-    async def of(node_id: str) -> dict[str, Any]:
+    async def of(node_id: str) -> VoterRelays:
         try:
             is_asked = node_id == asked["node_id"]
-            found = asked if is_asked else await Nodes(client, deadline_s=VOTER_S).relay_status(node_id)
+            relays = asked if is_asked else await Nodes(client, deadline_s=VOTER_S).relay_status(node_id)
         except ClientError as error:
             return {"node_id": node_id, "holds": [], "connections_max": None, "error": str(error)}
-        return {"node_id": node_id, "holds": found["holds"], "connections_max": found["connections_max"], "error": None}
+        return {
+            "node_id": node_id,
+            "holds": relays["holds"],
+            "connections_max": relays["connections_max"],
+            "error": None,
+        }
 
     names = {asked["node_id"], *(row["node_id"] for row in (await Nodes(client).status())["voters"])}
     return list(await asyncio.gather(*map(of, sorted(names))))

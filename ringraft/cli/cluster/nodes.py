@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -11,17 +11,22 @@ from ringraft.cli.support.confirmation import announce, confirm
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import format_duration, plural, render
 from ringraft.cli.support.reasons import NODE_STATES
-from ringraft.cli.support.request import YES, Answer, Commands, Rows, fields_and
+from ringraft.cli.support.request import YES, Commands, Listing, Rows, print_fields_and
 from ringraft.cli.support.sizes import traffic_text
+from ringraft.cli.support.tables import Table
 from ringraft.client.admin import Admin
 from ringraft.client.nodes import Nodes
 
+if TYPE_CHECKING:
+    from ringraft.responses.admin import Config, DrainChanged
+    from ringraft.responses.cluster import Peer
 
-def _gpus(peer: dict[str, Any]) -> str | None:
-    return ", ".join(str(gpu["name"]) for gpu in peer["gpus"] or ()) or None
+
+def _gpus(peer: Peer) -> str | None:
+    return ", ".join(str(gpu["name"]) for gpu in peer["gpus"]) or None
 
 
-def _out_of_service(peer: dict[str, Any]) -> str | None:
+def _out_of_service(peer: Peer) -> str | None:
     """The work types come first, because the table cuts the reasons short."""
     rows = peer.get("out_of_service") or ()
     if distrust := peer.get("distrusted"):
@@ -32,23 +37,39 @@ def _out_of_service(peer: dict[str, Any]) -> str | None:
     return f"{types}: {'; '.join(row['reason'] for row in rows)}" if rows else None
 
 
+PEERS: Rows[Peer] = Rows(
+    {
+        "NODE": lambda row: row["node_id"],
+        "STATE": lambda row: NODE_STATES[row["state"]],
+        "ROLES": lambda row: ",".join(row["roles"]),
+        "SEEN#": lambda row: format_duration(row["last_seen_s"]),
+        "?VIA": lambda row: row["reachable_via"],
+        "DRAINED": lambda row: row["drained"],
+        "OUT OF SERVICE~": _out_of_service,
+        "GPUS~": _gpus,
+        "?VERSION": lambda row: row["version"],
+        "+STARTS#": lambda row: row["incarnation"],
+        "+TRAFFIC": lambda row: traffic_text(row.get("traffic")),
+        "+GAMES/$#": lambda row: row.get("games_per_dollar"),
+        "+ADDRESSES": lambda row: ",".join(row["addresses"]),
+    }
+)
+
+
+def _print_config(config: Config) -> None:
+    rows = [(key, setting["value"], setting["origin"]) for key, setting in config["settings"].items()]
+    print_fields_and(config, Listing(Table(("KEY", "!VALUE~", "!ORIGIN~"), rows), config["settings"]))
+
+
+def _drain_changed(done: DrainChanged) -> str:
+    return f"{done['node_id']} is {done['status']}"
+
+
 commands = Commands(Nodes)
-list_nodes = commands.read(
-    "list", Nodes.all, "List all known nodes.",
-    Rows("", {"NODE": "node_id", "STATE": lambda row: NODE_STATES[row["state"]],
-              "ROLES": lambda row: ",".join(row["roles"]),
-              "SEEN#": lambda row: format_duration(row["last_seen_s"]), "?VIA": "reachable_via", "DRAINED": "drained",
-              "OUT OF SERVICE~": _out_of_service,
-              "GPUS~": _gpus, "?VERSION": "version", "+STARTS#": "incarnation",
-              "+TRAFFIC": lambda row: traffic_text(row.get("traffic")),
-              "+GAMES/$#": lambda row: row.get("games_per_dollar"),
-              "+ADDRESSES": lambda row: ",".join(row["addresses"])}),
-    example="node list",
-)  # fmt: skip
+list_nodes = commands.read("list", Nodes.all, "List all known nodes.", PEERS, example="node list")
 node_config = commands.read(
     "config", Nodes.settings, "Show a running node's settings and their origins.\n\nSecrets are hidden.",
-    fields_and(Rows("settings", {"KEY": "key", "!VALUE~": "value", "!ORIGIN~": "origin"})),
-    example="node config --addr 127.0.0.1:8771",
+    _print_config, example="node config --addr 127.0.0.1:8771",
 )  # fmt: skip
 
 
@@ -74,11 +95,11 @@ async def shutdown(target: Target, graceful: bool, yes: bool) -> None:
 NODE_ID = click.argument("node_id", shell_complete=completion.node_ids)
 drain = commands.write(
     "drain", Nodes.drain, "Stop giving work to a node.\n\nIts running items continue, but engines are stopped. "
-    "If it is the leader, it transfers leadership.", "{node_id} is {status}",
+    "If it is the leader, it transfers leadership.", _drain_changed,
     example="node drain gpu-1", options=[NODE_ID],
 )  # fmt: skip
 undrain = commands.write("undrain", Nodes.undrain, "Give work again to a node that is drained or out of service.",
-                         "{node_id} is {status}", example="node undrain gpu-1", options=[NODE_ID])  # fmt: skip
+                         _drain_changed, example="node undrain gpu-1", options=[NODE_ID])  # fmt: skip
 
 
 MODES = ("raft", "bully", "hybrid")
@@ -100,12 +121,12 @@ async def mode(target: Target, mode: str | None) -> None:
     Examples:
       ringraft node mode hybrid
     """
-    answer: Answer
     if mode is None:
-        answer = {"consensus.mode": (await Nodes(target.client).status())["mode"]["consensus"]}
+        mode = (await Nodes(target.client).status())["mode"]["consensus"]
+        answer: object = {"consensus.mode": mode}
     else:
         answer = await Admin(target.client).change_settings({"consensus.mode": mode})
-    render(answer, f"consensus.mode is {answer['consensus.mode']}")
+    render(answer, f"consensus.mode is {mode}")
 
 
 LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR")
@@ -140,6 +161,6 @@ reset_queue = Commands(Admin).write(
 )  # fmt: skip
 loglevel = commands.write(
     "loglevel", Nodes.log_level, "Show or change the log level of the node at --addr.\n\n"
-    "A change lasts until the node restarts.", "{node_id} logs at level {level}", example="node loglevel DEBUG",
-    options=[click.argument("level", required=False, type=click.Choice(LEVELS))],
+    "A change lasts until the node restarts.", lambda done: f"{done['node_id']} logs at level {done['level']}",
+    example="node loglevel DEBUG", options=[click.argument("level", required=False, type=click.Choice(LEVELS))],
 )  # fmt: skip

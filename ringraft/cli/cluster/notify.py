@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,10 +15,13 @@ from ringraft.cli.support import losses
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import ago, echo, echo_err, printed, render
-from ringraft.cli.support.request import Answer, Commands
+from ringraft.cli.support.request import Commands
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.client.notifications import Notifications
+
+if TYPE_CHECKING:
+    from ringraft.responses.admin import Receiver
 
 NO_RECEIVER = "no receivers; add one with: ringraft notify add URL"
 
@@ -98,27 +102,27 @@ async def list_receivers(target: Target, reveal: bool) -> None:
     Examples:
       ringraft notify list
     """
-    found = await Notifications(target.client).all(reveal=reveal)
-    render({"items": found}, lambda _: _print_receivers(found, reveal=reveal))
+    receivers = await Notifications(target.client).all(reveal=reveal)
+    render({"items": receivers}, lambda _: _print_receivers(receivers, reveal=reveal))
 
 
-def _print_receivers(found: Sequence[Answer], *, reveal: bool) -> None:
+def _print_receivers(receivers: Sequence[Receiver], *, reveal: bool) -> None:
     rows = [
         (row["id"], _state(row), row["waiting"],
          ago(row["delivered_at"]), "default" if tuple(row["topics"]) == DEFAULT_TOPICS else ",".join(row["topics"]),
          row["url"])
-        for row in found
+        for row in receivers
     ]  # fmt: skip
     print_table(
         ("ID", "STATE", "WAITING#", "?DELIVERED", "TOPICS~", "URL" if reveal else "URL~"), rows, empty=NO_RECEIVER
     )
-    for row in found:
+    for row in receivers:
         if row["error"]:
             since = f" (first failed {ago(row['failing_since'])})" if row["failing_since"] else ""
             echo(f"{row['id']}: {row['error']}{since}")
 
 
-def _state(row: Answer) -> str:
+def _state(row: Receiver) -> str:
     return "paused" if row["is_paused"] else "failing" if row["error"] else "ok" if row["delivered_at"] else "untested"
 
 
@@ -142,7 +146,7 @@ async def resume(target: Target, receiver: str | None) -> None:
 
 
 Commands(Notifications, notify).write(
-    "remove", Notifications.remove, "Remove a receiver, by its id or URL.", "{id} is removed",
+    "remove", Notifications.remove, "Remove a receiver, by its id or URL.", lambda done: f"{done['id']} is removed",
     example="notify remove slack-4c1f09", options=[click.argument("receiver")], loss=losses.of_receiver,
 )  # fmt: skip
 

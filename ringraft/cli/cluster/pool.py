@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -17,12 +17,17 @@ from ringraft.cli.support.game_options import checked_params, games_option, para
 from ringraft.cli.support.items import WAIT_S, within
 from ringraft.cli.support.output import age, ago, count_bar, echo, echo_err, plural, print_fields, render
 from ringraft.cli.support.quantity import Quantity, fraction, money
-from ringraft.cli.support.request import Answer, Commands, Rows, listed
+from ringraft.cli.support.request import Commands, Rows, listed
 from ringraft.cli.support.sizes import traffic_text
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError, ClientError
 from ringraft.client.outages import outlasting_outages
 from ringraft.client.pools import Pools
+
+if TYPE_CHECKING:
+    from ringraft.cli.cluster.pool_trial import Report
+    from ringraft.responses.parts import Items
+    from ringraft.responses.pools import Obstacle, Offer, Pool, PoolProblem
 
 POLL_S = 0.5
 FIRST_LOOK_S = 5.0
@@ -59,7 +64,7 @@ def _read(path: Path) -> dict[str, Any]:
         raise CommandFailed(ExitCode.USAGE, "\n".join(f"{path}: {fault}" for fault in error.faults)) from None
 
 
-def _sentence(told: Answer) -> str:
+def _sentence(told: Obstacle) -> str:
     return "; ".join(part for part in (told["detail"], told["fix"]) if part)
 
 
@@ -85,7 +90,7 @@ async def offers(target: Target, path: Path) -> int:
         if error.code != "conflict":
             raise
         raise CommandFailed(ExitCode.ERROR, error.detail) from None
-    render(found, OFFERS if found["items"] else "")
+    render(found, OFFERS.items if found["items"] else "")
     _warn(found["warnings"])
     if found["no_offer"] is None:
         return ExitCode.OK
@@ -101,12 +106,19 @@ def _whole(amount: float | None) -> int | None:
     return None if amount is None else round(amount)
 
 
-OFFERS = Rows("items", {
-    "OFFER": "id", "GPUS": lambda one: f"{one['gpu_count']} x {one['gpu'] or 'any'}",
-    "PER HOUR#": lambda one: _price(one["price_per_hour"]), "IN LIMIT": lambda one: bool(one["is_within_limit"]),
-    "?VRAM GB#": lambda one: _whole(one["vram_gb"]), "?CPUS#": lambda one: _whole(one["cpus"]),
-    "?RAM GB#": lambda one: _whole(one["memory_gb"]), "?HOST": "host", "?WHERE": "location",
-})  # fmt: skip
+OFFERS: Rows[Offer] = Rows(
+    {
+        "OFFER": lambda row: row["id"],
+        "GPUS": lambda row: f"{row['gpu_count']} x {row['gpu'] or 'any'}",
+        "PER HOUR#": lambda row: _price(row["price_per_hour"]),
+        "IN LIMIT": lambda row: bool(row["is_within_limit"]),
+        "?VRAM GB#": lambda row: _whole(row["vram_gb"]),
+        "?CPUS#": lambda row: _whole(row["cpus"]),
+        "?RAM GB#": lambda row: _whole(row["memory_gb"]),
+        "?HOST": lambda row: row["host"],
+        "?WHERE": lambda row: row["location"],
+    }
+)
 
 
 @pool.command("try")
@@ -155,22 +167,25 @@ async def try_(
     elif pairs:
         raise CommandFailed(ExitCode.USAGE, f"--param {pairs[0]} needs a game; add --game DIR")
     report = await Trial(target.client, settings, game, limit_s, any_image=any_image).run()
-    render(asdict(report), _print_trial)
+    render(asdict(report), lambda _: _print_trial(report))
     if report.is_interrupted:
         raise click.Abort
     return ExitCode.OK if report.ok else ExitCode.ERROR
 
 
-def _print_trial(report: Answer) -> None:
-    failed = [f"{step['name']}: {step['detail']}" for step in report["steps"] if step["state"] == "failed"]
-    skipped = ", ".join(step["name"] for step in report["steps"] if step["state"] == "skipped")
-    names = ("games per item", "games per hour", "games per dollar")
-    rates = ((name, report[name.replace(" ", "_")]) for name in names)
+def _print_trial(report: Report) -> None:
+    failed = [f"{step['name']}: {step['detail']}" for step in report.steps if step["state"] == "failed"]
+    skipped = ", ".join(step["name"] for step in report.steps if step["state"] == "skipped")
+    rates = {
+        "games per item": report.games_per_item,
+        "games per hour": report.games_per_hour,
+        "games per dollar": report.games_per_dollar,
+    }
     fields = [
         ("result", f"failed at {failed[0]}" if failed else "passed"),
         ("skipped", skipped),
-        *((name, f"{rate:,.0f}") for name, rate in rates if rate is not None),
-        ("cost", f"about {money(report['spend'])}" if report["spend"] else "nothing"),
+        *((name, f"{rate:,.0f}") for name, rate in rates.items() if rate is not None),
+        ("cost", f"about {money(report.spend)}" if report.spend else "nothing"),
     ]
     print_fields(fields, whole=True)
 
@@ -212,53 +227,53 @@ async def _first_problems(pools: Pools, name: str) -> list[str]:
     return found
 
 
-def _print_pools(found: Answer) -> None:
+def _print_pools(pools: Items[Pool]) -> None:
     rows = [
-        (one["name"], one["provider"], one["state"], one["gpu"],
-         fraction(one["machine_count"], one["machines_max"], " of "),
-         money(one["price_per_hour"]), money(one["spend"]), money(one["budget"]),
-         one["not_growing"] and one["not_growing"]["detail"])
-        for one in found["items"]
+        (row["name"], row["provider"], row["state"], row["gpu"],
+         fraction(row["machine_count"], row["machines_max"], " of "),
+         money(row["price_per_hour"]), money(row["spend"]), money(row["budget"]),
+         row["not_growing"] and row["not_growing"]["detail"])
+        for row in pools["items"]
     ]  # fmt: skip
     columns = ("POOL", "?PROVIDER", "!STATE", "?GPU", "MACHINES#", "PER HOUR#", "SPEND#", "BUDGET#", "NOT GROWING~")
     print_table(columns, rows, empty="no pools; add one with: ringraft pool add pool.yaml")
 
 
-def _print_pool(found: Answer) -> None:
-    print_fields(_fields(found), whole=True)
-    if machines := [*found["machines"], *found["ended"][:ENDED_SHOWN]]:
+def _print_pool(shown: Pool) -> None:
+    print_fields(_fields(shown), whole=True)
+    if machines := [*shown["machines"], *shown["ended"][:ENDED_SHOWN]]:
         echo()
         rows = [
-            (one["node_id"], one["state"], age(one["changed_at"]), one["items"], money(one["price_per_hour"]),
-             one.get("games_per_dollar"), money(one["spend"]), traffic_text(one.get("traffic")), one["provider_id"],
-             one["host"], ago(one["requested_at"]), one["detail"])
-            for one in machines
+            (row["node_id"], row["state"], age(row["changed_at"]), row["items"], money(row["price_per_hour"]),
+             row["games_per_dollar"], money(row["spend"]), traffic_text(row["traffic"]), row["provider_id"],
+             row["host"], ago(row["requested_at"]), row["detail"])
+            for row in machines
         ]  # fmt: skip
         columns = ("MACHINE", "!STATE", "FOR#", "ITEMS#", "PER HOUR#", "?GAMES/$#", "SPEND#")
         print_table((*columns, "?TRAFFIC", "?ID", "?HOST", "?REQUESTED", "NOTE~"), rows)
 
 
-def _only_repeats(problem: Answer, why: Answer) -> bool:
+def _only_repeats(problem: PoolProblem, why: Obstacle) -> bool:
     """Whether a problem adds nothing to why the pool is not growing: no other cause, and no next step that it lacks."""
     is_same = why["detail"].rpartition(": ")[2] in problem["detail"]
     return is_same and (bool(why["fix"]) or problem["fix"] == f"see ringraft pool show {problem['pool']}")
 
 
-def _fields(found: Answer) -> list[tuple[str, Any]]:
-    why, limit, budget = found["not_growing"], found["price_max_per_hour"], found["budget"]
-    gpus = f", {found['gpu_count']} x {found['gpu'] or 'any GPU'}" if found["gpu_count"] else ""
-    counts = f"{found['machine_count']} ({found['running_count']} running)"
-    others = [one for one in found["problems"] if why is None or not _only_repeats(one, why)]
+def _fields(shown: Pool) -> list[tuple[str, Any]]:
+    why, limit, budget = shown["not_growing"], shown["price_max_per_hour"], shown["budget"]
+    gpus = f", {shown['gpu_count']} x {shown['gpu'] or 'any GPU'}" if shown["gpu_count"] else ""
+    counts = f"{shown['machine_count']} ({shown['running_count']} running)"
+    others = [row for row in shown["problems"] if why is None or not _only_repeats(row, why)]
     return [
-        ("pool", f"{found['name']} ({found['provider']}{gpus})"),
-        ("state", found["state"]),
-        ("machines", f"{counts}; from {found['machines_min']} to {found['machines_max']}"),
-        ("price", limit and f"{money(found['price_per_hour'])} an hour; at most {money(limit)} for one machine"),
-        ("spend", limit and f"{money(found['spend'])}; budget {money(budget) or 'none'}"),
-        ("traffic", traffic_text(found.get("traffic"))),
+        ("pool", f"{shown['name']} ({shown['provider']}{gpus})"),
+        ("state", shown["state"]),
+        ("machines", f"{counts}; from {shown['machines_min']} to {shown['machines_max']}"),
+        ("price", limit and f"{money(shown['price_per_hour'])} an hour; at most {money(limit)} for one machine"),
+        ("spend", limit and f"{money(shown['spend'])}; budget {money(budget) or 'none'}"),
+        ("traffic", traffic_text(shown["traffic"])),
         ("growing", "yes") if why is None else ("not growing", _sentence(why)),
-        *(("problem", _sentence(one)) for one in others),
-        ("avoided", ", ".join(one["host"] for one in found["avoided"])),
+        *(("problem", _sentence(row)) for row in others),
+        ("avoided", ", ".join(row["host"] for row in shown["avoided"])),
     ]  # fmt: skip
 
 
@@ -268,9 +283,10 @@ commands.read("list", listed(Pools.all), "List the pools and what they cost.", _
 commands.read("show", Pools.get, "Show a pool's machines, and why it is not growing.", _print_pool,
               example="pool show cheap", options=[NAME])  # fmt: skip
 commands.write("pause", Pools.pause, "Stop a pool from renting more machines.",
-               "pool {name} is paused; its machines go on until they are idle, or machines_max is lowered",
+               lambda done: f"pool {done['name']} is paused; "
+               "its machines go on until they are idle, or machines_max is lowered",
                example="pool pause cheap", options=[NAME])  # fmt: skip
-commands.write("resume", Pools.resume, "Let a paused pool rent again.", "pool {name} is resumed",
+commands.write("resume", Pools.resume, "Let a paused pool rent again.", lambda done: f"pool {done['name']} is resumed",
                example="pool resume cheap", options=[NAME])  # fmt: skip
 
 

@@ -55,7 +55,7 @@ class Report:
 
     pool: str
     ok: bool = True
-    steps: list[dict[str, Any]] = field(default_factory=list)
+    steps: list[pool_trial.Step] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     host: str | None = None
     price_per_hour: float | None = None
@@ -235,7 +235,7 @@ class Trial:
             self._record(step["name"], step["state"], step["detail"], step["seconds"])
         self._warn(*result["warnings"])
         report.games_per_hour = result["games_per_hour"] if report.ok else None
-        report.games_per_item = result.get("games_per_item") if report.ok else None
+        report.games_per_item = result["games_per_item"] if report.ok else None
         if report.games_per_hour and report.price_per_hour:
             report.games_per_dollar = round(report.games_per_hour / report.price_per_hour, 1)
 
@@ -270,7 +270,7 @@ class Trial:
         )
         return added.work_id
 
-    async def _result(self, work_id: str) -> Any:
+    async def _result(self, work_id: str) -> pool_trial.Result:
         async def has_finished() -> bool:
             self._require_machine(is_gone=await self._is_gone())
             return (await self._queue.item(work_id)).finished_at is not None
@@ -279,7 +279,8 @@ class Trial:
         item = await self._queue.item(work_id)
         if item.state != "COMPLETED":
             raise _StepFailed(item.error or f"{work_id} is {item.state}")
-        return item.result
+        result: pool_trial.Result = item.result
+        return result
 
     async def _until(self, condition: Callable[[RentedMachine], bool]) -> RentedMachine:
         async def holds() -> bool:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
 
 import click
 
 from ringraft.cli.cluster.problems import file_problems, problems_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import render, stdout_console, wants_document
-from ringraft.cli.support.request import Method
 from ringraft.cli.support.watch import watchable
 from ringraft.client import ClientError
 from ringraft.client.items import Items
@@ -22,7 +21,10 @@ from ringraft.client.pools import Pools
 from ringraft.client.subject import Subject
 
 if TYPE_CHECKING:
+    from ringraft.cli.cluster.status_view import Overview
     from ringraft.client import Client
+    from ringraft.responses.cluster import ClusterStatus
+    from ringraft.responses.pools import Pool, PoolSummary
 
 LEADER_S = 2.0
 """The timeout of the status request to the leader. After it, the status of the first node that answered is shown."""
@@ -33,9 +35,9 @@ For a voter that does not answer, the cluster's ``/status`` is shown.
 """
 LOOPS_READ = 10
 """The newest loops that ``--json`` lists. Those that have not ended are always listed."""
-POOL_FIELDS = ("name", "state", "machine_count", "price_per_hour", "spend", "budget")
 
-Answer = Mapping[str, Any]
+S = TypeVar("S", bound=Subject)
+T = TypeVar("T")
 
 
 @click.command()
@@ -53,12 +55,12 @@ async def status(target: Target) -> int:
     from ringraft.cli.cluster.status_view import exit_code_of, view
 
     seen = await collect(target.client)
-    seen |= await _only_in_json(target.client, seen["status"]) if wants_document() else {}
-    render(seen, lambda _: stdout_console().print(view(seen)))
+    more = await _only_in_json(target.client, seen["status"]) if wants_document() else {}
+    render({**seen, **more}, lambda _: stdout_console().print(view(seen)))
     return exit_code_of(seen)
 
 
-async def collect(client: Client) -> dict[str, Any]:
+async def collect(client: Client) -> Overview:
     """Fetch everything that the status screen shows."""
     import asyncio
 
@@ -73,23 +75,38 @@ async def collect(client: Client) -> dict[str, Any]:
         asyncio.gather(*(_ask(client, row["url"], Nodes, Nodes.health, VOTER_S) for row in rows)),
         _ask(client, leader_url, Pools, Pools.all),
     )
-    own = {row["node_id"]: one for row, one in zip(rows, answers, strict=True) if one is not None}
-    seen = {"status": cluster, "voters": own, "work": work, "peers": listed, "events": events["items"]}
     problems = await problems_of(client, cluster)
-    return seen | {
-        "pools": [{name: one[name] for name in POOL_FIELDS} for one in pools or ()],
+    return {
+        "status": cluster,
+        "voters": {row["node_id"]: raft for row, raft in zip(rows, answers, strict=True) if raft is not None},
+        "work": work,
+        "peers": listed,
+        "events": events["items"],
+        "pools": [_summary(pool) for pool in pools or ()],
         "problems": problems["items"],
         "problems_total": problems["total"],
         "failed_checks": [
             {"node_id": row["node_id"], **check}
-            for row, one in zip(rows, healths, strict=True)
-            for check in (one or {}).get("checks", ())
+            for row, health in zip(rows, healths, strict=True)
+            if health is not None
+            for check in health["checks"]
             if not check["ok"]
         ],
     }
 
 
-async def _only_in_json(client: Client, cluster: Answer) -> Answer:
+def _summary(pool: Pool) -> PoolSummary:
+    return {
+        "name": pool["name"],
+        "state": pool["state"],
+        "machine_count": pool["machine_count"],
+        "price_per_hour": pool["price_per_hour"],
+        "spend": pool["spend"],
+        "budget": pool["budget"],
+    }
+
+
+async def _only_in_json(client: Client, cluster: ClusterStatus) -> dict[str, object]:
     loops = await _ask(client, cluster.get("url"), Loops, lambda loops: loops.all(LOOPS_READ))
     notify = await _ask(client, cluster.get("url"), Notifications, Notifications.status)
     return {
@@ -99,7 +116,7 @@ async def _only_in_json(client: Client, cluster: Answer) -> Answer:
     }
 
 
-async def cluster_status(client: Client) -> Answer:
+async def cluster_status(client: Client) -> ClusterStatus:
     """Fetch ``/status``, preferably from the leader, which alone knows the other voters' progress."""
     cluster = await Nodes(client).status()
     client.trust(voter["url"] for voter in cluster["voters"] if voter["url"])
@@ -111,8 +128,8 @@ async def cluster_status(client: Client) -> Answer:
 
 
 async def _ask(
-    client: Client, url: str | None, subject: type[Subject], method: Method, deadline_s: float = LEADER_S
-) -> Any:
+    client: Client, url: str | None, subject: type[S], method: Callable[[S], Awaitable[T]], deadline_s: float = LEADER_S
+) -> T | None:
     """Ask the node at ``url`` only. Return None if ``url`` is None or the request fails."""
     if url is not None:
         with suppress(ClientError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from rich.console import Group, RenderableType
 from rich.text import Text
@@ -18,6 +18,17 @@ from ringraft.cli.support.reasons import NODE_STATES
 from ringraft.cli.support.tables import Table
 from ringraft.problems.problem import some_of_each_kind
 from ringraft.state.queue.decide.item import shortened
+
+if TYPE_CHECKING:
+    from ringraft.cli.cluster.problems import ShownProblem
+    from ringraft.responses.cluster import Check, ClusterStatus, Event, OutOfService, Peer
+    from ringraft.responses.consensus import RaftStatus
+    from ringraft.responses.pools import PoolSummary
+    from ringraft.responses.work import QueueCounts, WorkStatus
+
+    class FailedCheck(Check):
+        node_id: str
+
 
 CAUSE_CHARS_MAX = 320
 EVENTS_SHOWN = 5
@@ -32,40 +43,53 @@ CHECKS_SHOWN = ("archive", "links", "loops", "load", "limits")
 
 STYLES = {"error": "red", "warning": "yellow", "info": "dim"}
 
-Answer = Mapping[str, Any]
+
+class Overview(TypedDict):
+    """All that the screen shows, in the form of ``--json``."""
+
+    status: ClusterStatus
+    voters: dict[str, RaftStatus]
+    """The own status of each voter that has answered."""
+    work: WorkStatus
+    peers: list[Peer]
+    events: list[Event]
+    pools: list[PoolSummary]
+    problems: list[ShownProblem]
+    problems_total: int
+    failed_checks: list[FailedCheck]
 
 
-def exit_code_of(seen: Answer) -> ExitCode:
+def exit_code_of(seen: Overview) -> ExitCode:
     """Return exit code 0 if the cluster has a leader and a quorum, else 5."""
     cluster = seen["status"]
     return ExitCode.OK if cluster["leader_id"] and cluster["has_quorum"] else ExitCode.UNHEALTHY
 
 
-def health(seen: Answer) -> Iterator[Text]:
+def health(seen: Overview) -> Iterator[Text]:
     """The first lines: the cluster's state, such as ``ok`` or ``no quorum``, its reason, and the other problems."""
     cluster, problems = seen["status"], seen["problems"]
-    shown = some_of_each_kind(problems, [one["kind"] for one in problems], PROBLEMS_SHOWN)
+    shown = some_of_each_kind(problems, [problem["kind"] for problem in problems], PROBLEMS_SHOWN)
     hidden, votes = seen["problems_total"] - len(shown), len(cluster["voters"])
     alive = f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} up"
     if not cluster["has_quorum"]:
-        failed = [one for one in seen.get("failed_checks", ()) if one["name"] in CHECKS_SHOWN]
-        cause = "".join(f"; {one['node_id']}: {clip(one['detail'], CAUSE_CHARS_MAX)}" for one in failed[:1])
+        failed = [check for check in seen["failed_checks"] if check["name"] in CHECKS_SHOWN]
+        cause = "".join(f"; {check['node_id']}: {clip(check['detail'], CAUSE_CHARS_MAX)}" for check in failed[:1])
         why = f"{cluster['voters_alive']} of {votes} voters answer, {cluster['quorum_size']} are needed; writes fail"
         if cluster["voters_alive"] >= cluster["quorum_size"]:
             why = f"{cluster['voters_alive']} of {votes} voters answer, but have not formed a quorum; writes fail"
         yield _line("no quorum", "bold red", why + cause)
     elif not cluster["leader_id"]:
         yield _line("no leader", "bold red", "an election is in progress; writes are waiting")
-    elif overloaded := [one for one in shown if one["kind"] == Kind.OVERLOADED]:
+    elif overloaded := [problem for problem in shown if problem["kind"] == Kind.OVERLOADED]:
         shown.remove(overloaded[0])
         yield _line("overloaded", "bold red", _problem(overloaded[0]))
     elif shown and shown[0]["severity"] == "error":
         yield _line("degraded", "bold red", _problem(shown.pop(0)))
-    elif warnings := sum(one["severity"] == "warning" for one in problems):
+    elif warnings := sum(problem["severity"] == "warning" for problem in problems):
         yield _line(f"ok, with {plural(warnings, 'warning')}", "bold yellow", alive)
     else:
         yield _line("ok", "bold green", alive)
-    yield from (_line(one["severity"], STYLES.get(one["severity"], ""), _problem(one)) for one in shown)
+    yield from (_line(problem["severity"], STYLES.get(problem["severity"], ""), _problem(problem)) for problem in shown)
     if hidden:
         yield Text(f"and {plural(hidden, 'more problem')}; see ringraft doctor")
 
@@ -80,19 +104,19 @@ def _wrapped(line: str) -> Text:
     return Text("\n".join(fit_line(escape_controls(line))))
 
 
-def _problem(one: Answer) -> str:
-    since = f" (began {ago(one['since'])})" if one["since"] else ""
-    return f"{shortened(' '.join(one['cause'].split()), CAUSE_CHARS_MAX)}{since}; {one['fix']}"
+def _problem(problem: ShownProblem) -> str:
+    since = f" (began {ago(problem['since'])})" if problem["since"] else ""
+    return f"{shortened(' '.join(problem['cause'].split()), CAUSE_CHARS_MAX)}{since}; {problem['fix']}"
 
 
-def _out_of_service(seen: Answer) -> list[Answer]:
+def _out_of_service(seen: Overview) -> list[OutOfService]:
     """The rows of live workers that are out of service. One on trial gets work again."""
     alive = {peer["node_id"] for peer in seen["peers"] if peer["state"] == "alive"}
-    rows = seen["status"].get("out_of_service", ())
-    return [one for one in rows if one["node_id"] in alive and not one["is_on_trial"]]
+    rows = seen["status"]["out_of_service"]
+    return [row for row in rows if row["node_id"] in alive and not row["is_on_trial"]]
 
 
-def view(seen: Answer) -> RenderableType:
+def view(seen: Overview) -> RenderableType:
     """Build the status screen. Its height is bounded, however many workers and work types there are."""
     cluster, work = seen["status"], seen["work"]
     parts: list[RenderableType] = [
@@ -115,9 +139,9 @@ def view(seen: Answer) -> RenderableType:
     return Group(*parts)
 
 
-def election_timeout(seen: Answer) -> Iterator[Text]:
+def election_timeout(seen: Overview) -> Iterator[Text]:
     """One line with the longest election timeout among the voters, and its reason."""
-    timeouts = {name: own["election_timeout"] for name, own in seen["voters"].items()}
+    timeouts = {name: voter["election_timeout"] for name, voter in seen["voters"].items()}
     if not timeouts:
         return
     name = max(timeouts, key=lambda name: timeouts[name]["max_ms"])
@@ -127,42 +151,44 @@ def election_timeout(seen: Answer) -> Iterator[Text]:
     yield _wrapped(line)
 
 
-def voters(seen: Answer) -> Iterator[tuple[Any, ...]]:
+def voters(seen: Overview) -> Iterator[tuple[Any, ...]]:
     """Yield a table row for each voter.
 
     Term, fsync time and version are shown only for a voter that answered directly.
     """
     cluster = seen["status"]
     for row in cluster["voters"]:
-        own = seen["voters"].get(row["node_id"], {})
         name, contact = row["node_id"], format_duration(row["last_contact_s"])
-        if not row.get("alive", True):
+        if not row["alive"]:
             yield name, "down", None, None, None, None, contact, None
             continue
         role = "leader" if row["node_id"] == cluster["leader_id"] else row["role"]
-        sync = own.get("sync_p99_ms")
-        shown = None if sync is None else Quantity.of(f"{sync:.1f} ms", seconds=sync / 1000)
-        yield name, role, own.get("term"), row["applied_index"], row["behind"], shown, contact, own.get("version")
+        term = sync = version = None
+        if raft := seen["voters"].get(name):
+            term, version = raft["term"], raft["version"]
+            if (sync_ms := raft["sync_p99_ms"]) is not None:
+                sync = Quantity.of(f"{sync_ms:.1f} ms", seconds=sync_ms / 1000)
+        yield name, role, term, row["applied_index"], row["behind"], sync, contact, version
 
 
-def workers_by_state(seen: Answer) -> Iterator[tuple[Any, ...]]:
+def workers_by_state(seen: Overview) -> Iterator[tuple[Any, ...]]:
     """A row for each worker state that occurs, with its nodes, leases and GPUs."""
     leases = seen["work"]["leases_by_node"]
-    of_state: dict[str, list[Answer]] = {}
-    out = {one["node_id"] for one in _out_of_service(seen)}
+    of_state: dict[str, list[Peer]] = {}
+    out = {row["node_id"] for row in _out_of_service(seen)}
     for peer in seen["peers"]:
         if "worker" in peer["roles"]:
             state = "out of service" if peer["node_id"] in out else NODE_STATES[peer["state"]]
             of_state.setdefault(state, []).append(peer)
     for state in (name for name in (*NODE_STATES.values(), "out of service") if name in of_state):
         peers = of_state[state]
-        gpus = Counter(str(gpu["name"]) for peer in peers for gpu in peer.get("gpus") or ())
+        gpus = Counter(str(gpu["name"]) for peer in peers for gpu in peer["gpus"])
         models = names([f"{count}×{name}" for name, count in gpus.most_common()], 2) if gpus else None
         node_ids = [peer["node_id"] for peer in peers]
         yield state, len(peers), sum(leases.get(node_id, 0) for node_id in node_ids), models, names(node_ids)
 
 
-def gpus(seen: Answer) -> Iterator[str]:
+def gpus(seen: Overview) -> Iterator[str]:
     """One line with the load, temperature and errors of the live nodes' GPUs, if any driver reports them."""
     found = [(gpu, peer["node_id"]) for peer in seen["peers"] if peer["state"] == "alive" for gpu in _gpu_reports(peer)]
 
@@ -181,40 +207,42 @@ def gpus(seen: Answer) -> Iterator[str]:
         yield f"GPUs: {', '.join(parts)}"
 
 
-def _gpu_reports(peer: Answer) -> list[Answer]:
+def _gpu_reports(peer: Peer) -> list[Mapping[str, Any]]:
     """A node's report on each of its GPUs. An older release sends only their names."""
-    return [gpu for gpu in peer.get("gpus") or () if isinstance(gpu, dict)]
+    return [gpu for gpu in peer["gpus"] if isinstance(gpu, dict)]
 
 
-def pools(found: Sequence[Answer]) -> Iterator[tuple[Any, ...]]:
+def pools(summaries: Sequence[PoolSummary]) -> Iterator[tuple[Any, ...]]:
     """A row for each pool, the most expensive per hour first."""
 
-    def sums(some: Sequence[Answer]) -> tuple[Any, ...]:
-        count, price, spend = (sum(one[name] for one in some) for name in ("machine_count", "price_per_hour", "spend"))
-        return count, money(price), money(spend)
+    def sums(some: Sequence[PoolSummary]) -> tuple[Any, ...]:
+        price = sum(pool["price_per_hour"] for pool in some)
+        return sum(pool["machine_count"] for pool in some), money(price), money(sum(pool["spend"] for pool in some))
 
-    ordered = sorted(found, key=lambda one: (-one["price_per_hour"], one["name"]))
-    for one in ordered[:POOLS_SHOWN]:
-        yield one["name"], one["state"], *sums([one]), money(one["budget"])
+    ordered = sorted(summaries, key=lambda pool: (-pool["price_per_hour"], pool["name"]))
+    for pool in ordered[:POOLS_SHOWN]:
+        yield pool["name"], pool["state"], *sums([pool]), money(pool["budget"])
     if rest := ordered[POOLS_SHOWN:]:
         yield plural(len(rest), "more pool"), None, *sums(rest), None
 
 
-def queues(work: Answer) -> Iterator[tuple[Any, ...]]:
+def queues(work: WorkStatus) -> Iterator[tuple[Any, ...]]:
     """A row for each work type, the busiest first."""
     paused = set(work["paused_types"])
 
-    def live(row: Mapping[str, int]) -> int:
+    def live(row: QueueCounts) -> int:
         return row["ready"] + row["leased"] + row["delayed"] + row["blocked"]
 
-    ordered = sorted(work["queues"].items(), key=lambda one: (-live(one[1]), one[0]))
+    def counts(row: QueueCounts) -> tuple[int, ...]:
+        return row["ready"], row["leased"], row["delayed"], row["blocked"], row["failed"]
+
+    ordered = sorted(work["queues"].items(), key=lambda queue: (-live(queue[1]), queue[0]))
     for name, row in islice(ordered, QUEUES_SHOWN):
         shown = name + (" (paused)" if name in paused else "")
-        counts = (row[column] for column in ("ready", "leased", "delayed", "blocked", "failed"))
-        yield shown, *counts, format_duration(row["oldest_age_s"])
+        yield shown, *counts(row), format_duration(row["oldest_age_s"])
     if len(ordered) > QUEUES_SHOWN:
         rest = [row for _, row in ordered[QUEUES_SHOWN:]]
-        sums = (sum(row[column] for row in rest) for column in ("ready", "leased", "delayed", "blocked", "failed"))
+        sums = map(sum, zip(*map(counts, rest), strict=True))
         ages = [row["oldest_age_s"] for row in rest if row["oldest_age_s"] is not None]
         yield f"{len(rest)} more types", *sums, format_duration(max(ages, default=None))
     if not ordered:
@@ -227,6 +255,6 @@ def names(found: Sequence[str], shown: int = NAMES_SHOWN) -> str:
     return f"{text} and {len(found) - shown} more" if len(found) > shown else text
 
 
-def _event(event: Answer) -> tuple[Any, ...]:
+def _event(event: Event) -> tuple[Any, ...]:
     about = "  ".join(f"{name}={value}" for name, value in event["data"].items() if value is not None)
     return ago(event["at"]), event["type"], about

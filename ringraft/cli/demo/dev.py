@@ -35,6 +35,7 @@ from ringraft.client.nodes import Nodes
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.client.dev_cluster import DevNode, DevState
 
 FIRST_PORT = 8770
 START_LOCK = "start.lock"
@@ -57,7 +58,7 @@ class Running:
     pid: int
     started_s: float
     directory: Path
-    nodes: dict[str, dict[str, Any]]
+    nodes: dict[str, DevNode]
     port: int
     """Its ``--port``. The voters listen elsewhere if one of their ports was taken."""
     secret_file: str | None = None
@@ -87,8 +88,8 @@ def _state_files() -> dict[Path, Running | None]:
 def read_running(path: Path) -> Running | None:
     """The running dev cluster, or None."""
     try:
-        state = json.loads(path.read_text("utf-8"))
-        port = state.get("port", FIRST_PORT)
+        state: DevState = json.loads(path.read_text("utf-8"))
+        port = state.get("port") or FIRST_PORT
         directory, secret_file = Path(state["directory"]), state.get("secret_file")
         running = Running(state["pid"], state["started_s"], directory, state["nodes"], port, secret_file)
     except FileNotFoundError:
@@ -290,13 +291,19 @@ def _secret(file: str | None) -> str | None:
 def _write_state(path: Path, cluster: LocalCluster, secret_file: str | None = None) -> None:
     import psutil
 
-    nodes = {
+    nodes: dict[str, DevNode] = {
         name: {"url": node.url, "pid": node.pid, "running": node.is_running, "log": str(node.log)}
         for name, node in cluster.nodes.items()
     }
-    own = psutil.Process()
-    state = {"pid": own.pid, "started_s": own.create_time(), "directory": str(cluster.directory), "nodes": nodes}
-    state |= {"port": cluster.first_port, "secret_file": secret_file}
+    process = psutil.Process()
+    state: DevState = {
+        "pid": process.pid,
+        "started_s": process.create_time(),
+        "directory": str(cluster.directory),
+        "nodes": nodes,
+        "port": cluster.first_port,
+        "secret_file": secret_file,
+    }
     temporary = path.with_suffix(".tmp")
     temporary.write_text(json.dumps(state, indent=2), "utf-8")
     temporary.replace(path)

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ringraft.base.outcomes import verdict_lines
 from ringraft.cli.demo.verify import Audit, FileAudit
 from ringraft.cli.support.output import format_duration, plural
 from ringraft.cli.support.plot import Point, chart, page
+
+if TYPE_CHECKING:
+    from ringraft.responses.ratings import Rating, Verdict
+    from ringraft.responses.training import Loop
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,12 +44,12 @@ class Failover:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    status: Mapping[str, Any]
+    status: Loop
     """The loop's last status."""
     games: Audit
     models: FileAudit
-    ratings: Sequence[Mapping[str, Any]]
-    verdict: Mapping[str, Any] | None
+    ratings: Sequence[Rating]
+    verdict: Verdict | None
     failover: Failover | None
     killed_worker: Kill | None
     took_s: float

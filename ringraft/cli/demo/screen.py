@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ringraft.cli.support.output import echo_err, fit_line, stderr_console
 from ringraft.cli.support.tables import Table
 
 if TYPE_CHECKING:
     from rich.live import Live
+
+    from ringraft.responses.cluster import ClusterStatus
+    from ringraft.responses.training import Loop
 
 
 class Screen:
@@ -48,12 +50,12 @@ class Screen:
         else:
             echo_err(message)
 
-    def show(self, cluster: Mapping[str, Any], loop: Mapping[str, Any], killed: str | None) -> None:
+    def show(self, cluster: ClusterStatus, loop: Loop, killed: str | None) -> None:
         """Update the display with the status of the cluster and of the loop."""
         from rich.console import Group
 
-        generation = min(loop.get("generation", 0) + 1, self._generations)
-        self._progress.update(self._task, completed=loop.get("games", 0), generation=generation)
+        generation = min(loop["generation"] + 1, self._generations)
+        self._progress.update(self._task, completed=loop["games"], generation=generation)
         if self._live is not None:
             self._live.update(Group(self._progress, cluster_table(cluster, killed)))
         elif generation != self._logged_generation:
@@ -61,9 +63,9 @@ class Screen:
             echo_err(f"generation {generation} of {self._generations}; leader {cluster['leader_id'] or 'none'}")
 
 
-def cluster_table(status: Mapping[str, Any], killed: str | None) -> Table:
+def cluster_table(status: ClusterStatus, killed: str | None) -> Table:
     """The voters with their roles and log positions."""
-    rows = []
+    rows: list[tuple[object, ...]] = []
     for voter in status["voters"]:
         if voter["node_id"] == killed:
             rows.append((voter["node_id"], "killed", None, None, voter["url"]))

@@ -10,7 +10,7 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ringraft.base import approval
 from ringraft.base.bundle import pack
@@ -33,6 +33,7 @@ from ringraft.client.training import Datasets, Games
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.training import Loop, PlayedItem
 
 GAME = "nim"
 VARIANT = "nim_2p"
@@ -78,8 +79,8 @@ async def train(plan: Plan, directory: Path) -> Report:
             await put_file(client, archive, label="the game")
             await Games(client, deadline_s=PATIENCE_S).add(sha256)
             run = _Run(plan, cluster, client)
-            await run.play()
-            items = await Items(client, deadline_s=PATIENCE_S).all(group=run.status["id"], consistency="linearizable")
+            loop = await run.play()
+            items = await Items(client, deadline_s=PATIENCE_S).all(group=loop["id"], consistency="linearizable")
             dataset = await _read_dataset(client) if run.games_done else []
             ratings = Ratings(client, deadline_s=PATIENCE_S)
             leaderboard = await ratings.leaderboard(VARIANT, limit=AGENTS_MAX)
@@ -88,11 +89,11 @@ async def train(plan: Plan, directory: Path) -> Report:
         await cluster.stop()
     selfplay = [item for item in items if item["work_type"] == "selfplay"]
     report = Report(
-        status=run.status,
+        status=loop,
         games=audit(directory, plan.generations * plan.games, selfplay, dataset),
         models=audit_models(directory, [item for item in items if item["work_type"] == "training"]),
         ratings=leaderboard["items"],
-        verdict=progress.get("verdict"),
+        verdict=progress["verdict"],
         failover=run.failover,
         killed_worker=run.killed_worker,
         took_s=time.monotonic() - start_s,
@@ -114,7 +115,7 @@ def _cluster(plan: Plan, directory: Path, approved: Path) -> LocalCluster:
     return LocalCluster(directory, plan.voters, workers, assignments=settings)
 
 
-async def _read_dataset(client: Client) -> list[Any]:
+async def _read_dataset(client: Client) -> list[PlayedItem]:
     datasets = Datasets(client, deadline_s=PATIENCE_S)
     page = await datasets.items(VARIANT)
     entries = list(page["items"])
@@ -135,7 +136,7 @@ class _Run:
         self._start_s = time.monotonic()
         self._killed: str | None = None
         """The node that is down on purpose."""
-        self.status: dict[str, Any] = {}
+        self.status: Loop | None = None
         self.samples: list[tuple[float, int]] = []
         """The seconds since the start, and the games of self-play by then."""
         self.failover: Failover | None = None
@@ -143,14 +144,18 @@ class _Run:
 
     @property
     def games_done(self) -> int:
-        return int(self.status.get("games", 0))
+        return 0 if self.status is None else self.status["games"]
+
+    @property
+    def _generations_done(self) -> int:
+        return 0 if self.status is None else self.status["generation"]
 
     @property
     def _has_stopped(self) -> bool:
-        return self.status.get("state") in ("done", "failed", "cancelled", "paused")
+        return self.status is not None and self.status["state"] in ("done", "failed", "cancelled", "paused")
 
-    async def play(self) -> None:
-        """Return once the loop has stopped, and every killed node is back."""
+    async def play(self) -> Loop:
+        """Return the loop's status once it has stopped, and every killed node is back."""
         plan = self._plan
         settings = {"board_type": GAME, "generations": plan.generations, "num_games": plan.games}
         started = await Loops(self._client, deadline_s=PATIENCE_S).start(settings)
@@ -168,6 +173,8 @@ class _Run:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+        assert self.status is not None
+        return self.status
 
     async def _follow(self, loop_id: str) -> None:
         while not self._has_stopped:
@@ -175,7 +182,7 @@ class _Run:
             fail_if_exited(self._cluster, but=self._killed)
             with suppress(ClientError):
                 games_before = self.games_done
-                self.status = dict(await Loops(self._client).status(loop_id))
+                self.status = await Loops(self._client).status(loop_id)
                 if self.games_done != games_before:
                     self.samples.append((time.monotonic() - self._start_s, self.games_done))
                 self._screen.show(await cluster_status(self._client), self.status, self._killed)
@@ -200,7 +207,7 @@ class _Run:
 
     async def _wait_for_models(self, count: int) -> bool:
         """Wait until so many generations are finished. Return False if the loop has stopped."""
-        while self.status.get("generation", 0) < count and not self._has_stopped:  # noqa: ASYNC110
+        while self._generations_done < count and not self._has_stopped:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         return not self._has_stopped
 

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
-Item = Mapping[str, Any]
+if TYPE_CHECKING:
+    from ringraft.responses.training import PlayedItem
+    from ringraft.responses.work import WorkItem
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,14 +38,14 @@ class Audit:
         return self.lost == self.twice == self.strangers == 0 and self.played == self.asked
 
 
-def audit(directory: Path, asked: int, items: Sequence[Item], dataset: Iterable[Mapping[str, Any]]) -> Audit:
+def audit(directory: Path, asked: int, items: Sequence[WorkItem], dataset: Iterable[PlayedItem]) -> Audit:
     """Count the games that the nodes under ``directory`` store. ``items`` are those of self-play."""
     accepted = {item["work_id"]: completions(item) for item in items}
     seeds = {item["work_id"]: item["config"]["seed"] for item in items}
     counted_seeds: set[int] = set()
     played = twice = strangers = files = 0
     for entry in dataset:
-        work_id = entry["work_id"]
+        work_id = entry["work_id"] or ""
         games = sum(len((read_stored(directory, file["sha256"]) or b"").splitlines()) for file in entry["files"])
         files += len(entry["files"])
         if not accepted.get(work_id):
@@ -72,7 +74,7 @@ class FileAudit:
         return self.lost == self.twice == 0
 
 
-def audit_models(directory: Path, trainings: Iterable[Item]) -> FileAudit:
+def audit_models(directory: Path, trainings: Iterable[WorkItem]) -> FileAudit:
     """Verify that the nodes under ``directory`` store the model of each completed training."""
     outcomes: Counter[str] = Counter()
     for item in trainings:
@@ -89,6 +91,6 @@ def read_stored(directory: Path, sha256: str) -> bytes | None:
     return next((content for content in copies if hashlib.sha256(content).hexdigest() == sha256), None)
 
 
-def completions(item: Item) -> int:
+def completions(item: WorkItem) -> int:
     """Count the item's attempts that were accepted as completed. More than one is a bug."""
     return sum(1 for entry in item["history"] if entry["outcome"] == "completed")

@@ -7,10 +7,10 @@ import ipaddress
 import re
 import statistics
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from ringraft.base.problem_kinds import Kind
@@ -24,6 +24,10 @@ from ringraft.client.nodes import RELAY, Nodes, Raft
 from ringraft.problems.problem import FILE_KINDS, HEALTH_FIXES, then_check
 from ringraft.settings.exposure import REPORT_KEY
 
+if TYPE_CHECKING:
+    from ringraft.cli.cluster.problems import ShownProblems
+    from ringraft.responses.cluster import ClusterStatus
+
 REQUEST_TIMEOUT_S = 3.0
 SKEW_MAX_S = 1.0
 """The largest tolerated clock difference between nodes.
@@ -33,7 +37,7 @@ changes.
 """
 DIGEST_TRIES = 5
 """Attempts to compare the voters' state digests. Under load, the voters are rarely at the same log index."""
-CHECKS = {
+CHECKS: dict[str, str] = {
     **dict.fromkeys(FILE_KINDS, "files"),
     **dict.fromkeys((Kind.WORKERS_DOWN, Kind.WORKER_OUT_OF_SERVICE, Kind.NO_WORKER), "workers"),
     Kind.FILES_UNCHECKED: "files",
@@ -59,8 +63,6 @@ ONLY_WARNED = (
 """Errors that do not change the exit code, because scripts rely on it for the cluster's own faults."""
 
 LESS_LOAD = "the voters are overloaded: stop some clients or workers, and run this again"
-
-Answer = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,10 +111,10 @@ async def cluster_findings(client: Client) -> list[Finding]:
             fix = "pass a token with read access: --token-file FILE"
             return [*found, fail("secrets", "cluster", str(error), fix)]
         return [*found, fail("quorum", "cluster", str(error), fix)]
-    voters = [row["url"] for row in cluster["voters"] if row["url"] and row.get("alive", True)]
+    voters = [row["url"] for row in cluster["voters"] if row["url"] and row["alive"]]
     client.trust(voters)
     known = {urlsplit(url).netloc for url in client.addresses}
-    relayed = {peer["node_id"]: peer["state"] for peer in listed if peer.get("reachable_via") == "relay"}
+    relayed = {peer["node_id"]: peer["state"] for peer in listed if peer["reachable_via"] == "relay"}
     others = [
         client.url(peer["addresses"][0])
         for peer in listed
@@ -133,7 +135,7 @@ async def cluster_findings(client: Client) -> list[Finding]:
     found += [await _digests(client, voters)]
     found += [await _secrets(client)]
     running = [peer for peer in listed if peer["state"] in ("alive", "suspect")]
-    found += [exposure_finding(peer["node_id"]) for peer in running if (peer.get("resources") or {}).get(REPORT_KEY)]
+    found += [exposure_finding(peer["node_id"]) for peer in running if peer["resources"].get(REPORT_KEY)]
     found += _listed(await problems_of(client, cluster), cluster, answers) if cluster["leader_id"] else ()
     found += _cgroups(cluster)
     return found
@@ -182,11 +184,11 @@ def _ports(asked: Sequence[Health | tuple[str, str]]) -> Iterator[Finding]:
             yield fail("ports", one[0], one[1], fix)
 
 
-def _quorum(cluster: Answer, running: set[str], *, is_overloaded: bool) -> Iterator[Finding]:
+def _quorum(cluster: ClusterStatus, running: set[str], *, is_overloaded: bool) -> Iterator[Finding]:
     """``running`` are the nodes that have answered this command, whatever the cluster says of them."""
     alive, total, needed = cluster["voters_alive"], len(cluster["voters"]), cluster["quorum_size"]
     observed = f"{alive} of {total} voters answer, quorum is {needed}; leader {cluster['leader_id'] or 'none'}"
-    down = [row["node_id"] for row in cluster["voters"] if not row.get("alive", True)]
+    down = [row["node_id"] for row in cluster["voters"] if not row["alive"]]
     is_stopped = not cluster["has_quorum"] or not cluster["leader_id"]
     silent, unheard = (", ".join(name for name in down if (name in running) == runs) for runs in (False, True))
     fixes = []
@@ -257,7 +259,7 @@ async def _fsync_times(client: Client, voters: Sequence[str]) -> list[Finding]:
             status = await Raft(client, address=url, deadline_s=REQUEST_TIMEOUT_S).status()
         except ClientError:
             continue  # The port check has already reported this node.
-        p99_ms = status.get("sync_p99_ms")
+        p99_ms = status["sync_p99_ms"]
         if p99_ms is None:
             continue
         observed = f"the 99th percentile of fsync is {p99_ms:.1f} ms"
@@ -335,11 +337,11 @@ def _is_loopback(url: str) -> bool:
         return False
 
 
-def _listed(problems: Mapping[str, Any], cluster: Answer, answers: Sequence[Health]) -> Iterator[Finding]:
+def _listed(problems: ShownProblems, cluster: ClusterStatus, answers: Sequence[Health]) -> Iterator[Finding]:
     """The leader's list, without the nodes that the quorum's line or their own ``/health`` has reported."""
     reported = {(f"{role}_unhealthy", one.node_id) for one in answers if one.failed for role in ("worker", "voter")}
     reported |= {(Kind.STORE_FAILING, "") for one in answers if "store" in dict(one.failed)}
-    reported |= {(Kind.VOTER_DOWN, row["node_id"]) for row in cluster["voters"] if not row.get("alive", True)}
+    reported |= {(Kind.VOTER_DOWN, row["node_id"]) for row in cluster["voters"] if not row["alive"]}
     if not any(one["kind"] in (*FILE_KINDS, Kind.FILES_UNCHECKED, "list_incomplete") for one in problems["items"]):
         yield ok("files", "cluster", "no file is known to be missing, and the voters have room for more")
     for one in problems["items"]:
@@ -355,11 +357,11 @@ def _listed(problems: Mapping[str, Any], cluster: Answer, answers: Sequence[Heal
         yield warn("problems", "cluster", f"{more} more are not listed", "fix those above, and run this again")
 
 
-def _cgroups(asked: Answer) -> Iterator[Finding]:
+def _cgroups(asked: ClusterStatus) -> Iterator[Finding]:
     """Check that items run in their own cgroups, if the node that answered is a worker."""
     if not asked.get("worker"):
         return
-    why = asked["worker"].get("no_groups")
+    why = asked["worker"]["no_groups"]
     if why is None:
         yield ok("control groups", asked["node_id"], "each item runs in its own cgroup")
     else:

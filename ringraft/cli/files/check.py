@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +18,7 @@ from ringraft.client.files import Files
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.files import DataCheck, MissingReference
 
 UNDECIDED_TRIES = 5
 RETRY_S = 1.0
@@ -57,39 +58,39 @@ async def check(target: Target, repair: Path | None) -> int:
     """
     if repair is not None:
         echo_err(f"uploaded {plural(await _repair(target.client, repair), 'file')} from {repair}")
-    found = await _checked(target.client)
-    lacks_store = found["missing"] and not (await Files(target.client).status()).get("store")
-    render(found, lambda _: _print(found, lacks_store=bool(lacks_store)))
-    return ExitCode.ERROR if found["missing"] else ExitCode.OK
+    result = await _checked(target.client)
+    lacks_store = result["missing"] and not (await Files(target.client).status())["store"]
+    render(result, lambda _: _print(result, lacks_store=bool(lacks_store)))
+    return ExitCode.ERROR if result["missing"] else ExitCode.OK
 
 
-def _print(found: Mapping[str, Any], *, lacks_store: bool) -> None:
-    if not found["missing"]:
-        echo_err(f"the state refers to {plural(found['checked'], 'file')}, and none is missing")
+def _print(result: DataCheck, *, lacks_store: bool) -> None:
+    if not result["missing"]:
+        echo_err(f"the state refers to {plural(result['checked'], 'file')}, and none is missing")
     else:
-        print_table(("^!NEEDED AS", "FILES#", "=!FIRST SHA-256"), _rows(found["items"]))
-        if found["references"] > len(found["items"]):
-            echo_err(f"the table covers the first {len(found['items'])} of {found['references']} references")
-        echo_err(f"missing: {found['missing']} of {plural(found['checked'], 'file')} that the state refers to")
-        if found["voters_down"]:
-            echo_err(f"  start {', '.join(found['voters_down'])}, which may have them")
+        print_table(("^!NEEDED AS", "FILES#", "=!FIRST SHA-256"), _rows(result["items"]))
+        if result["references"] > len(result["items"]):
+            echo_err(f"the table covers the first {len(result['items'])} of {result['references']} references")
+        echo_err(f"missing: {result['missing']} of {plural(result['checked'], 'file')} that the state refers to")
+        if result["voters_down"]:
+            echo_err(f"  start {', '.join(result['voters_down'])}, which may have them")
         if lacks_store:
             echo_err(f"  {NO_STORE}")
         echo_err(f"  {UPLOAD}")
-        for kind in dict.fromkeys(one["kind"] for one in found["items"] if one["kind"] in WITHOUT_A_COPY):
+        for kind in dict.fromkeys(row["kind"] for row in result["items"] if row["kind"] in WITHOUT_A_COPY):
             echo_err(f"  without a copy, {WITHOUT_A_COPY[kind]}")
 
 
-def _rows(references: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, int, str]]:
-    groups: dict[str, list[Mapping[str, Any]]] = {}
-    for one in references:
-        groups.setdefault(one["by"].partition(OF_ITEM)[0], []).append(one)
+def _rows(references: Iterable[MissingReference]) -> Iterator[tuple[str, int, str]]:
+    groups: dict[str, list[MissingReference]] = {}
+    for reference in references:
+        groups.setdefault(reference["by"].partition(OF_ITEM)[0], []).append(reference)
     for what, group in groups.items():
         if len(group) <= ITEM_ROWS_MAX:
-            yield from ((one["by"], one["count"], one["files"][0]) for one in group)
+            yield from ((reference["by"], reference["count"], reference["files"][0]) for reference in group)
         else:
-            listed = {sha256 for one in group for sha256 in one["files"]}
-            unlisted = sum(one["count"] - len(one["files"]) for one in group)
+            listed = {sha256 for reference in group for sha256 in reference["files"]}
+            unlisted = sum(reference["count"] - len(reference["files"]) for reference in group)
             yield f"{what} of each of {len(group)} items", len(listed) + unlisted, group[0]["files"][0]
 
 
@@ -116,8 +117,8 @@ async def _repair(client: Client, directory: Path) -> int:
     with local_files():
         # A check lists only the first references, so it is repeated.
         while True:
-            found = await _checked(client, WINDOW_FILES_MAX)
-            new = [sha256 for one in found["items"] for sha256 in one["files"] if sha256 not in files]
+            result = await _checked(client, WINDOW_FILES_MAX)
+            new = [sha256 for reference in result["items"] for sha256 in reference["files"] if sha256 not in files]
             if not new:
                 return len(uploaded)
             files.update(new)
@@ -137,11 +138,11 @@ async def in_parallel(work: Callable[[Iterator[str]], Coroutine[Any, Any, None]]
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _checked(client: Client, files: int | None = None) -> Mapping[str, Any]:
+async def _checked(client: Client, files: int | None = None) -> DataCheck:
     for _ in range(UNDECIDED_TRIES):
         with stderr_console().status("checking files"), client.waits.during("the leader to check the files"):
-            found = await Files(client).check(listed=files)
-        if found["state"] == "done":
-            return found
+            result = await Files(client).check(listed=files)
+        if result["state"] == "done":
+            return result
         await asyncio.sleep(RETRY_S)
-    raise CommandFailed(ExitCode.UNKNOWN, f"the files cannot be checked now: {found['why']}; try again later")
+    raise CommandFailed(ExitCode.UNKNOWN, f"the files cannot be checked now: {result['why']}; try again later")

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Unpack
 
 import click
 
 from ringraft.base.scratch import scratch_directory
 from ringraft.cli.fleet.first_steps import check_context_name, first_steps
-from ringraft.cli.fleet.release import RELEASE, release_of
+from ringraft.cli.fleet.release import RELEASE, ReleaseOptions, release_of
 from ringraft.cli.fleet.restore import check_backup, restore_voters
 from ringraft.cli.fleet.secret_file import check_secret, read_secret, secret_for
 from ringraft.cli.fleet.shared import (
@@ -64,7 +64,7 @@ async def deploy_command(
     health_s: float,
     tls_directory: Path,
     insecure_transport: bool,
-    **source: Any,
+    **source: Unpack[ReleaseOptions],
 ) -> int:
     """Install a release and start the stopped nodes.
 
@@ -152,7 +152,7 @@ async def _one_way_steps(shared: FleetOptions, pool: HostPool, release: Release)
 async def repair(
     shared: FleetOptions, daemon: bool, interval_s: float, check_only: bool, min_coverage: float, restart: bool,
     restart_all: bool, secret_file: Path | None, health_s: float, tls_directory: Path, insecure_transport: bool,
-    **source: Any,
+    **source: Unpack[ReleaseOptions],
 ) -> int:  # fmt: skip
     """Deploy to the machines that have no healthy node.
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,6 +11,9 @@ from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import format_duration, printed, render
 from ringraft.client import ApiError
 from ringraft.client.nodes import Nodes
+
+if TYPE_CHECKING:
+    from ringraft.responses.cluster import ClusterStatus, Health
 
 
 @click.command()
@@ -29,9 +31,9 @@ async def local(target: Target, verbose: bool, issues_only: bool) -> int:
     """
     node = Nodes(target.client, address=target.addresses[0])
     try:
-        health: Mapping[str, Any] = await node.health()
+        health = await node.health()
     except ApiError as error:
-        if not isinstance(error.body, dict) or "checks" not in error.body:
+        if "checks" not in error.problem:
             raise
         health = error.body
     status = await node.status()
@@ -41,7 +43,7 @@ async def local(target: Target, verbose: bool, issues_only: bool) -> int:
     return ExitCode.OK if is_healthy else ExitCode.UNHEALTHY
 
 
-def lines(health: Mapping[str, Any], status: Mapping[str, Any], *, verbose: bool) -> list[str]:
+def lines(health: Health, status: ClusterStatus, *, verbose: bool) -> list[str]:
     work = ", ".join(f"{count} {state.lower()}" for state, count in status["work"]["by_state"].items() if count)
     found = [
         f"Node: {health['node_id']} ({health['role']}), {health['status']}, up {format_duration(health['uptime_s'])}",

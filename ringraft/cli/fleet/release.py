@@ -7,7 +7,7 @@ import shutil
 import tempfile
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypedDict, Unpack
 
 import click
 
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from ringraft.fleet.release import Release
 
 KEY = Path("release.key")
-BUILD_OPTIONS = ("commit", "wheel", "locks", "ship_wheels", "wheels")
 SOURCE = (
     click.option("--source", type=click.Path(path_type=Path), metavar="DIR", default=Path(),
                  help="The checkout to build from. Default: this directory."),
@@ -39,6 +38,24 @@ RELEASE = (
     click.option("--release-key", type=click.Path(path_type=Path), metavar="FILE",
                  help="The signer's public key. Machines store it, and then accept only releases that it verifies."),
 )  # fmt: skip
+
+
+class SourceOptions(TypedDict):
+    """The values of ``SOURCE``."""
+
+    source: Path
+    commit: str | None
+    wheel: Path | None
+    locks: Path | None
+    ship_wheels: bool
+    wheels: Path | None
+
+
+class ReleaseOptions(SourceOptions):
+    """The values of ``RELEASE``."""
+
+    release: Path | None
+    release_key: Path | None
 
 
 @click.command()
@@ -74,7 +91,7 @@ def key(path: Path) -> int:
 @click.option("--out", type=click.Path(path_type=Path), default=Path("dist"), show_default=True, metavar="DIR",
               help="Directory for the release and its signature.")  # fmt: skip
 @options(SOURCE)
-def build(key_file: Path, out: Path, **source: Any) -> int:
+def build(key_file: Path, out: Path, **source: Unpack[SourceOptions]) -> int:
     """Build and sign a release, and print its path.
 
     Pass the file to deploy, update or repair with --release.
@@ -102,14 +119,28 @@ def build(key_file: Path, out: Path, **source: Any) -> int:
     return ExitCode.OK
 
 
-def release_options_in(given: dict[str, Any]) -> list[str]:
+def _build_options_in(given: SourceOptions) -> list[str]:
+    values = {
+        "--commit": given["commit"],
+        "--wheel": given["wheel"],
+        "--locks": given["locks"],
+        "--ship-wheels": given["ship_wheels"],
+        "--wheels": given["wheels"],
+    }
+    return [option for option, value in values.items() if value]
+
+
+def release_options_in(given: ReleaseOptions) -> list[str]:
     """Return the options of ``RELEASE`` that have another value than their default."""
-    names = [name for name in (*BUILD_OPTIONS, "release", "release_key") if given[name]]
-    names += ["source"] if given["source"] != Path() else []
-    return [f"--{name.replace('_', '-')}" for name in names]
+    values = {
+        "--release": given["release"],
+        "--release-key": given["release_key"],
+        "--source": given["source"] != Path(),
+    }
+    return [*_build_options_in(given), *(option for option, value in values.items() if value)]
 
 
-async def release_of(given: dict[str, Any], workspace: Path) -> Release:
+async def release_of(given: ReleaseOptions, workspace: Path) -> Release:
     """Read or build the release that the options describe."""
     from ringraft.fleet.signing import SignatureError, check, read_release
 
@@ -118,7 +149,7 @@ async def release_of(given: dict[str, Any], workspace: Path) -> Release:
         if key_file is not None:
             raise click.UsageError("--release-key requires --release")
         return await build_release(given, workspace)
-    if any(given[name] for name in BUILD_OPTIONS):
+    if _build_options_in(given):
         raise click.UsageError("--release cannot be used with options for building a release")
     require_path(file, option="--release", code=ExitCode.ERROR)
     if key_file is not None:
@@ -135,13 +166,18 @@ async def release_of(given: dict[str, Any], workspace: Path) -> Release:
     return release
 
 
-async def build_release(given: dict[str, Any], workspace: Path) -> Release:
+async def build_release(given: SourceOptions, workspace: Path) -> Release:
     """Build a release from a checkout or a wheel."""
     from ringraft.fleet.release import CannotBuild, Source, make_release
 
-    for name, kind in (("source", "directory"), ("wheel", "file"), ("locks", "directory"), ("wheels", "directory")):
-        if given[name] is not None:
-            require_path(given[name], option=f"--{name}", kind=kind, code=ExitCode.ERROR)
+    for option, path, kind in (
+        ("--source", given["source"], "directory"),
+        ("--wheel", given["wheel"], "file"),
+        ("--locks", given["locks"], "directory"),
+        ("--wheels", given["wheels"], "directory"),
+    ):
+        if path is not None:
+            require_path(path, option=option, kind=kind, code=ExitCode.ERROR)
     source = Source(
         checkout=given["source"].resolve(), commit=given["commit"], wheel=given["wheel"], locks=given["locks"],
         wheels=given["wheels"], ships_wheels=given["ship_wheels"],

@@ -15,7 +15,7 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, wants_document
 
 if TYPE_CHECKING:
-    from ringraft.cli.admin.backup_files import ReferencedFiles
+    from ringraft.cli.admin.backup_files import CopiedFiles, ReferencedFiles
     from ringraft.fleet.deploy import Deployment
     from ringraft.fleet.fanout import HostPool, Result
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 class RestoredVoters:
     results: list[Result]
     wanted: ReferencedFiles
-    files: dict[str, Any] | None
+    files: CopiedFiles | None
     """The JSON of the directory of the backup's files, if there is one."""
 
     def as_json(self) -> dict[str, Any]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
 import click
 
 from ringraft.base.scratch import scratch_directory
-from ringraft.cli.fleet.release import RELEASE, release_of, release_options_in
+from ringraft.cli.fleet.release import RELEASE, ReleaseOptions, release_of, release_options_in
 from ringraft.cli.fleet.secret_file import check_secret, default_file, new_secret, read_secret, write_secret
 from ringraft.cli.fleet.shared import (
     ONE_WAY,
@@ -30,7 +30,6 @@ from ringraft.cli.support.output import echo_err, options
 if TYPE_CHECKING:
     from ringraft.fleet.fanout import HostPool
     from ringraft.fleet.hosts import Host
-    from ringraft.fleet.update import UpdateOptions
 
 
 def _ignored(sentence: str) -> Callable[[click.Context, click.Parameter, Any], None]:
@@ -89,8 +88,8 @@ LEGACY = tuple(
 @fleet_command
 async def update(
     shared: FleetOptions, dry_run: bool, configures: bool, yes: bool, secret_file: Path | None, health_s: float,
-    tls_directory: Path, insecure_transport: bool, settings_only: bool,
-    **given: Any,
+    tls_directory: Path, insecure_transport: bool, settings_only: bool, batch_size: int, batch_delay_s: float,
+    settle_s: float, skip_voters: bool, skip_non_voters: bool, restarts: bool, **given: Unpack[ReleaseOptions],
 ) -> int:  # fmt: skip
     """Update all nodes with a rolling restart.
 
@@ -112,12 +111,20 @@ async def update(
     from ringraft.fleet.hosts import names
     from ringraft.fleet.rollout import waves
     from ringraft.fleet.survey import view
-    from ringraft.fleet.update import Goal, Update
+    from ringraft.fleet.update import Goal, Update, UpdateOptions
     from ringraft.fleet.way_back import one_way_steps
 
     if settings_only and (named := release_options_in(given)):
         raise click.UsageError(f"--settings-only keeps each machine's release; remove it, or {', '.join(named)}")
-    pace, secret = read_pace(given), read_secret(secret_file)
+    pace = UpdateOptions(
+        batch_size=batch_size,
+        batch_delay_s=batch_delay_s,
+        settle_s=settle_s,
+        skips_voters=skip_voters,
+        skips_workers=skip_non_voters,
+        restarts=restarts,
+    )
+    secret = read_secret(secret_file)
     hosts = [host for host in shared.hosts if not pace.skips(host)]
     with scratch_directory() as workspace:
         release = None if settings_only else await release_of(given, workspace)
@@ -239,16 +246,3 @@ async def rotate_secret(shared: FleetOptions, secret_file: Path | None, health_s
     else:
         echo_err(f"the rotation is not finished; fix the failure, keep {file} and {pending}, and run this again")
     return code
-
-
-def read_pace(given: dict[str, Any]) -> UpdateOptions:
-    from ringraft.fleet.update import UpdateOptions
-
-    return UpdateOptions(
-        batch_size=given["batch_size"],
-        batch_delay_s=given["batch_delay_s"],
-        settle_s=given["settle_s"],
-        skips_voters=given["skip_voters"],
-        skips_workers=given["skip_non_voters"],
-        restarts=given["restarts"],
-    )

@@ -100,9 +100,9 @@ async def test_first_start_skips_old_events_and_an_outage_skips_none(monkeypatch
     one = {"seq": 95, "type": "WORK_ADDED", "data": {}}
     client: Any = ScriptedClient(
         {"items": [], "next": 70, "lost": True},
-        {"items": [], "next": 70},
+        {"items": [], "next": 70, "lost": False},
         Unreachable("no node answers", "not_applied"),
-        {"items": [], "next": 70},
+        {"items": [], "next": 70, "lost": False},
         {"items": [one], "next": 95, "lost": True},
         ApiError(403, {"code": "forbidden"}),
     )

@@ -58,7 +58,8 @@ def test_a_huge_cluster_has_a_bounded_screen_with_untruncated_ids() -> None:
 
 def test_the_longest_election_timeout_is_shown_with_its_reason() -> None:
     def own(min_ms: int, max_ms: int, reason: str) -> dict[str, Any]:
-        return {"election_timeout": {"min_ms": min_ms, "max_ms": max_ms, "reason": reason}}
+        timeout = {"min_ms": min_ms, "max_ms": max_ms, "reason": reason}
+        return {"election_timeout": timeout, "term": 7, "version": "1.0.0", "sync_p99_ms": None}
 
     calm, slow = own(300, 500, "calm"), own(900, 1500, "n3 stalled for 200 ms")
     mixed = screen(status_data(voters={"n1": calm, "n3": slow}), terminal=False)

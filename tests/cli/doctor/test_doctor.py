@@ -31,11 +31,11 @@ def script_cluster(voter: FakeNode, worker: FakeNode, *, health: Any) -> None:
         "node_id": "n1", "voters": [row], "leader_id": "n1", "has_quorum": True, "voters_alive": 1, "quorum_size": 1,
     })  # fmt: skip
     voter.answers["GET", "/work/status"] = (200, {"demands": []})
-    voter.answers["GET", "/raft/status"] = (200, {"node_id": "n1"})
+    voter.answers["GET", "/raft/status"] = (200, {"node_id": "n1", "sync_p99_ms": None})
     voter.answers["GET", "/raft/digest"] = (200, {"index": 1, "sha256": "a"})
-    fields = {"state": "alive", "roles": ["worker"]}
+    fields = {"state": "alive", "roles": ["worker"], "reachable_via": "direct", "resources": {}}
     voter.answers["GET", "/peers"] = (200, [
-        {"node_id": "n1", "addresses": [voter.address], "state": "alive", "roles": ["voter"]},
+        {"node_id": "n1", "addresses": [voter.address], **fields, "roles": ["voter"]},
         {"node_id": "w1", "addresses": [worker.address], **fields},
         {"node_id": "w2", "addresses": ["host/with/a/path?"], **fields},
     ])  # fmt: skip

@@ -15,7 +15,7 @@ PLAN = {
     "removals_bytes": 9, "lacking": 3, "waiting": 2,
 }  # fmt: skip
 STATUS = {
-    "files": 4, "lacking": 1, "copies": 3, "coming": 0,
+    "files": 4, "lacking": 1, "copies": 3, "coming": 0, "store": None, "problems": [],
     "nodes": [
         {"node_id": "n1", "files": 4, "size_bytes": 5 << 20, "room_bytes": 0, "told_s": 2.0, "is_up": True,
          "is_short": True},
@@ -48,7 +48,7 @@ def test_data_list_where_pin_plan_and_status(
             {"items": [{"sha256": NAME, "size_bytes": 5}], "next_cursor": None},
         )
         node.answers["GET", f"/data/where/{NAME}"] = (
-            200, {"sha256": NAME, "size_bytes": 5, "nodes": ["n1", "w1"], "is_pinned": True},
+            200, {"sha256": NAME, "size_bytes": 5, "nodes": ["n1", "w1"], "is_pinned": True, "is_in_store": False},
         )  # fmt: skip
         node.answers["POST", "/data/pin"] = (200, {"status": "pinned", "sha256": NAME})
         node.answers["GET", "/sync/plan"] = node.answers["POST", "/sync/plan"] = (200, PLAN)

@@ -13,7 +13,7 @@ from types import UnionType
 from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
 from ringraft.api.server.visibility.viewer import WHY, WITHHELD, Viewer
-from ringraft.responses.cluster import ClusterStatus, Event
+from ringraft.responses.cluster import Event, RunningAttempt
 from ringraft.responses.files import FileFault, SyncPlan
 from ringraft.responses.scheduling import Campaign, ScheduledItem
 from ringraft.responses.work import AttemptRow, FailureGroup, FoundRow, Reason, WorkItem
@@ -109,11 +109,8 @@ def _event(event: Event, viewer: Viewer) -> Event:
     return {**event, "data": _without(data, *EVENT_TEXTS)} if is_of_job else event
 
 
-def _status(status: ClusterStatus, viewer: Viewer) -> ClusterStatus:
-    if not (worker := status.get("worker")):
-        return status
-    running = [row | {"progress": None} if row["work_type"] == RUN_TYPE else row for row in worker["running"]]
-    return {**status, "worker": worker | {"running": running}}
+def _running_attempt(attempt: RunningAttempt, viewer: Viewer) -> RunningAttempt:
+    return {**attempt, "progress": None} if attempt["work_type"] == RUN_TYPE else attempt
 
 
 def _sync_plan(plan: SyncPlan, viewer: Viewer) -> SyncPlan:
@@ -133,7 +130,7 @@ RULES: Final[Mapping[Any, Filter]] = {
     Campaign: _campaign,
     ScheduledItem: _scheduled_item,
     Event: _event,
-    ClusterStatus: _status,
+    RunningAttempt: _running_attempt,
     SyncPlan: _sync_plan,
     FileFault: _file_fault,
 }
