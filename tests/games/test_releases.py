@@ -61,7 +61,7 @@ def test_the_state_keeps_the_number(release):
 @pytest.mark.parametrize(
     ("fields", "release"),
     [
-        ({"match": {"command": ["y"], "warm": True}}, 9),
+        ({"match": {"command": ["y"], "warm": True}}, 10),
         ({"match": {"command": "x", "warm": True}}, 11),
         ({"train": {"command": ["y"], "warm": True, "state": True}}, 11),
         ({"loop": {"games_per_item": 16_384}}, 11),

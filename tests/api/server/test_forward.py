@@ -326,8 +326,6 @@ def test_an_admin_signature_is_accepted_only_while_it_is_recent() -> None:
     for at_s in (now_s - AGE_S_MAX - 1, now_s + AGE_S_MAX + 1, -math.inf, math.nan):
         with pytest.raises(Problem, match="more than 300 s"):
             fresh.take(replace(signature, at_s=at_s))
-    with pytest.raises(Problem, match="n2 runs an earlier version"):
-        fresh.take(replace(signature, at_s=None))
     fresh.take(signature)
     for after_s in (1, AGE_S_MAX, 2 * AGE_S_MAX, 3 * AGE_S_MAX):
         now_s = begun_s + after_s

@@ -191,11 +191,10 @@ async def test_results_of_earlier_releases_are_kept_and_completed_from_their_ite
     assert (boards["maedn3_3p"][0].elo, boards["maedn3_3p"][0].is_provisional) == (pytest.approx(520.41), True)
 
 
-def test_the_digest_is_that_of_release_0_3_and_a_second_one_shows_missing_nodes() -> None:
+def test_the_digest_leaves_out_the_node_and_a_second_one_shows_missing_nodes() -> None:
     whole = GameResult("e@1", "hex5_2p", "E", "evaluation", 1, ("a", "random"), (15, 0, 5), node="w1")
     sent = b'{"agents":["a","random"],"at_wall_ms":1,"config":"hex5_2p","counts":[15,0,5],"key":"e@1",'
     sent += b'"source":"evaluation","work_id":"E"}'
-    old = result_table.Bucket(1, hashlib.sha256(sent).hexdigest())
     with closing(sqlite3.connect(":memory:")) as connection:
         result_table.create(connection)
         result_table.add(connection, [GameResult.of_body(sent)])
@@ -203,8 +202,8 @@ def test_the_digest_is_that_of_release_0_3_and_a_second_one_shows_missing_nodes(
         assert result_table.add(connection, [whole, GameResult.of_body(sent)]) == 1
         complete = result_table.buckets(connection)[whole.bucket]
         assert result_table.after(connection, 1, 10) == [(whole, 2)]
-    assert (copied.count, copied.digest) == (complete.count, complete.digest) == (old.count, old.digest)
-    assert complete.may_add_to(copied) and not old.may_add_to(complete) and not complete.may_add_to(complete)
+    assert (copied.count, copied.digest) == (complete.count, complete.digest) == (1, hashlib.sha256(sent).hexdigest())
+    assert complete.may_add_to(copied) and not complete.may_add_to(complete)
 
 
 async def test_the_ratings_leave_out_a_worker_from_a_time_on_and_take_it_back(tmp_path: Path) -> None:
