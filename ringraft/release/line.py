@@ -21,7 +21,7 @@ LINE_CHARS_MAX: Final = 4048
 HOME: Final = "~/.local/share/ringraft"
 """Holds a directory for each cluster, and its ``memory``: the addresses and fingerprints that were learned later."""
 PYTHONS: Final = (
-    "python3 python python3.14 python3.13 python3.12 python3.11 /opt/conda/bin/python /venv/main/bin/python"
+    "python3 python python3.14 python3.13 python3.12 python3.11 python3.15 /opt/conda/bin/python /venv/main/bin/python"
 )
 EXEC_UNLESS_TYPED: Final = "case $- in *i*) rr=;; *) rr=exec;; esac; $rr"
 """Signals to a script's shell must reach the worker, and a shell into which the line is pasted must outlive it."""
