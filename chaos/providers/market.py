@@ -133,8 +133,10 @@ class Market:
         """The hosts that someone else has rented, cannot start a container, send no heartbeat, or have a slow link."""
         self.keeps_pace = False
         """Whether Vast.ai's times between two creates or deletions are enforced. With faults they always are."""
-        self.takes_own_key = False
-        """Whether RunPod's REST API lets a pod delete itself."""
+        self.own_key_calls = {"stop"}
+        """The calls for which RunPod takes a pod's own key. Its documentation names only this one."""
+        self.tier_gpus: int | None = None
+        """The most GPUs that a RunPod account may have at one time."""
         self.rows_searched = 0
         self.fault_rate = 0.0
         """The share of the requests that fail, and of the hosts with each trait but the last."""

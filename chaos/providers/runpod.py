@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 from http import HTTPStatus
 from typing import Any
@@ -28,7 +27,7 @@ class RunPodRoutes:
             ("create", "POST", "/v2/pods", self.create),
             ("list", "GET", "/v2/pods", self.pods),
             ("delete", "DELETE", "/v2/pods/{id}", self.delete),
-            ("terminate", "POST", "/graphql", self.terminate),
+            ("stop", "POST", "/v2/pods/{id}/action", self.stop),
         ]
 
     def refusal(self, call: str, status: int, text: str) -> web.Response:
@@ -38,8 +37,8 @@ class RunPodRoutes:
 
     def objection(self, call: str, key: str) -> web.Response | None:
         """The refusal of a request with a valid key."""
-        is_refused = call == "delete" and key != self.market.key and not self.market.takes_own_key
-        return self.refusal(call, 403, "this key may not use the REST API") if is_refused else None
+        is_refused = key != self.market.key and call not in self.market.own_key_calls
+        return self.refusal(call, 403, "this key may not make this call") if is_refused else None
 
     def deleted(self) -> web.Response:
         return web.Response(status=204)
@@ -65,6 +64,9 @@ class RunPodRoutes:
         if model is None or self.market.is_sold_out:
             return self.refusal("create", 400, "no machine has this GPU free")
         count = body["gpu"].get("count", 1)
+        used = sum(rental.gpu_count for rental in self.market.rentals.values())
+        if self.market.tier_gpus is not None and used + count > self.market.tier_gpus:
+            return self.refusal("create", 409, f"the tier allows {self.market.tier_gpus} GPUs at a time")
         price = count * self._price(model, body.get("cloud", "SECURE").lower())
         rental = self.market.rent(body["name"], model, count, price)
         rental.disk_gb, rental.image = body.get("disk", 20), body["image"]
@@ -85,12 +87,11 @@ class RunPodRoutes:
         pagination = {"nextCursor": cursor, "hasNextPage": cursor is not None}
         return web.json_response({"pods": [_pod(rental) for rental in page], "pagination": pagination})
 
-    def terminate(self, request: Asked) -> web.Response:
-        found = re.fullmatch(r'mutation ?\{podTerminate\(input:\{podId:"(\d+)"\}\)\}', request.body["query"])
-        if found is None or (rental := self.market.rentals.get(int(found[1]))) is None:
-            return web.json_response({"errors": [{"message": "no such pod"}], "data": None})
-        self.market.remove(rental)
-        return web.json_response({"data": {"podTerminate": None}})
+    def stop(self, request: Asked) -> web.Response:
+        if request.body != {"action": "stop"} or (rental := self.market.rentals.get(request.id)) is None:
+            return self.refusal("stop", 404, "no such pod or action")
+        self.market.stop(rental)
+        return web.json_response(_pod(rental))
 
     def bill(self, request: Asked) -> web.Response:
         span = {"startTime": "2026-01-01T00:00:00Z", "endTime": "2026-01-02T00:00:00Z"}
@@ -121,8 +122,11 @@ def _pod(rental: Rental) -> dict[str, Any]:
     return {
         "id": str(rental.id), "name": rental.label, "status": status,
         "cost": 0.0 if rental.is_stopped else rental.price, "disk": int(rental.disk_gb), "image": rental.image,
-        "gpu": {"id": rental.model.driver_name, "count": rental.gpu_count}, "actions": ["terminate"], "args": "",
+        "gpu": {"id": rental.model.driver_name, "count": rental.gpu_count, "vcpuCount": 8, "memory": 32},
+        "actions": ["terminate"], "args": "",
         "mounts": {}, "ports": [], "env": {}, "registry": None, "cloud": "SECURE", "dataCenterId": None,
         "cudaVersion": "13.0", "ssh": {"proxy": None, "direct": None}, "template": None, "locked": False,
         "runtime": None, "createdAt": "2026-01-01T00:00:00Z", "startedAt": None, "globalNetworking": {"enabled": False},
+        "stopAt": None,
+        "restarts": {"policy": "ALWAYS", "max": None, "terminateOnExit": False, "count": 0, "lastExitCode": None},
     }  # fmt: skip

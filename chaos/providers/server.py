@@ -73,7 +73,8 @@ class StandIn:
         self, method: str, path: str, query: Mapping[str, str], body: Any, key: str
     ) -> web.Response | None:
         """Handle a request; None closes the connection. A test on virtual time calls this in place of a socket."""
-        route = re.sub(r"(?<=/)\d+(?=/?$)", "{id}", path)
+        number = re.search(r"(?<=/)\d+(?=/?$|/action$)", path)
+        route = path if number is None else f"{path[: number.start()]}{{id}}{path[number.end() :]}"
         routes = {(verb, pattern): (call, handler) for call, verb, pattern, handler in self._api.routes}
         call, handler = routes.get((method, route), ("other", None))
         exchange = Exchange(call, method, route, dict(query), body)
@@ -81,7 +82,7 @@ class StandIn:
         if handler is None:
             is_near = (method, f"{route}/") in routes
             return web.Response(status=308, headers={"Location": f"{path}/"}) if is_near else web.Response(status=404)
-        asked = Asked(query, body, int(path.rstrip("/").rpartition("/")[2]) if route != path else 0)
+        asked = Asked(query, body, 0 if number is None else int(number[0]))
         if not self._is_allowed(call, asked, key):
             answer = self._api.refusal(call, 401, "the key is not valid")
         elif (objection := self._api.objection(call, key)) is not None:
@@ -101,9 +102,7 @@ class StandIn:
     def _is_allowed(self, call: str, asked: Asked, key: str) -> bool:
         """A machine's own key can only end that machine."""
         own = next((one.id for one in list(self.market.rentals.values()) if one.key == key), None)
-        if call == "terminate" and own is not None:
-            return f'"{own}"' in asked.body["query"]
-        return key == self.market.key or (call == "delete" and own == asked.id)
+        return key == self.market.key or (call in ("delete", "stop") and own == asked.id)
 
     async def _spoilt(self, fault: Fault) -> web.Response | None:
         match fault:

@@ -140,6 +140,19 @@ async def test_a_pool_that_has_worked_outlasts_a_lack_of_credit_and_says_so(worl
     assert not world.problems()
 
 
+@simulated
+async def test_a_pool_beyond_its_accounts_tier_books_only_the_pods_that_exist_and_says_so(world):
+    server = await with_stand_in(world, "runpod")
+    server.market.tier_gpus = 1
+    world.add_pool(provider="runpod", machines_max=3, price_max_per_hour=1)
+    world.play_for_ever()
+    await world.until(lambda: world.problems() and world.states() == ["running"], 300)
+    assert world.problems()["pool_failing"].detail == Naming("is at its limit", "higher tier")
+    server.market.tier_gpus = 3
+    await world.until(lambda: world.states() == ["running"] * 3, 1200)
+    assert not world.problems()
+
+
 @pytest.mark.parametrize(("jobs", "logins_max"), [(0, 3), (1, 40)])
 @simulated
 async def test_a_slurm_pool_seldom_logs_in(world, monkeypatch, jobs, logins_max):

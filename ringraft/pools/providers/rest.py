@@ -27,18 +27,18 @@ ANSWER_BYTES_MAX: Final = 8 << 20
 RATE_LIMIT_WAIT_S: Final = 12.0
 """Vast.ai's penalty. It sends ``Retry-After`` only when the daily quota of searches is used up."""
 RETRY_AFTER_MAX_S: Final = 3600
-REFUSALS: Final = frozenset({400, 401, 402, 403, 404, 410, 422, 429})
-"""The statuses with which a provider says that it did nothing."""
+REFUSALS: Final = frozenset(range(400, 430)) - {408}
+"""The statuses with which a provider says that it did nothing. A timeout, or a proxy's own status, does not."""
 HOURS_PER_MONTH: Final = 720
 PRICE_DIGITS: Final = 6
 MOCK_KEY_PREFIX: Final = "stand-in"
 """A key that starts like this is never sent to a real provider."""
 OWN_REQUEST: Final = (
-    "import os,sys,urllib.request as u;m,l,k,b=sys.argv[1:];"
+    "import os,sys,urllib.request as u;k,m,l,b=sys.argv[1:];"
     'h={"Authorization":"Bearer "+os.environ[k],"User-Agent":"ringraft","Content-Type":"application/json"};'
     'sys.exit(b"error" in u.urlopen(u.Request(l,b.encode(),h,method=m),timeout=50).read())'
 )
-"""A machine's request to its provider. Many images lack curl, and GraphQL reports an error with status 200."""
+"""A machine's request to its provider. Many images lack curl, and status 200 may come with an error."""
 
 
 class NotSent(ProviderError):
@@ -184,8 +184,8 @@ def end_command(key_variable: str, *requests: tuple[str, str, str]) -> str:
 
     The URL and the body are quoted for the shell.
     """
-    tries = "||".join(f"r {method} {url} {key_variable} {body}" for method, url, body in requests)
-    return f"""r()("${{{PYTHON_VARIABLE}:-python3}}" -I -c '{OWN_REQUEST}' "$@");{tries}"""
+    tries = "||".join(f"r {method} {url} {body}" for method, url, body in requests)
+    return f"""r()("${{{PYTHON_VARIABLE}:-python3}}" -I -c '{OWN_REQUEST}' {key_variable} "$@");{tries}"""
 
 
 async def _only_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:

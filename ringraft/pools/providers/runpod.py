@@ -98,11 +98,10 @@ class RunPod:
 
     @property
     def end_command(self) -> str:
-        """Users report that REST refuses a pod's own key, and that GraphQL takes it."""
-        url = shlex.quote(self.api.endpoint)
-        mutation = r"""'{"query":"mutation{podTerminate(input:{podId:\"'$RUNPOD_POD_ID'\"})}"}'"""
-        requests = ("DELETE", f"{url}/v2/pods/$RUNPOD_POD_ID", "''"), ("POST", f"{url}/graphql", mutation)
-        return rest.end_command("RUNPOD_API_KEY", *requests)
+        """RunPod documents only that a pod's own key may stop it. That frees its GPUs, and the pool deletes it."""
+        pod = f"{shlex.quote(self.api.endpoint)}/v2/pods/$RUNPOD_POD_ID"
+        stop = "POST", f"{pod}/action", shlex.quote('{"action":"stop"}')
+        return rest.end_command("RUNPOD_API_KEY", ("DELETE", pod, "''"), stop)
 
     async def identified(self) -> tuple[RunPod, Account]:
         """The API does not say whose a key is."""
@@ -150,6 +149,10 @@ class RunPod:
             # A lack of capacity has no code of its own.
             if answer is not None and answer.status == 400 and error.cause is Cause.REQUEST:
                 return NotMade(self._no_capacity(offer, answer.said))
+            if answer is not None and answer.status == 409:
+                fix = "end other pods, lower the pool's machines_max, or ask RunPod for a higher tier"
+                message = f"the RunPod account is at its limit ({answer.said}); {fix}"
+                return NotMade(ProviderError(Cause.REQUEST, message))
             return rest.failed_create(error, answer)
         return Made(pod.id, _billed(pod) or current.price_per_hour)
 

@@ -58,9 +58,7 @@ class Reference:
     def check(self, exchange):
         paths = {path.rstrip("/"): item for path, item in self.document["paths"].items()}
         operation = paths[exchange.route.rstrip("/")][exchange.method.lower()]
-        parameters = {one["name"]: one["schema"] for one in map(self.resolved, operation.get("parameters", ()))}
-        # RunPod's live reference has the cursor; the copy in its docs repository may lag behind.
-        parameters.setdefault("cursor", {"type": "string"})
+        parameters = {one["name"]: one.get("schema") for one in map(self.resolved, operation.get("parameters", ()))}
         for name, text in exchange.query.items():
             kind = self.resolved(parameters[name])["type"]
             value = int(text) if kind == "integer" else text.split(",") if kind == "array" else text

@@ -379,12 +379,28 @@ async def test_a_machine_that_is_still_loading_has_not_failed(server, said):
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(("name", "takes_own_key"), [("vast", True), ("runpod", True), ("runpod", False)])
-async def test_a_machine_without_curl_and_without_the_accounts_key_can_end_itself(name, takes_own_key, tmp_path):
+@pytest.mark.parametrize(("name", "call"), [("vast", "delete"), ("runpod", "delete"), ("runpod", "stop")])
+async def test_a_machine_without_curl_and_without_the_accounts_key_can_end_itself(name, call, tmp_path):
     with stand_in(name, tmp_path) as server:
         provider, other = provider_of(server), server.market.rent("theirs")
-        server.market.takes_own_key, server.market.environment = takes_own_key, {PYTHON_VARIABLE: sys.executable}
+        server.market.own_key_calls, server.market.environment = {call}, {PYTHON_VARIABLE: sys.executable}
         made = await rent(provider, start=Start(f"env > variables; PATH=/nowhere; {provider.end_command}"))
-        await asyncio.to_thread(eventually, lambda: list(server.market.rentals) == [other.id])
+        [own] = server.market.history[1:]
+        await asyncio.to_thread(eventually, lambda: own.is_stopped)
+        assert list(server.market.rentals) == ([other.id, own.id] if call == "stop" else [other.id])
         assert server.market.key not in (tmp_path / "machines" / made.id / "variables").read_text()
-        assert server.count("terminate") == (not takes_own_key)
+        assert server.count("stop") == (call == "stop")
+
+
+async def test_a_create_beyond_the_accounts_tier_made_no_pod_and_needs_a_person(tmp_path):
+    with stand_in("runpod", tmp_path, boots=False) as server:
+        server.market.tier_gpus = 1
+        first, second = [await rent(provider_of(server)) for _ in range(2)]
+    assert (type(first), type(second), second.error.cause) == (Made, NotMade, Cause.REQUEST)
+    assert "at its limit (the tier allows 1 GPUs at a time); end other pods" in str(second.error)
+
+
+@pytest.mark.parametrize(("status", "kind"), [(409, NotMade), (413, NotMade), (408, Unknown), (499, Unknown)])
+def test_every_refusal_of_a_create_is_certain(status, kind):
+    error = ProviderError(Cause.REQUEST, "refused")
+    assert type(rest.failed_create(error, rest.Answer(status, b"", "", 0))) is kind
