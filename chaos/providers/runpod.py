@@ -95,7 +95,8 @@ class RunPodRoutes:
 
     def bill(self, request: Asked) -> web.Response:
         span = {"startTime": "2026-01-01T00:00:00Z", "endTime": "2026-01-02T00:00:00Z"}
-        records = [span | _amounts(one.price) | {"podId": str(one.id)} for one in list(self.market.history)]
+        hour = span | {"timeBilledMs": 3_600_000, "diskSpaceBilledGb": 0}
+        records = [hour | _amounts(one.price) | {"podId": str(one.id)} for one in list(self.market.history)]
         counts = {"recordCount": len(records), "uniquePodCount": len(records)}
         totals = _amounts(sum(one.price for one in list(self.market.history)))
         metadata = {"query": span | {"bucketSize": "day"}, "totals": totals, **counts}
