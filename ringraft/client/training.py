@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from ringraft.client.subject import Json, Subject, given, part
+from ringraft.client.subject import Subject, given, part
 
 if TYPE_CHECKING:
     from ringraft.responses import play, training
@@ -28,7 +28,9 @@ class _Deleting(Subject):
 class Games(_Deleting):
     """The registered and the built-in games."""
 
-    async def add(self, bundle: str, *, git: Json | None = None, key: str | None = None) -> training.GameAdded:
+    async def add(
+        self, bundle: str, *, git: Mapping[str, object] | None = None, key: str | None = None
+    ) -> training.GameAdded:
         """Register the game in an uploaded archive. ``bundle`` is its SHA-256."""
         return await self._write(
             "/games", given(bundle=bundle, git=git), key, deadline_s=max(REGISTER_S, self.client.timeout_s)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -25,7 +25,7 @@ from ringraft.cli.support.output import (
     wants_document,
 )
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import YES, Answer, Commands, Rows, listed
+from ringraft.cli.support.request import YES, Commands, Rows, listed
 from ringraft.cli.support.run_argument import ABOUT_RUNS, run_argument
 from ringraft.cli.support.sizes import size
 from ringraft.cli.support.tables import print_table
@@ -33,6 +33,9 @@ from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import exclusions
 from ringraft.client.training import Datasets
 from ringraft.run_key import RunKey
+
+if TYPE_CHECKING:
+    from ringraft.responses.training import Dataset, DatasetRow, Exclusion, Totals
 
 COUNT = click.IntRange(0, 1 << 40)
 RUN = run_argument()
@@ -44,13 +47,17 @@ A run's dataset has all its games. The window is the newest part, which a traini
 
 dataset = click.Group("dataset", help=with_examples(ABOUT, "dataset show hex8"))
 
-ALL = Rows(
-    "items",
-    {"RUN": "dataset", "GAMES#": "games", "ROWS#": "rows", "FILES#": "files",
-     "SIZE#": lambda row: size(row["bytes"])},
-)  # fmt: skip
+ALL: Rows[DatasetRow] = Rows(
+    {
+        "RUN": lambda row: row["dataset"],
+        "GAMES#": lambda row: row["games"],
+        "ROWS#": lambda row: row["rows"],
+        "FILES#": lambda row: row["files"],
+        "SIZE#": lambda row: size(row["bytes"]),
+    }
+)
 Commands(Datasets, dataset).read(
-    "list", listed(Datasets.all, is_paged=False), "List the datasets.", ALL, example="dataset list"
+    "list", listed(Datasets.all, is_paged=False), "List the datasets.", ALL.items, example="dataset list"
 )
 
 
@@ -65,54 +72,63 @@ async def show(target: Target, run: RunKey) -> None:
     Examples:
       ringraft dataset show hex8:baseline
     """
-    found = await Datasets(target.client).get(run.run)
-    others = [] if found["items"] or wants_document() else await Datasets(target.client).all()
-    names = [one["dataset"] for one in others if one["config"] == found["config"] and one["name"] and one["items"]]
-    hint = f"the games of {found['config']} are in other runs; give one of {', '.join(names[:10])}"
-    render(found, _print_dataset, hint if names else "")
+    shown = await Datasets(target.client).get(run.run)
+    others = [] if shown["items"] or wants_document() else await Datasets(target.client).all()
+    names = [one["dataset"] for one in others if one["config"] == shown["config"] and one["name"] and one["items"]]
+    hint = f"the games of {shown['config']} are in other runs; give one of {', '.join(names[:10])}"
+    render(shown, _print_dataset, hint if names else "")
 
 
-def window_text(dataset: Answer) -> str:
+def window_text(dataset: Dataset) -> str:
     """Return the rule that gives a dataset's window, and why the window is smaller than that asks."""
-    sizes, max_lag = dataset["window_size"], dataset.get("max_lag")
-    least = " and ".join(plural(count, unit[:-1]) for unit, count in sizes.items() if count)
+    wanted, window, max_lag = dataset["window_size"], dataset["window"], dataset["max_lag"]
+    sizes = {
+        "game": (wanted["games"], window["games"]),
+        "item": (wanted["items"], window["items"]),
+        "file": (wanted["files"], window["files"]),
+    }
+    least = " and ".join(plural(count, unit) for unit, (count, _) in sizes.items() if count)
     bound = "" if max_lag is None else f" within max_lag={max_lag}"
     rule = f"the newest whole items{bound}, until they hold {least}"
-    if all(dataset["window"][unit] >= count for unit, count in sizes.items()):
+    if all(held >= count for count, held in sizes.values()):
         return rule
-    if max_lag is not None and dataset["window"]["games"] < dataset["games"] - dataset["excluded"]["games"]:
+    if max_lag is not None and window["games"] < dataset["games"] - dataset["excluded"]["games"]:
         return f"{rule}; the other games are too old"
     return f"{rule}; there are not that many yet"
 
 
-def _print_dataset(found: Answer) -> None:
-    state = found["state"]
+def _print_dataset(shown: Dataset) -> None:
+    state = shown["state"]
     print_fields(
         [
-            ("dataset", found["dataset"]),
-            *([("games", f"those of {found['games_from']}")] if found.get("games_from") else []),
-            ("window", window_text(found)),
-            ("best model", found["model"] or "none"),
+            ("dataset", shown["dataset"]),
+            *([("games", f"those of {shown['games_from']}")] if shown["games_from"] else []),
+            ("window", window_text(shown)),
+            ("best model", shown["model"] or "none"),
             ("trainer's state", f"{size(state['bytes'])}, saved {ago(state['saved_at'])}" if state else "none"),
-            ("use of games", use_text(found["use"]) if found.get("use") else "none trained on yet"),
+            ("use of games", use_text(shown["use"]) if shown["use"] else "none trained on yet"),
         ],
         whole=True,
     )
     echo()
-    parts = [("all", found), ("window", found["window"])]
-    parts += [("excluded", found["excluded"])] if found.get("exclusions") else []
-    rows = [(part, one["games"], one["rows"], one["files"], size(one["bytes"])) for part, one in parts]
+    parts: list[tuple[str, Totals]] = [("all", shown), ("window", shown["window"])]
+    parts += [("excluded", shown["excluded"])] if shown["exclusions"] else []
+    rows = [(part, sums["games"], sums["rows"], sums["files"], size(sums["bytes"])) for part, sums in parts]
     print_table(("^PART", "GAMES#", "ROWS#", "FILES#", "SIZE#"), rows)
-    if found.get("exclusions"):
+    if shown["exclusions"]:
         echo()
-        EXCLUSIONS(found)
-        for line in exclusions.uncounted(found):
+        EXCLUSIONS(shown["exclusions"])
+        for line in exclusions.uncounted(shown["uncounted"]):
             echo(line)
 
 
-EXCLUSIONS = Rows(
-    "exclusions",
-    {"^!EXCLUDED": exclusions.flags, "WHEN": lambda row: ago(row["at"]), "?BY": "by", "WHY~": exclusions.reason},
+EXCLUSIONS: Rows[Exclusion] = Rows(
+    {
+        "^!EXCLUDED": exclusions.flags,
+        "WHEN": lambda row: ago(row["at"]),
+        "?BY": lambda row: row["by"],
+        "WHY~": exclusions.reason,
+    },
 )
 
 
@@ -176,10 +192,10 @@ async def export(target: Target, run: RunKey, to: Path) -> None:
     parts = [
         games_in_files(done),
         plural(done["models"], "model"),
-        done["versions"] and f"{plural(done['versions'], 'version')} of the code",
-        done["results"] and plural(done["results"], "result"),
-        done["state"] and "the trainer's state",
-        done["records"] and f"{plural(done['records'], 'file')} of game records",
+        f"{plural(done['versions'], 'version')} of the code" if done["versions"] else "",
+        plural(done["results"], "result") if done["results"] else "",
+        "the trainer's state" if done["state"] else "",
+        f"{plural(done['records'], 'file')} of game records" if done["records"] else "",
     ]
     old_models = f"{plural(done['expired_models'], 'older model')} had expired" if done["expired_models"] else ""
     expired = f"{plural(done['expired'], 'older file')} had expired or made room" if done["expired"] else ""
@@ -220,7 +236,8 @@ async def import_(target: Target, run: RunKey, replace: bool, any_game: bool, **
     warn(done["warnings"])
     more = [plural(done["generations"], "generation")] if done["generations"] else []
     more += [plural(done["rating_games"], "rating game")] if done["rating_games"] else []
-    more += [what for key, what in (("model", "the best model"), ("state", "the trainer's state")) if done[key]]
+    more += ["the best model"] if done["model"] else []
+    more += ["the trainer's state"] if done["state"] else []
     before = f"; {plural(done['skipped'], 'file')} had been imported before" if done["skipped"] else ""
     hint = f"next: {done['next']}" if done["next"] else ""
     render(done, f"{done['dataset']}: imported {', '.join([games_in_files(done), *more])}{before}", hint)

@@ -15,7 +15,7 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo, plural, render
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import DRY_RUN, YES, Answer
+from ringraft.cli.support.request import DRY_RUN, YES
 from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.support.sizes import size
 from ringraft.cli.training.loop_selection import Selection
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from ringraft.client import Client
     from ringraft.responses.deletion import RunsDeleted
 
-PARTS = {"games_bytes": "games", "models_bytes": "models", "states_bytes": "states", "records_bytes": "records"}
 DISK_SHOWN_FACTOR = 1.1
 """Small files take much more of a disk than their sizes say. From this factor on, that is shown too."""
 
@@ -151,10 +150,9 @@ async def _confirm_and_delete(
 async def _loss_of(client: Client, plan: RunsDeleted) -> Loss:
     code = (await losses.of_game(client, plan["game"])).lines if plan["game"] else ()
     runs = [
-        f"{row['run']} {row['generations']} {row['games']} {row['loops']} {row.get('submitters')}"
-        for row in plan["runs"]
+        f"{row['run']} {row['generations']} {row['games']} {row['loops']} {row['submitters']}" for row in plan["runs"]
     ]
-    submissions = map(str, plan.get("submissions", ()))
+    submissions = map(str, plan["submissions"])
     return await read_loss(client, *code, *_lines(plan), parts=[*code, *runs, *submissions])
 
 
@@ -168,12 +166,12 @@ def _lines(answer: RunsDeleted) -> Iterator[str]:
     for name in answer["already_deleted"]:
         # Only the name of a group or an item has a space.
         yield f"the files of {name} are already deleted" if " " in name else f"{name} is already deleted"
-    outputs = answer.get("outputs", ())
+    outputs = answer["outputs"]
     if answer["already_deleted"] and not (answer["runs"] or outputs):
         return
     for output in outputs:
         yield f"{verb} the files of {output}"
-        for part in answer.get("submissions", ()):
+        for part in answer["submissions"]:
             if part["output"] == output:
                 times = dict.fromkeys(map(_local_time, (part["first_created_at"], part["last_created_at"])))
                 yield f"  {plural(part['items'], 'item')} by {part['submitter']}, added {' to '.join(times)}"
@@ -183,17 +181,22 @@ def _lines(answer: RunsDeleted) -> Iterator[str]:
         parts = [plural(row["generations"], "generation"), plural(row["games"], "game"), plural(row["loops"], "loop")]
         if row["cancelled"]:
             parts.append(plural(row["cancelled"], "unfinished item"))
-        if row.get("submitters"):
+        if row["submitters"]:
             parts.append(f"by {' and '.join(row['submitters'])}")
         yield f"{verb} {row['run']}: {', '.join(parts)}"
     for kept in answer["kept"]:
         yield f"{size(kept['bytes'])} {'would stay' if is_plan else 'stay'} for {kept['owner']}: {kept['why']}"
-    freed: Answer = answer["freed"]
+    freed = answer["freed"]
     if answer["freed_at"] is None:
         yield "that frees no files"
         return
-    parts_of_runs = {} if outputs else PARTS
-    by_part = ", ".join(f"{label} {size(freed[name])}" for name, label in parts_of_runs.items() if freed[name])
+    sizes = {
+        "games": freed["games_bytes"],
+        "models": freed["models_bytes"],
+        "states": freed["states_bytes"],
+        "records": freed["records_bytes"],
+    }
+    by_part = "" if outputs else ", ".join(f"{label} {size(amount)}" for label, amount in sizes.items() if amount)
     if freed.get("disk_bytes", 0) > DISK_SHOWN_FACTOR * freed["bytes"]:
         by_part = "; ".join(filter(None, (by_part, f"{size(freed['disk_bytes'])} on disk")))
     at = _local_time(answer["freed_at"])

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft.cli.support import completion
 from ringraft.cli.support.output import games_in_files, plural
-from ringraft.cli.support.request import DRY_RUN, Answer
+from ringraft.cli.support.request import DRY_RUN
+
+if TYPE_CHECKING:
+    from ringraft.responses.training import Exclusion, ExclusionChanged, Totals
 
 HASH_CHARS = 12
 
@@ -42,46 +45,52 @@ def checked(fields: dict[str, Any]) -> dict[str, Any]:
     return {**fields, "dry_run": fields["dry_run"] or None}
 
 
-def flags(rule: Answer) -> str:
+def flags(rule: Exclusion) -> str:
     """The options that select what an exclusion covers."""
-    if positions := rule.get("positions"):
+    if positions := rule["positions"]:
         return f"--positions {positions[0]}-{positions[1]}"
     span = rule["generations"] and "-".join(map(str, dict.fromkeys(rule["generations"])))
-    values = {**rule, "file": rule["file"] and rule["file"][:HASH_CHARS], "generations": span}
-    names = ("node", "item", "file", "generations", "version", "since")
-    return " ".join(f"--{name} {values[name]}" for name in names if values[name] is not None)
+    values = {
+        "--node": rule["node"],
+        "--item": rule["item"],
+        "--file": rule["file"] and rule["file"][:HASH_CHARS],
+        "--generations": span,
+        "--version": rule["version"],
+        "--since": rule["since"],
+    }
+    return " ".join(f"{option} {value}" for option, value in values.items() if value is not None)
 
 
-def reason(rule: Answer) -> str:
+def reason(rule: Exclusion) -> str:
     return ": ".join(filter(None, ("banned" if rule["is_distrust"] else rule["file_name"], rule["why"])))
 
 
-def lines(done: Answer) -> list[str]:
+def lines(done: ExclusionChanged) -> list[str]:
     """What ``exclude`` or ``include`` changed."""
     is_excluding, would = done["status"] == "excluded", done["dry_run"]
     verb = f"would {done['status'][:-1]}" if would else done["status"]
     left = f"{plural(done['left_games'], 'game')} can be trained on, and {done['excluded']['games']} are excluded"
-    found = [f"{done['dataset']}: {verb} {games_in_files(done['changed'])}; {'then ' * would}{left}"]
+    report = [f"{done['dataset']}: {verb} {games_in_files(done['changed'])}; {'then ' * would}{left}"]
     if done["file"]:
-        found.append(f"the file is {done['file']}")
+        report.append(f"the file is {done['file']}")
     if not done["has_changed_rules"]:
-        found.append("this exclusion exists already" if is_excluding else "no exclusion has these conditions")
+        report.append("this exclusion exists already" if is_excluding else "no exclusion has these conditions")
     if is_excluding and not done["left_games"]:
-        found.append("no games are left, so a training fails until there are new ones that are not excluded")
+        report.append("no games are left, so a training fails until there are new ones that are not excluded")
     if done["still_excluded"]["items"]:
-        found.append(f"{games_in_files(done['still_excluded'])} of the selection stay excluded, until you run:")
-        found += [f"  {_undoing(done['dataset'], rule)}" for rule in done["still_excluded_by"]]
-    return found + uncounted(done)
+        report.append(f"{games_in_files(done['still_excluded'])} of the selection stay excluded, until you run:")
+        report += [f"  {_undoing(done['dataset'], rule)}" for rule in done["still_excluded_by"]]
+    return report + uncounted(done["uncounted"])
 
 
-def uncounted(answer: Answer) -> list[str]:
+def uncounted(left: Totals) -> list[str]:
     """A line if the counts leave out older games."""
-    if not (left := answer.get("uncounted")) or not left["items"]:
+    if not left["items"]:
         return []
     return [f"{games_in_files(left)} are older and not counted yet; ask again, or see ringraft status"]
 
 
-def _undoing(dataset: str, rule: Answer) -> str:
+def _undoing(dataset: str, rule: Exclusion) -> str:
     if rule["is_distrust"]:
         return f"ringraft node unban {rule['node']}"
     return f"ringraft dataset include {dataset} {flags(rule)}"

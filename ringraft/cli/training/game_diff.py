@@ -17,7 +17,6 @@ from ringraft.cli.files.transfer import local_files
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo, plural, render, transfer_bar
-from ringraft.cli.support.request import Answer
 from ringraft.client.training import Games
 
 TEXT_BYTES_MAX: Final = 1 << 18
@@ -70,7 +69,7 @@ async def diff(target: Target, name: str, old: int | None, new: int | None) -> N
                 raise CommandFailed(ExitCode.ERROR, f"version {version} cannot be unpacked: {error}") from None
         files = await asyncio.to_thread(lambda: list(differences(Path(scratch, str(old)), Path(scratch, str(new)))))
     told = f"{plural(len(files), 'file')} changed from version {old} to version {new}"
-    render({"name": name, "old": old, "new": new, "files": files}, _print_files, told)
+    render({"name": name, "old": old, "new": new, "files": files}, lambda _: _print_files(files), told)
 
 
 def differences(old: Path, new: Path) -> Iterator[Difference]:
@@ -118,6 +117,6 @@ def _lines(path: Path | None) -> list[str] | None:
     return None if b"\0" in content else content.decode(errors="backslashreplace").splitlines()
 
 
-def _print_files(answer: Answer) -> None:
-    for file in answer["files"]:
+def _print_files(files: list[Difference]) -> None:
+    for file in files:
         echo(f"{file['name']}: {file['change']}", *file["lines"], wrap=False)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -15,7 +16,12 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import ago, echo, echo_err, plural, render
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Answer, Commands, Rows, fields_and, listed
+from ringraft.cli.support.request import (
+    Commands,
+    Rows,
+    listed,
+    print_fields_and,
+)
 from ringraft.cli.training.agents import short_agent
 from ringraft.cli.training.deletion import delete_game
 from ringraft.cli.training.game_diff import diff
@@ -27,29 +33,28 @@ if TYPE_CHECKING:
     from ringraft.base.bundle import Bundle
     from ringraft.client import Client
     from ringraft.games import manifest
-    from ringraft.responses.training import GameAdded
+    from ringraft.responses.parts import Items
+    from ringraft.responses.training import Game, GameAdded, GameRestored, GameVersion
 
-GAMES: Final = Rows(
-    "items",
+GAMES: Final[Rows[Game]] = Rows(
     {
-        "NAME": "name",
-        "SOURCE": "source",
+        "NAME": lambda row: row["name"],
+        "SOURCE": lambda row: row["source"],
         "PLAYERS": lambda row: str(row.get("seats") or ",".join(map(str, row["players"]))),
-        "BOARDS~": lambda row: ",".join(row.get("boards", ())),
+        "BOARDS~": lambda row: ",".join(row["boards"]),
         "STAGES~": lambda row: ",".join(row["stages"]),
-        "VERSION#": "version",
+        "VERSION#": lambda row: row["version"],
         "ADDED": lambda row: ago(row["added_at"]),
         "+AGENTS": lambda row: ",".join(row["agents"]),
-        "+BUNDLE": "bundle",
+        "+BUNDLE": lambda row: row["bundle"],
     },
 )
-VERSIONS: Final = Rows(
-    "items",
+VERSIONS: Final[Rows[GameVersion]] = Rows(
     {
-        "VERSION#": "version",
-        "!CURRENT": "is_current",
+        "VERSION#": lambda row: row["version"],
+        "!CURRENT": lambda row: row["is_current"],
         "ADDED": lambda row: ago(row["added_at"]),
-        "BY": "added_by",
+        "BY": lambda row: row["added_by"],
         "CODE": lambda row: short_agent(row["bundle"]),
         "COMMIT": lambda row: describe_commit(row.get("git")),
     },
@@ -112,7 +117,7 @@ def _print_restarts(added: GameAdded, game: manifest.Manifest) -> None:
     echo(text)
 
 
-async def _register(client: Client, sha256: str, git: Answer = None) -> GameAdded:
+async def _register(client: Client, sha256: str, git: Mapping[str, object] | None = None) -> GameAdded:
     """Register a bundle whose game.yaml has passed this release's checks. Raises ClientError."""
     try:
         return await Games(client).add(sha256, git=git)
@@ -150,25 +155,26 @@ def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:
     return game, bundle
 
 
-async def _own_first(games: Games) -> Answer:
+async def _own_first(games: Games) -> Items[Game]:
     return {"items": sorted(await games.all(), key=lambda row: row["bundle"] is None)}
 
 
-def _print_game(game: Answer) -> None:
+def _print_game(game: Game) -> None:
     """Show the players of a game for points as its game.yaml has them. The API counts the two sides of a round."""
+    fields = dict(game)
     if game.get("seats"):
         kind = {"name": game["name"], "source": game["source"], "players": [game["seats"]], "points": True}
-        game = kind | {name: value for name, value in game.items() if name not in ("players", "seats")}
-    fields_and()(game)
+        fields = kind | {name: value for name, value in game.items() if name not in ("players", "seats")}
+    print_fields_and(fields)
 
 
-async def _restore(games: Games, name: str, version: int, *, dry_run: bool) -> Answer:
+async def _restore(games: Games, name: str, version: int, *, dry_run: bool) -> GameRestored:
     restored = await games.restore(name, version, dry_run=dry_run)
     warn(restored.get("warnings", []))
     return restored
 
 
-def _restored(done: Answer) -> str:
+def _restored(done: GameRestored) -> str:
     game = f"{done['name']} version {done['version']}"
     if done["status"] == "current":
         return f"{game} is already the current one"
@@ -192,15 +198,16 @@ COMMANDS: Final = (
     add,
     diff,
     delete_game,
-    commands.read("list", _own_first, "List the registered games, then the built-in ones.", GAMES, example="game list"),
+    commands.read("list", _own_first, "List the registered games, then the built-in ones.", GAMES.items,
+                  example="game list"),
     commands.read("show", Games.get, "Show a game's players, boards, stages, agents and parameters.", _print_game,
                   example="game show nim", options=[NAME]),
     commands.read("versions", listed(Games.versions, is_paged=False), "List the versions of a game that are kept.",
-                  VERSIONS, example="game versions nim", options=[NAME]),
+                  VERSIONS.items, example="game versions nim", options=[NAME]),
     commands.write("restore", _restore, "Make an earlier version of a game the current one.\n\nLoops and "
                    "campaigns use it for every item that has not started. Requires the developer role.", _restored,
                    example="game restore nim 3", options=RESTORE),
     commands.write("remove", Games.remove, "Remove a registered game.\n\nIts queued items still run, and its models "
-                   "are kept. 'game delete' deletes those too.", "{name} removed", example="game remove nim",
-                   options=[NAME], loss=losses.of_game),
+                   "are kept. 'game delete' deletes those too.", lambda done: f"{done['name']} removed",
+                   example="game remove nim", options=[NAME], loss=losses.of_game),
 )  # fmt: skip

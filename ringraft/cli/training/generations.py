@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,85 +12,95 @@ from ringraft.cli.support.confirmation import announce
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, count_bar, echo, render
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import DRY_RUN, Answer, Cell, Rows
+from ringraft.cli.support.request import DRY_RUN, Columns, print_rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.training.agents import HASH_CHARS, rating_text
 from ringraft.client.training import Models
 from ringraft.run_key import RunKey
 
+if TYPE_CHECKING:
+    from ringraft.responses import training
+    from ringraft.responses.generations import GenerationDetails
+    from ringraft.responses.training import Generation, RolledBack
+
 DETAILS_AT_ONCE = 500
-CSV_FIELDS = (
-    "generation",
-    "elo",
-    "error",
-    "is_provisional",
-    "is_best",
-    "is_abandoned",
-    "created_at",
-    "model",
-    "parent_config",
-    "parent_generation",
-    "version",
-    "node",
-)
+CSV_FIELDS: Columns[GenerationDetails] = {
+    "generation": lambda row: row["generation"],
+    "elo": lambda row: row["elo"],
+    "error": lambda row: row["error"],
+    "is_provisional": lambda row: row["is_provisional"],
+    "is_best": lambda row: row["is_best"],
+    "is_abandoned": lambda row: row["is_abandoned"],
+    "created_at": lambda row: row["created_at"],
+    "model": lambda row: row["model"],
+    "parent_config": lambda row: row["parent_config"],
+    "parent_generation": lambda row: row["parent_generation"],
+    "version": lambda row: row["version"],
+    "node": lambda row: row["node"],
+}
 
 
-def parent_text(row: Mapping[str, Any], key: str) -> str | None:
+def parent_text(row: Generation, key: str) -> str | None:
     if row["parent_generation"] is None:
         return "a state from elsewhere" if row["through"] == "state" else row["parent"] and row["parent"][:HASH_CHARS]
-    return f"{'' if row['parent_config'] == key else row['parent_config'] + '@'}{row['parent_generation']}"
+    run = "" if row["parent_config"] == key else f"{row['parent_config']}@"
+    return f"{run}{row['parent_generation']}"
 
 
-def print_generations(found: Answer) -> None:
-    def note(row: Mapping[str, Any]) -> str:
-        words = {"best": row["generation"] == found["generation"], "abandoned": row["is_abandoned"]}
-        changes = [f"changed {change['text']}" for change in row.get("changes", ())]
-        return ", ".join([word for word, holds in words.items() if holds] + changes)
+def print_generations(run: training.Models, rows: Sequence[Generation], details: Sequence[GenerationDetails]) -> None:
+    """``details`` are those of the same generations, or empty if they cannot be read."""
+    by_number = {row["generation"]: row for row in details}
 
-    columns: dict[str, Cell] = {
-        "!GENERATION#": "generation",
+    def note(row: Generation) -> str:
+        words = {"best": row["generation"] == run["generation"], "abandoned": row["is_abandoned"]}
+        changes = by_number[row["generation"]]["changes"] if details else []
+        notes = [word for word, holds in words.items() if holds]
+        return ", ".join(notes + [f"changed {change['text']}" for change in changes])
+
+    columns: Columns[Generation] = {
+        "!GENERATION#": lambda row: row["generation"],
         "MODEL": lambda row: row["model"][:HASH_CHARS],
-        "!FROM": lambda row: parent_text(row, found["config"]),
-        "ELO#": rating_text,
-        "VERSION#": "version",
-        "?NODE": "node",
+        "!FROM": lambda row: parent_text(row, run["config"]),
+        "ELO#": lambda row: rating_text(by_number.get(row["generation"])),
+        "VERSION#": lambda row: row["version"],
+        "?NODE": lambda row: row["node"],
         "WINDOW#": lambda row: row["window"] and row["window"]["games"],
-        "LAG#": lambda row: (row.get("lag") or {}).get("mean"),
-        "MAX LAG#": lambda row: (row.get("lag") or {}).get("max"),
+        "LAG#": lambda row: row["lag"] and row["lag"]["mean"],
+        "MAX LAG#": lambda row: row["lag"] and row["lag"]["max"],
         "!STATE": lambda row: "kept" if row["has_state"] else None if row["can_roll_back"] else "gone",
         "?CREATED": lambda row: ago(row["created_at"]),
         "!NOTE~": note,
-        "+SHA-256": "model",
+        "+SHA-256": lambda row: row["model"],
     }
-    Rows("items", columns, f"{found['config']} has no generations yet")(found)
+    print_rows(rows, columns, f"{run['config']} has no generations yet")
 
 
-async def all_details(models: Models, run: Answer, first: int | None) -> list[Answer]:
+async def all_details(models: Models, run: training.Models, first: int | None) -> list[GenerationDetails]:
     rows = []
     with count_bar("generations") as progress:
         while first is not None:
-            progress(first, run.get("newest_generation", first))
+            progress(first, run["newest_generation"])
             page = await models.details(run["config"], first=first, limit=DETAILS_AT_ONCE)
             rows += page["items"]
             first = page["next"]
     return rows
 
 
-def generations_table(rows: Iterable[Mapping[str, Any]]) -> tuple[list[str], list[list[Any]]]:
+def generations_table(rows: Iterable[GenerationDetails]) -> tuple[list[str], list[list[object]]]:
     """Return the details of generations, with a column for each loss, statistic and setting."""
     flat_rows = []
     for row in rows:
-        stats = row["stats"] or {"games": None, "means": {}}
-        flat = {name: row[name] for name in CSV_FIELDS}
+        stats = row["stats"]
+        flat = {name: cell(row) for name, cell in CSV_FIELDS.items()}
         flat["match_games"] = row["games"]
         flat["window_games"] = row["window"] and row["window"]["games"]
-        flat["stats_games"] = stats["games"]
+        flat["stats_games"] = stats and stats["games"]
         flat["changes"] = ", ".join(change["text"] for change in row["changes"])
-        groups = {
-            "lag": row.get("lag") or {},
+        groups: dict[str, Mapping[str, object]] = {
+            "lag": row["lag"] or {},
             "losses": row["losses"],
-            "stats": stats["means"],
-            "train_stats": row.get("train_stats", {}),
+            "stats": stats["means"] if stats else {},
+            "train_stats": row["train_stats"],
             "settings": row["settings"],
         }
         for prefix, values in groups.items():
@@ -133,7 +143,7 @@ async def rollback(target: Target, run: RunKey, best: int | None, keep_games: bo
     render(done, lambda _: echo(*rollback_lines(done)))
 
 
-def rollback_lines(done: Mapping[str, Any]) -> list[str]:
+def rollback_lines(done: RolledBack) -> list[str]:
     key, number, is_dry = done["config"], done["generation"], done["dry_run"]
     if done["status"] == "unchanged":
         return [f"{key} is already at generation {number}; nothing changed"]

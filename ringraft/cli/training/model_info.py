@@ -8,19 +8,21 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final, TypedDict
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.client.ratings import Ratings
-from ringraft.client.subject import if_found
+from ringraft.client.subject import or_none
 from ringraft.client.training import Models
 from ringraft.run_key import RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.generations import GenerationDetails
+    from ringraft.responses.parts import Json
+    from ringraft.responses.ratings import Rating
 
 SUFFIX: Final = ".info.json"
 FORMAT: Final = "ringraft-model-info"
@@ -28,10 +30,25 @@ FORMAT: Final = "ringraft-model-info"
 BYTES_MAX: Final = 1 << 20
 """A larger file of that name is not read, and counts as the user's."""
 PARAMS_PREFIX: Final = "params."
-LABELS: Final = {"generation": "generation", "params": "parameters", "bundle": "code's hash", "elo": "rating"}
-"""The fields that the command's note speaks of."""
 
-Row = Mapping[str, Any]
+
+class Info(TypedDict):
+    """What the cluster knows of a model, with None for the rest."""
+
+    format: str
+    model: str
+    run: str | None
+    generation: int | None
+    forked_from: Json | None
+    trained_at: str | None
+    version: int | None
+    bundle: str | None
+    seed: int | None
+    params: Json | None
+    settings: Json | None
+    elo: Json | None
+    points: Json | None
+    downloaded_at: str
 
 
 def is_typed_at_prompt() -> bool:
@@ -39,19 +56,16 @@ def is_typed_at_prompt() -> bool:
     return sys.stdout.isatty() and os.getpgrp() == os.getpid()
 
 
-async def read_info(client: Client, sha256: str, config: str | None, generation: int | None) -> dict[str, Any]:
-    """Return what the cluster knows of a model, with None for the rest. Raises ClientError.
-
-    ``config`` and ``generation`` are those by which the user has named it, if any.
-    """
+async def read_info(client: Client, sha256: str, config: str | None, generation: int | None) -> Info:
+    """``config`` and ``generation`` are those by which the user has named the model, if any. Raises ClientError."""
     if config is None:
         config, generation = await _origin(client, sha256)
-    details: Row = {}
+    details = None
     if config is not None and generation is not None:
-        page = await if_found(Models(client).details(config, first=generation, limit=1))
-        details = next((row for row in page.get("items", ()) if row["model"] == sha256), {})
-    rated = details if details.get("elo") is not None else await _leaderboard_row(client, sha256, config)
-    settings = details.get("settings", {})
+        page = await or_none(Models(client).details(config, first=generation, limit=1))
+        details = page and next((row for row in page["items"] if row["model"] == sha256), None)
+    rated = details if details and details["elo"] is not None else await _leaderboard_row(client, sha256, config)
+    settings = details["settings"] if details else {}
     params = {name: value for name, value in settings.items() if name.startswith(PARAMS_PREFIX)}
     return {
         "format": FORMAT,
@@ -59,10 +73,10 @@ async def read_info(client: Client, sha256: str, config: str | None, generation:
         "run": config,
         "generation": generation,
         "forked_from": await _fork_point(client, config),
-        "trained_at": details.get("trained_at"),
-        "version": details.get("version"),
-        "bundle": details.get("bundle"),
-        "seed": details.get("seed"),
+        "trained_at": details and details["trained_at"],
+        "version": details and details["version"],
+        "bundle": details and details["bundle"],
+        "seed": details and details["seed"],
         "params": {name.removeprefix(PARAMS_PREFIX): value for name, value in params.items()} or None,
         "settings": {name: value for name, value in settings.items() if name not in params} or None,
         "elo": _elo(rated, await _anchor(client, config)),
@@ -71,20 +85,26 @@ async def read_info(client: Client, sha256: str, config: str | None, generation:
     }
 
 
-def describe(info: Row, path: Path) -> str:
+def describe(info: Info, path: Path) -> str:
     """Return a note that names what the file has of a model, and what it lacks."""
-    has = [label for name, label in LABELS.items() if info[name] is not None]
-    lacks = [label for name, label in LABELS.items() if info[name] is None]
+    facts = {
+        "generation": info["generation"],
+        "parameters": info["params"],
+        "code's hash": info["bundle"],
+        "rating": info["elo"],
+    }
+    has = [label for label, fact in facts.items() if fact is not None]
+    lacks = [label for label, fact in facts.items() if fact is None]
     note = f"{path} has its {', '.join(['hash', *has])}"
     return f"{note}; the cluster has no record of its {', '.join(lacks)}" if lacks else note
 
 
-async def _fork_point(client: Client, config: str | None) -> dict[str, Any] | None:
+async def _fork_point(client: Client, config: str | None) -> Json | None:
     """Return the run and the generation that a fork began with. A deleted run's name may be another's by now."""
     from ringraft.state.training.generations import REMAINS_MARK
 
-    run = await if_found(Models(client).get(config)) if config else {}
-    if not (point := run.get("forked_from")):
+    run = await or_none(Models(client).get(config)) if config else None
+    if run is None or not (point := run["forked_from"]):
         return None
     name, mark, _ = point["config"].partition(REMAINS_MARK)
     return {"run": RunKey.of(name).run, "generation": point["generation"], "is_deleted": bool(mark)}
@@ -92,51 +112,51 @@ async def _fork_point(client: Client, config: str | None) -> dict[str, Any] | No
 
 async def _origin(client: Client, sha256: str) -> tuple[str | None, int | None]:
     """Return the run and the generation of a model that is given by its hash. A fork has only a copy, so it is last."""
-    runs = [run for run in await Models(client).all() if sha256 in (run["model"], *run.get("trained", ()))]
-    runs.sort(key=lambda run: (bool(run.get("forked_from")), sha256 not in run.get("trained", ())))
+    runs = [run for run in await Models(client).all() if sha256 in (run["model"], *run["trained"])]
+    runs.sort(key=lambda run: (bool(run["forked_from"]), sha256 not in run["trained"]))
     if runs:
         run = await Models(client).get(runs[0]["config"])
-        best_generation = run.get("generation") if run["model"] == sha256 else None
-        return run["config"], run.get("generations", {}).get(sha256, best_generation)
+        best_generation = run["generation"] if run["model"] == sha256 else None
+        return run["config"], run["generations"].get(sha256, best_generation)
     rated = await _leaderboard_row(client, sha256, None)
     if not rated:
         return None, None
-    return RunKey.join(rated["config"], rated.get("experiment")), rated.get("generation")
+    return RunKey.join(rated["config"], rated["experiment"]), rated["generation"]
 
 
-async def _leaderboard_row(client: Client, sha256: str, config: str | None) -> Row:
-    """Return the model's rating that has the most games, or an empty row."""
+async def _leaderboard_row(client: Client, sha256: str, config: str | None) -> Rating | None:
+    """Return the model's rating that has the most games."""
     variant = config and RunKey.of(config).variant
-    rows: list[Row] = [row for row in await Ratings(client).all(variant) if row["model"] == sha256]
-    return max(rows, key=lambda row: row["games"], default={})
+    rows = [row for row in await Ratings(client).all(variant) if row["model"] == sha256]
+    return max(rows, key=lambda row: row["games"], default=None)
 
 
-async def _anchor(client: Client, config: str | None) -> Row | None:
+async def _anchor(client: Client, config: str | None) -> Json | None:
     """Return the agent whose rating is fixed on the scale of a run's variant, with that rating."""
     rows = await Ratings(client).all(RunKey.of(config).variant) if config else []
     return next(({"agent": row["agent"], "elo": row["elo"]} for row in rows if row["is_pinned"]), None)
 
 
-def _elo(rated: Row, anchor: Row | None) -> dict[str, Any] | None:
+def _elo(rated: GenerationDetails | Rating | None, anchor: Json | None) -> Json | None:
     """Return a rating with its 95 % interval, and the fixed rating of its scale if games link it to that."""
-    if rated.get("elo") is None:
+    if rated is None or rated["elo"] is None or rated["error"] is None:
         return None
     return {
         "value": rated["elo"],
         "low": round(rated["elo"] - rated["error"], 1),
         "high": round(rated["elo"] + rated["error"], 1),
         "games": rated["games"],
-        "is_provisional": rated.get("is_provisional", False),
-        "anchor": anchor if rated.get("is_anchored") else None,
+        "is_provisional": rated["is_provisional"],
+        "anchor": anchor if rated["is_anchored"] else None,
     }
 
 
-async def _points(client: Client, config: str | None, generation: int | None) -> Row | None:
+async def _points(client: Client, config: str | None, generation: int | None) -> Json | None:
     """Return the mean points with their interval, in a game for points. Several players also have an opponent."""
     if config is None or generation is None:
         return None
-    progress = await if_found(Ratings(client).progress(config))
-    for row in progress.get("points", ()):
+    progress = await or_none(Ratings(client).progress(config))
+    for row in progress.get("points", ()) if progress else ():
         if row["generation"] == generation:
             return {**row["points"], "rounds": row["rounds"], "against": row.get("agent")}
     return None
@@ -158,7 +178,7 @@ def is_ours(path: Path) -> bool:
     return isinstance(content, dict) and content.get("format") == FORMAT
 
 
-def write_info(path: Path, info: Row) -> None:
+def write_info(path: Path, info: Info) -> None:
     """Write a new file. Raises CommandFailed if the name is taken, and OSError."""
     try:
         with path.open("x", encoding="utf-8") as file:

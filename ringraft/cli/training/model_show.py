@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
@@ -24,7 +24,7 @@ from ringraft.cli.support.output import (
     wants_ids,
 )
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Answer, Rows
+from ringraft.cli.support.request import Rows
 from ringraft.cli.support.run_argument import config_of, run_argument
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training.agents import pairs_text, rating_text, short_agent
@@ -36,6 +36,10 @@ from ringraft.run_key import RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses import training
+    from ringraft.responses.generations import GenerationDetails
+    from ringraft.responses.play import GamesLag, RecordFile, SampledItem
+    from ringraft.responses.ratings import Progress
 
 CHANGES_SHOWN = 5
 NO_RECORDS = (
@@ -64,53 +68,57 @@ async def show(target: Target, run: RunKey) -> None:
     models = Models(target.client)
     named = await models.named(str(run))
     page = await models.details(named["config"], first=run.generation, limit=1)
-    render({"config": page["config"], **page["items"][0]}, _print_model if wants_ids() else _print_generation)
+    config, row = page["config"], page["items"][0]
+    render(
+        {"config": config, **row}, printed(row["model"]) if wants_ids() else lambda _: _print_generation(config, row)
+    )
 
 
 async def _show_run(client: Client, config: str) -> None:
     run = await Models(client).get(config)
-    progress: Mapping[str, Any] = {}
+    progress = None
     if not wants_document() and not wants_ids():
         with suppress(ClientError):
             progress = await Ratings(client).progress(run["config"])
     render(run, _print_model if wants_ids() else lambda _: _print_run(run, progress))
 
 
-def _print_model(row: Answer) -> None:
-    print_ids([row["model"]] if row["model"] else [])
+def _print_model(run: training.Models) -> None:
+    print_ids([run["model"]] if run["model"] else [])
 
 
-def _print_run(run: Answer, progress: Answer) -> None:
+def _print_run(run: training.Models, progress: Progress | None) -> None:
     best = short_agent(run["model"] or "none yet")
-    if run.get("generation"):
+    if run["generation"]:
         best = f"generation {run['generation']}, {best}"
-    rating = next((row for row in progress.get("models", ()) if row["model"] == run["model"]), None)
-    changes = progress.get("changes", ())[-CHANGES_SHOWN:]
-    rollbacks = run.get("rollbacks", ())[-CHANGES_SHOWN:]
+    rating = progress and next((row for row in progress["models"] if row["model"] == run["model"]), None)
+    changes = progress["changes"][-CHANGES_SHOWN:] if progress else []
+    fork_point = run["forked_from"]
+    rollbacks = run["rollbacks"][-CHANGES_SHOWN:]
     fields = {
-        "stronger": progress.get("verdict") and verdict_text(progress["verdict"]),
-        "gaining": progress.get("verdict") and trend_text(progress["verdict"]),
+        "stronger": progress and verdict_text(progress["verdict"]),
+        "gaining": progress and trend_text(progress["verdict"]),
         "run": run["config"],
         "best model": best,
         "Elo": rating_text(rating),
         "promoted": run["model"] and ago(run["promoted_at"]),
         "stored on": ", ".join(run["nodes"]),
-        "generations": run.get("newest_generation") or None,
+        "generations": run["newest_generation"] or None,
         "last games": ago(run["games_at"]),
         "changes": "\n".join(f"from generation {change['generation']}: {change['text']}" for change in changes),
         "rollbacks": "\n".join(f"from {back['left']} to {back['to']}, {ago(back['at'])}" for back in rollbacks),
-        "abandoned": ranges_text(run.get("abandoned", ())),
-        "kept states": ", ".join(map(str, run.get("kept_states", ()))),
-        "forked from": run.get("forked_from") and "{config}@{generation}".format_map(run["forked_from"]),
-        "forks": ", ".join(f"{fork['config']} at {fork['generation']}" for fork in run.get("forks", ())),
-        "games from": run.get("games_from"),
-        "other runs": ", ".join(run.get("experiments", ())),
+        "abandoned": ranges_text(run["abandoned"]),
+        "kept states": ", ".join(map(str, run["kept_states"])),
+        "forked from": fork_point and f"{fork_point['config']}@{fork_point['generation']}",
+        "forks": ", ".join(f"{fork['config']} at {fork['generation']}" for fork in run["forks"]),
+        "games from": run["games_from"],
+        "other runs": ", ".join(run["experiments"]),
     }
     print_fields(fields.items())
 
 
-def _print_generation(row: Answer) -> None:
-    name = f"{row['config']}@{row['generation']}"
+def _print_generation(config: str, row: GenerationDetails) -> None:
+    name = f"{config}@{row['generation']}"
     notes = {"the best model": row["is_best"], "abandoned by a rollback": row["is_abandoned"]}
     rating = rating_text(row)
     stats = row["stats"]
@@ -118,16 +126,16 @@ def _print_generation(row: Answer) -> None:
         "Elo": f"{rating}, from {plural(row['games'], 'game')}" if rating else "not rated yet",
         "generation": ", ".join([name, *(note for note, holds in notes.items() if holds)]),
         "model": short_agent(row["model"]),
-        "parent": parent_text(row, row["config"]),
+        "parent": parent_text(row, config),
         "trained": f"{ago(row['created_at'])}, as item {row['work_id']}" if row["work_id"] else "elsewhere",
         "worker": row["node"],
         "window": row["window"] and plural(row["window"]["games"], "game"),
-        "lag": row.get("lag") and _lag_text(row["lag"]),
+        "lag": row["lag"] and _lag_text(row["lag"]),
         "code": row["version"] and f"version {row['version']}",
         "settings": pairs_text(row["settings"]),
         "changed": "\n".join(change["text"] for change in row["changes"]),
         "losses": _measures_text(row["losses"]),
-        "training": _measures_text(row.get("train_stats", {})),
+        "training": _measures_text(row["train_stats"]),
         "statistics": stats and f"{_measures_text(stats['means'])}, in {plural(stats['games'], 'game')}",
         "state": "kept" if row["has_state"] else None,
         "games": f"ringraft model games {name}" if row["has_records"] else None,
@@ -140,7 +148,7 @@ def _measures_text(values: Mapping[str, float | str]) -> str:
     return ", ".join(f"{name} {float(value):.4g}" for name, value in values.items())
 
 
-def _lag_text(lag: Answer) -> str:
+def _lag_text(lag: GamesLag) -> str:
     parts = []
     if lag["mean"] is not None:
         parts.append(f"mean {lag['mean']:.3g}, at most {lag['max']}, {lag['fresh_share']:.0%} fresh")
@@ -149,23 +157,27 @@ def _lag_text(lag: Answer) -> str:
     return "; ".join(parts)
 
 
-def _opponent(row: Answer) -> str | None:
+def _opponent(row: SampledItem) -> str | None:
     if row["opponent_generation"] is not None:
         return f"generation {row['opponent_generation']}"
     return None if row["opponent"] is None else short_agent(row["opponent"])
 
 
-FILES = Rows(
-    "",
+class _Record(NamedTuple):
+    item: SampledItem
+    file: RecordFile
+
+
+FILES: Rows[_Record] = Rows(
     {
-        "GENERATION#": "generation",
-        "STAGE": "stage",
-        "OPPONENT": _opponent,
-        "?NODE": "node",
-        "BYTES#": "bytes",
-        "!FILE~": "name",
-        "+WORK ID": "work_id",
-        "+SHA-256": "sha256",
+        "GENERATION#": lambda row: row.item["generation"],
+        "STAGE": lambda row: row.item["stage"],
+        "OPPONENT": lambda row: _opponent(row.item),
+        "?NODE": lambda row: row.item["node"],
+        "BYTES#": lambda row: row.file["bytes"],
+        "!FILE~": lambda row: row.file["name"],
+        "+WORK ID": lambda row: row.item["work_id"],
+        "+SHA-256": lambda row: row.file["sha256"],
     },
     NO_RECORDS,
 )
@@ -195,7 +207,8 @@ async def games(target: Target, run: RunKey, to: Path | None) -> None:
 
     items = await Models(target.client).records(await config_of(target.client, run), run.generation)
     if to is None:
-        render({"items": items}, lambda _: FILES([{**item, **file} for item in items for file in item["artifacts"]]))
+        rows = [_Record(item, file) for item in items for file in item["artifacts"]]
+        render({"items": items}, lambda _: FILES(rows))
         return
     with local_files(), transfer_bar(str(run)) as progress:
         saved = await artifacts.download(target.client, artifacts.plan_records(items, to), to, progress)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -26,7 +27,7 @@ from ringraft.cli.support.output import (
     wants_document,
 )
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Answer, Rows
+from ringraft.cli.support.request import Rows
 from ringraft.cli.support.run_argument import ABOUT_RUNS, best_model, config_of, given_twice, model_of, run_argument
 from ringraft.cli.support.spreadsheet import print_csv
 from ringraft.cli.support.tables import print_table
@@ -42,13 +43,15 @@ from ringraft.cli.work.model_names import PREFIX, full_hash, unknown
 from ringraft.client import ClientError
 from ringraft.client.files import Files
 from ringraft.client.policy import Policy
-from ringraft.client.subject import if_found
+from ringraft.client.subject import or_none
 from ringraft.client.training import Models
 from ringraft.data.store import SHA256
 from ringraft.run_key import FORM, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.scheduling import Priorities
+    from ringraft.responses.training import ModelsRow
 
 NONE = "none"
 DETAILS_S = 10.0
@@ -57,20 +60,21 @@ ABOUT = f"Show, download and roll back the models of a run.\n\n{ABOUT_RUNS} Self
 
 model = click.Group("model", help=with_examples(ABOUT, "model list", "model show hex8:baseline@40"))
 
-BEST = Rows(
-    "items",
-    {
-        "RUN": "config",
-        "!MODEL": lambda row: row["model"] or NONE,
-        "?GENERATION#": lambda row: row.get("generation"),
-        "?ABANDONED": lambda row: ranges_text(row.get("abandoned", ())) or None,
-        "PROMOTED": lambda row: ago(row["promoted_at"]),
-        "?BY": "promoted_by",
-        "PROMOTIONS#": "promotions",
-        "NODES#": "copies",
-        "LAST GAMES": lambda row: ago(row["games_at"]),
-    },
-)
+
+def _best_table(copies: Mapping[str, int | str]) -> Rows[ModelsRow]:
+    return Rows(
+        {
+            "RUN": lambda row: row["config"],
+            "!MODEL": lambda row: row["model"] or NONE,
+            "?GENERATION#": lambda row: row["generation"],
+            "?ABANDONED": lambda row: ranges_text(row["abandoned"]) or None,
+            "PROMOTED": lambda row: ago(row["promoted_at"]),
+            "?BY": lambda row: row["promoted_by"],
+            "PROMOTIONS#": lambda row: row["promotions"],
+            "NODES#": lambda row: copies.get(row["config"]),
+            "LAST GAMES": lambda row: ago(row["games_at"]),
+        }
+    )
 
 
 @model.command("list")
@@ -97,42 +101,50 @@ async def list_models(target: Target, run: RunKey | None, first: int | None) -> 
         return
     if first is not None:
         raise click.UsageError(f"--first {first} needs a run, as in: ringraft model list hex8 --first {first}")
-    rows = [dict(row) for row in await Models(target.client).all()]
-    if not wants_document():
-        await _count_copies(target.client, rows)
-    render({"items": rows}, BEST)
+    rows = await Models(target.client).all()
+    copies = {} if wants_document() else await _count_copies(target.client, rows)
+    render({"items": rows}, lambda _: _best_table(copies)(rows))
 
 
 async def _list_generations(client: Client, config: str, first: int | None) -> None:
     models = Models(client)
-    found = await models.get(config)
+    run = await models.get(config)
     if output_format() is OutputFormat.CSV:
-        print_csv(*generations_table(await all_details(models, found, first or 1)))
+        print_csv(*generations_table(await all_details(models, run, first or 1)))
         return
-    page: Answer
     try:
-        page = await Models(client, deadline_s=DETAILS_S).details(found["config"], first=first)
+        detailed = await Models(client, deadline_s=DETAILS_S).details(run["config"], first=first)
     except ClientError:
-        page = await models.generations(found["config"], first=first)
+        detailed = None
+    page = detailed or await models.generations(run["config"], first=first)
+    if detailed is None:
         echo_err("ratings and changes cannot be read now, and are left out")
-    own = {field: found.get(field) for field in ("config", "generation", "abandoned", "kept_states")}
-    older = [one for one in found.get("kept_states", ()) if page["items"] and one < page["items"][0]["generation"]]
+    rows, details = page["items"], detailed["items"] if detailed else []
+    older = [number for number in run["kept_states"] if rows and number < rows[0]["generation"]]
     hint = f"states are also kept for generations {', '.join(map(str, older))}" if older else ""
-    if not page["items"] and found.get("experiments"):
-        echo_err(f"{found['config']} has no generations to list; try {', '.join(found['experiments'][:5])}")
-    render({**own, **page}, print_generations, hint)
+    if not rows and run["experiments"]:
+        echo_err(f"{run['config']} has no generations to list; try {', '.join(run['experiments'][:5])}")
+    document = {
+        "config": run["config"],
+        "generation": run["generation"],
+        "abandoned": run["abandoned"],
+        "kept_states": run["kept_states"],
+        **page,
+    }
+    render(document, lambda _: print_generations(run, rows, details), hint)
 
 
-async def _count_copies(client: Client, rows: list[dict[str, Any]]) -> None:
-    """Set ``copies`` in each row. Gossip lags, so only a leader with a settled catalog can say that there are none."""
-    for row in rows:
-        row["copies"] = len(row.get("nodes", ())) or ("unknown" if row["model"] else None)
-    unsure = [row for row in rows if row["copies"] == "unknown"]
+async def _count_copies(client: Client, rows: Sequence[ModelsRow]) -> dict[str, int | str]:
+    """Count each run's copies. Gossip lags, so only a leader with a settled catalog can say that there are none."""
+    unsure = {row["config"]: row["model"] for row in rows if row["model"] and not row["nodes"]}
+    copies: dict[str, int | str] = {row["config"]: len(row["nodes"]) for row in rows if row["nodes"]}
+    copies |= dict.fromkeys(unsure, "unknown")
     with suppress(ClientError):
         if unsure and (await Files(client, deadline_s=LEADER_S).status())["is_settled"]:
-            for row in unsure:
-                where = await if_found(Files(client).where(row["model"]))
-                row["copies"] = len(where.get("nodes", ()))
+            for run, sha256 in unsure.items():
+                where = await or_none(Files(client).where(sha256))
+                copies[run] = len(where["nodes"]) if where else 0
+    return copies
 
 
 model.add_command(model_show.show)
@@ -190,13 +202,13 @@ async def _named(client: Client, run: RunKey) -> tuple[str, str | None, int | No
     name = str(run)
     if SHA256.match(name.lower()):
         return name.lower(), None, None
-    if PREFIX.fullmatch(name.lower()) and not await if_found(Models(client).get(name)):
+    if PREFIX.fullmatch(name.lower()) and not await or_none(Models(client).get(name)):
         return await _expanded(client, name), None, None
     if run.generation is not None:
         named = await Models(client).named(name)
         return named["model"], named["config"], run.generation
     models = await Models(client).get(run.run)
-    return best_model(models), models["config"], models.get("generation")
+    return best_model(models), models["config"], models["generation"]
 
 
 async def _expanded(client: Client, prefix: str) -> str:
@@ -276,7 +288,7 @@ async def priorities(target: Target, values: tuple[str, ...]) -> None:
         echo_err("the curriculum is set; the weights follow at the leader's next update, by default within a minute")
 
 
-def _print_priorities(found: Answer) -> None:
+def _print_priorities(found: Priorities) -> None:
     names = list(found["most"])
     rows = [
         (row["config"], f"{row['weight']}{' (manual)' if row['is_overridden'] else ''}",
