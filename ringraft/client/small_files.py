@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgpack
 
 from ringraft.base.filenames import FileName
+from ringraft.bounds import BATCH_FILES_MAX
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ClientError
 from ringraft.client.slow_links import PIECE_S, PIECES_AT_ONCE, Pace
@@ -23,7 +24,6 @@ from ringraft.client.slow_links import PIECE_S, PIECES_AT_ONCE, Pace
 T = TypeVar("T")
 SMALL_FILE_BYTES_MAX: Final = 512 << 10
 """A few larger files at once fill a link of 200 Mbit/s at a round trip of 80 ms."""
-BATCH_FILES_MAX: Final = 256
 REQUESTS_MAX: Final = 128
 QUICK_S: Final = PIECE_S / 2
 STALL_S: Final = 12.0

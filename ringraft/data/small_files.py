@@ -13,8 +13,9 @@ from typing import Annotated, Final
 import msgspec
 
 from ringraft.base.filenames import FileName
+from ringraft.bounds import BATCH_FILES_MAX
 from ringraft.client.slow_links import PIECE_BYTES_MAX
-from ringraft.client.small_files import BATCH_FILES_MAX, SMALL_FILE_BYTES_MAX
+from ringraft.client.small_files import SMALL_FILE_BYTES_MAX
 from ringraft.data.store import NoSuchFile, SmallFile, Store
 
 ANSWER_BYTES_MAX: Final = PIECE_BYTES_MAX + 1024 * BATCH_FILES_MAX

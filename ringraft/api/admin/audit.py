@@ -13,14 +13,15 @@ from ringraft.archive.audit import ARCHIVED_MAX
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, NODE_ID, Choice, Field, Integer, Object, String
+from ringraft.bounds import AUDIT_DETAIL_CHARS_MAX
 from ringraft.duties.copying.audit_log import PEER_PATH, AuditLog
 from ringraft.responses.admin import Audited, AuditEntry
 from ringraft.responses.parts import Items, Page
-from ringraft.state.cluster.decide.audit import CLUSTER, DETAIL_CHARS_MAX
+from ringraft.state.cluster.decide.audit import CLUSTER
 from ringraft.state.cluster.decide.credential import ROLES
 from ringraft.state.view import rfc3339
 
-TEXT_MAX = String(DETAIL_CHARS_MAX, 0, None, "a string")
+TEXT_MAX = String(AUDIT_DETAIL_CHARS_MAX, 0, None, "a string")
 
 NOTE = Object(
     {

@@ -14,8 +14,9 @@ from ringraft.api.training import exclusions
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Boolean, Checker, Field, Object, String
+from ringraft.bounds import BAN_REASON_CHARS_MAX
 from ringraft.responses.admin import DatasetOfNode, Distrust, TrustChanged
-from ringraft.state.cluster.decide.distrust import FOLLOW_UPS_MAX, WHY_CHARS_MAX, follow_ups_of
+from ringraft.state.cluster.decide.distrust import FOLLOW_UPS_MAX, follow_ups_of
 from ringraft.state.cluster.decide.drain import original_id
 from ringraft.state.cluster.decide.enrolment import has_ended, token_of
 from ringraft.state.commands import DistrustNode, TrustNode
@@ -37,7 +38,7 @@ BODIES: Final = {
         {
             **COMMON,
             "since": Field(TIME, "What it completed before this time still counts. Default: nothing does."),
-            "why": Field(String(WHY_CHARS_MAX), "The reason, which is shown with the node."),
+            "why": Field(String(BAN_REASON_CHARS_MAX), "The reason, which is shown with the node."),
         }
     ),
     "trust": Object(COMMON),

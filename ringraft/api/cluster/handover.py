@@ -13,11 +13,11 @@ from ringraft.api.server.route import Answer, Call, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Field, Object
+from ringraft.bounds import VOTERS_MAX
 from ringraft.duties.copying.handover import ANSWER_S, Handovers
 from ringraft.duties.copying.output import PEER_FAULTS
 from ringraft.duties.copying.peers import PeerBehind
 from ringraft.responses.consensus import Copying, HandoverProgress
-from ringraft.state.cluster.decide.voter import VOTERS_MAX
 
 PATH: Final = "/raft/handover"
 HANDOVERS: Final = web.AppKey("handovers", Handovers)

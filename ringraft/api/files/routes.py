@@ -27,7 +27,8 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_header
 from ringraft.base.schema import Array, Boolean, Checker, Field, Integer, Object, String
-from ringraft.client.small_files import BATCH_FILES_MAX, REPLICATE_HEADER, SMALL_FILE_BYTES_MAX
+from ringraft.bounds import BATCH_FILES_MAX, PIN_NOTE_CHARS_MAX
+from ringraft.client.small_files import REPLICATE_HEADER, SMALL_FILE_BYTES_MAX
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import DiskFault, Gap
 from ringraft.data.objects.bucket import StoreFault
@@ -42,7 +43,6 @@ from ringraft.state.commands import NoteUpload, Op, PinFile, UnpinFile
 from ringraft.state.model import Command
 from ringraft.state.records import PinRecord
 from ringraft.state.tables import Tables
-from ringraft.state.training.decide.file import NOTE_CHARS_MAX
 from ringraft.state.view import rfc3339
 
 CONTENT_TYPE = "application/octet-stream"
@@ -315,7 +315,7 @@ def _file_routes() -> list[Route]:
 
 
 FILE = Field(SHA256.type, "The content's SHA-256.", required=True)
-PIN = Object({"sha256": FILE, "note": Field(String(NOTE_CHARS_MAX), "A human-readable description.")})
+PIN = Object({"sha256": FILE, "note": Field(String(PIN_NOTE_CHARS_MAX), "A human-readable description.")})
 UNPIN = Object({"sha256": FILE})
 
 

@@ -17,7 +17,8 @@ from ringraft.api.server.leader import forward_to_cluster, submit
 from ringraft.api.server.route import Call, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import KINDS, Problem
-from ringraft.state.cluster.decide.audit import ACTION_CHARS_MAX, DETAIL_CHARS_MAX
+from ringraft.bounds import AUDIT_DETAIL_CHARS_MAX
+from ringraft.state.cluster.decide.audit import ACTION_CHARS_MAX
 from ringraft.state.commands import Audit
 from ringraft.state.model import Command
 
@@ -107,4 +108,4 @@ def _without_secret(call: Call, value: Any) -> str:
 def _summary(call: Call, body: Any) -> str:
     fields = body if isinstance(body, dict) else {}
     shown = {name: _without_secret(call, value) if name in HIDDEN else value for name, value in fields.items()}
-    return json.dumps(shown, ensure_ascii=True)[:DETAIL_CHARS_MAX] if shown else ""
+    return json.dumps(shown, ensure_ascii=True)[:AUDIT_DETAIL_CHARS_MAX] if shown else ""

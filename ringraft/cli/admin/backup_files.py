@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, NotRequired, TypedDict
 
 from ringraft.archive.outputs import outputs_in
+from ringraft.bounds import BATCH_FILES_MAX
 from ringraft.cli.files.check import in_parallel
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, echo_err, plural
@@ -22,7 +23,7 @@ from ringraft.client.admin import BACKUP_LOCK_PREFIX, BACKUP_LOCK_S
 from ringraft.client.errors import TransferError
 from ringraft.client.lock import Lock
 from ringraft.client.nodes import Nodes
-from ringraft.client.small_files import BATCH_FILES_MAX, read_batch
+from ringraft.client.small_files import read_batch
 from ringraft.client.transfer import get_file
 from ringraft.duties.file_references import CHECKPOINT, KINDS, Reference, lacking, owned_files, references
 from ringraft.rescue.backup import archived_items, head_of

@@ -12,8 +12,9 @@ from ringraft.api.server.permissions.rows import ROWS
 from ringraft.auth import effects
 from ringraft.auth.effects import Effect
 from ringraft.auth.principals import Principal, Role
+from ringraft.bounds import AUDIT_DETAIL_CHARS_MAX
 from ringraft.state import commands as ops
-from ringraft.state.cluster.decide.audit import ACTION_CHARS_MAX, DETAIL_CHARS_MAX
+from ringraft.state.cluster.decide.audit import ACTION_CHARS_MAX
 from ringraft.state.model import AuditNote, Command
 from ringraft.state.records import JOIN
 from ringraft.state.tables import Tables
@@ -73,7 +74,7 @@ def _author(tables: Tables, principal: Principal, op: ops.Op) -> str:
 def _detail(acts: Iterable[Act]) -> str:
     details = list(dict.fromkeys(act.detail for act in acts if act.detail))
     count = f"{len(details)} parts: " if len(details) > DETAILS_SHOWN else ""
-    return (count + "; ".join(details[:DETAILS_SHOWN]))[:DETAIL_CHARS_MAX]
+    return (count + "; ".join(details[:DETAILS_SHOWN]))[:AUDIT_DETAIL_CHARS_MAX]
 
 
 def _fields_text(op: Any) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ringraft.bounds import AUDIT_DETAIL_CHARS_MAX
 from ringraft.state.cluster import commands as ops
 from ringraft.state.cluster.decide.credential import ROLES
 from ringraft.state.cluster.records import AuditRecord, ClusterTables
@@ -20,7 +21,6 @@ AUDIT_MAX = 1000
 """The most entries of one role in the state. Older ones are dropped."""
 SHARES_SINCE = 10
 ACTION_CHARS_MAX = 128
-DETAIL_CHARS_MAX = 512
 CLUSTER = "cluster"
 """The share of what the cluster does by itself."""
 ID_FIELDS = ("work_id", "campaign_id", "schedule_id", "id")
@@ -59,7 +59,7 @@ def with_loop_set(tables: ClusterTables, by: str, detail: str, at: EntryContext)
 
 def _numbered(tables: ClusterTables, note: AuditNote, detail: str, at: EntryContext) -> AuditRecord:
     number = next(reversed(tables.audit), 0) + 1
-    detail = detail[:DETAIL_CHARS_MAX]
+    detail = detail[:AUDIT_DETAIL_CHARS_MAX]
     return AuditRecord(number, at.wall_ms, note.by, note.action, detail, note.node_id, note.request_id, note.effects)
 
 

@@ -10,6 +10,7 @@ from dataclasses import replace
 from heapq import nlargest
 from typing import Any
 
+from ringraft.bounds import BAN_REASON_CHARS_MAX
 from ringraft.state.cluster import commands as ops
 from ringraft.state.cluster.decide.drain import DRAINED_MAX, original_id
 from ringraft.state.cluster.records import ClusterTables
@@ -24,7 +25,6 @@ from ringraft.state.queue.records import DistrustRecord, DrainedRecord, Item
 DISTRUSTS_MAX = 4096
 FOLLOW_UPS_MAX = 2000
 """The most follow-ups that one command cancels."""
-WHY_CHARS_MAX = 200
 DRAINED_BY = "distrust"
 STARTS_ONCE_SINCE = 14
 """Since this version, a ban ends a running item whose ``max_attempts`` is 1, so that it does not start twice."""
@@ -40,7 +40,9 @@ def distrust(tables: ClusterTables, op: ops.DistrustNode, at: EntryContext) -> D
         return Rejected("conflict", f"{DISTRUSTS_MAX} nodes are banned, which is the limit: unban one first")
     node_id = known.node_id if known else original_id(tables, name) or op.node_id
     record = known or DistrustRecord(node_id, 0, at.wall_ms, op.by)
-    record = replace(record, since_wall_ms=min(op.since_wall_ms, at.wall_ms), why=op.why[:WHY_CHARS_MAX] or record.why)
+    record = replace(
+        record, since_wall_ms=min(op.since_wall_ms, at.wall_ms), why=op.why[:BAN_REASON_CHARS_MAX] or record.why
+    )
     records: dict[RecordId, Any] = {("distrust", name): record}
     events: list[PendingEvent] = []
     if record != known:

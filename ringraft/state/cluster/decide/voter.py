@@ -11,13 +11,11 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from ringraft.bounds import VOTERS_MAX
 from ringraft.state.cluster import commands as ops
 from ringraft.state.cluster.records import ClusterTables, VoterRecord
 from ringraft.state.model import Done, Epoch, Rejected
 from ringraft.state.queue.decision import Decision, EntryContext, decides
-
-VOTERS_MAX = 15
-"""The most voters and learners. More would slow commits without a useful gain in availability."""
 
 
 def try_again(detail: str) -> Rejected:

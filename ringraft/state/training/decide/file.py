@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from ringraft.bounds import PIN_NOTE_CHARS_MAX
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.decide.control import key_lifetime
@@ -23,7 +24,6 @@ from ringraft.state.training.results import is_directory_model, trained_model, w
 
 PINS_MAX = 10_000
 """The most pinned files. Each pin is part of every snapshot."""
-NOTE_CHARS_MAX = 200
 UPLOADS_MAX = 100_000
 """The most uploads that are kept. Each is part of every snapshot."""
 KEPT_UPLOADS_SINCE = 14
@@ -150,6 +150,6 @@ def with_models(
 def _fault(op: ops.PinFile) -> tuple[str, str] | None:
     if len(op.sha256) != SHA256_BYTES:
         return "/sha256", f"has {len(op.sha256)} bytes, not {SHA256_BYTES}"
-    if len(op.note) > NOTE_CHARS_MAX:
-        return "/note", f"has {len(op.note)} characters; at most {NOTE_CHARS_MAX}"
+    if len(op.note) > PIN_NOTE_CHARS_MAX:
+        return "/note", f"has {len(op.note)} characters; at most {PIN_NOTE_CHARS_MAX}"
     return None
