@@ -28,7 +28,9 @@ from ringraft.state.training.datasets import games_of, span_of
 from ringraft.state.training.decide.rollback import roll_back
 from ringraft.state.training.exclusions import rules_of
 from ringraft.state.training.games import versions_of
+from ringraft.training.controller import recovery
 from ringraft.training.history import listed_games, rollbacks, unplaced_games
+from ringraft.training.history.experiments import newest_loop
 from ringraft.training.history.generations import generation_view, rollback_line
 from ringraft.training.history.loops import history_of, scaled_score
 from ringraft.training.requests import variants
@@ -76,6 +78,8 @@ async def rollback(call: Call) -> RolledBack:
     if left != op.to and isinstance(way_back, Rejected):
         can_undo = False
         warnings.append(f"no rollback can undo this one, because {way_back.detail}")
+    if (loop := newest_loop(tables, key)) is not None:
+        warnings += recovery.rollback_warnings(tables, loop, op.to, left)
     before, protected_from = rules_of(tables, key), rollback_games.first_protected(tables, key)
     if is_dry:
         answer, rules = try_rollback(tables, op)

@@ -51,6 +51,7 @@ from ringraft.training.catalog import BUNDLE
 from ringraft.training.controller import versions
 from ringraft.training.controller.league import current_league, first_league
 from ringraft.training.controller.orders import order_of
+from ringraft.training.controller.recovery import resume_warnings
 from ringraft.training.controller.safeguards import why_over_budget
 from ringraft.training.controller.sizes import SIZES, default_origins, default_sizes, match_warnings, size_warnings
 from ringraft.training.history import rollbacks
@@ -225,7 +226,11 @@ class Loops(plans.Plans):
         command = call.command(verb, ControlLoop(name, action, call.principal.known_name))
         answer = await _commit_change(call, name, command, verb)
         record = call.node.replica.machine.tables.loops.get(name)
-        return answer if record is None else {**answer, "config": record.key}
+        if record is None:
+            return answer
+        if action == "resume" and (warnings := resume_warnings(call.node.replica.machine.tables, record)):
+            answer = {**answer, "warnings": warnings}
+        return {**answer, "config": record.key}
 
     async def recover(self, call: Call) -> LoopRecovered:
         """Take a loop back to a generation, with the settings and the code that trained it."""

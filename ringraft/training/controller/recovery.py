@@ -15,7 +15,7 @@ from ringraft.state.commands import ChangeLoop, ControlLoop, ExcludeGames, Recov
 from ringraft.state.model import Rejected
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.queue.decision import EntryContext
-from ringraft.state.records import ACTIVE, GenerationRecord, LoopRecord, RunChange, Selection
+from ringraft.state.records import ACTIVE, CANCELLED, DONE, GenerationRecord, LoopRecord, RunChange, Selection
 from ringraft.state.tables import Tables
 from ringraft.state.training import changes, generations, loops, protection
 from ringraft.state.training.boards import game_of_variant, registered_name
@@ -31,6 +31,7 @@ from ringraft.state.training.stage_code import is_stage_unchanged
 from ringraft.training.controller.orders import order_of
 from ringraft.training.controller.versions import check as check_version
 from ringraft.training.history.changes import before_changes
+from ringraft.training.history.loops import run_or_id
 from ringraft.training.planners.loop import Loop
 
 NEW_CHANGE_GENERATIONS: Final = 10
@@ -89,9 +90,39 @@ def is_possible(tables: Tables, loop: LoopRecord, number: int) -> bool:
 def changed_since(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> str:
     """Word how a loop's settings and code differ from those that trained a generation. Empty if they do not."""
     undone = differences(tables, loop, _settings_of(tables, loop, target))
-    versions = _versions(tables, loop, target)
-    made = [one._replace(old=one.new, new=one.old) for one in undone]
+    return _as_made(undone, _versions(tables, loop, target))
+
+
+def _as_made(undone: Sequence[Difference], versions: tuple[int, int] | None) -> str:
+    """Word the change that these differences and versions would take back."""
+    made = [difference._replace(old=difference.new, new=difference.old) for difference in undone]
     return changes.text_of(made, None if versions is None else (versions[1], versions[0]))
+
+
+def rollback_warnings(tables: Tables, loop: LoopRecord, to: int, left: int) -> list[str]:
+    """Name the settings and the code that trained the generation ``left`` but not ``to``, if the loop still has them.
+
+    A rollback takes back only models and games, so the change that ruined those would ruin the next ones too.
+    """
+    target, abandoned = (generations.generation(tables, loop.key, number) for number in (to, left))
+    if target is None or abandoned is None or left <= to or loop.state in (DONE, CANCELLED):
+        return []
+    changed_again = {change.name for change in differences(tables, loop, _settings_of(tables, loop, abandoned))}
+    undone = differences(tables, loop, _settings_of(tables, loop, target))
+    still_set = [difference for difference in undone if difference.name not in changed_again]
+    versions = None if _versions(tables, loop, abandoned) else _versions(tables, loop, target)
+    if not (change := _as_made(still_set, versions)):
+        return []
+    fix = f"if that caused the fall, run ringraft loop recover {run_or_id(tables, loop)}@{to}, which takes it back"
+    return [f"the loop still has the change of {change}, which trained generation {left} but not {to}; {fix}"]
+
+
+def resume_warnings(tables: Tables, loop: LoopRecord) -> list[str]:
+    """Return the warnings of the run's last rollback, unless it has trained a model since."""
+    ancestry = generations.ancestry_of(tables, loop.key)
+    if not ancestry.rollbacks or (last := ancestry.rollbacks[-1]).newest != generations.newest(tables, loop.key):
+        return []
+    return rollback_warnings(tables, loop, last.to, last.left)
 
 
 def as_it_trained(tables: Tables, loop: LoopRecord, target: GenerationRecord) -> LoopRecord:

@@ -522,3 +522,23 @@ async def test_a_check_is_on_the_same_account_as_the_rest_of_its_loop(toy, kind)
     specs = [item.spec for item in toy.run.tables.items.values()]
     assert any(".check." in spec.work_id for spec in specs)
     assert len({spec.submitter for spec in specs}) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_rollback_and_the_resume_after_it_name_the_parameter_that_is_still_set(run, toy, kind):
+    await toy.start(kind)
+    good = await toy.collapse(after=6)
+    still_set = [Naming("params.width from 1 to 100", f"ringraft loop recover {KEY}@{good}")]
+    for dry_run in (True, False):
+        assert (await run.post("/models/toy/rollback", to=good, dry_run=dry_run))["warnings"] == still_set
+    assert (await run.post("/loop/resume", id=toy.id))["warnings"] == still_set
+    await toy.until(good + 2 * LASTING)
+    assert toy.loop.state == "PAUSED" and (await toy.verdict())["stronger"]["answer"] != "Yes"
+
+
+async def test_a_resume_is_silent_about_a_parameter_that_was_corrected_after_the_rollback(run, toy):
+    await toy.start()
+    await run.post("/models/toy/rollback", to=await toy.collapse())
+    await toy.set(params={"width": 2})
+    assert "warnings" not in await run.post("/loop/resume", id=toy.id)
