@@ -82,7 +82,9 @@ def _decline(training: Training, loop: LoopRecord) -> Problem | None:
         return _collapse(training, loop, cause, _best_generation(tables, key))
     if not training.is_running or gate_problem(training) is not None:
         return None
-    return _undecided_check(training) or _plateau_of_loop(training, loop) or _rejections(training, len(rejected))
+    unchanged = sum(entry.get("against") == entry["model"] for entry in rejected)
+    problem = _undecided_check(training) or _plateau_of_loop(training, loop)
+    return problem or _rejections(training, len(rejected), unchanged)
 
 
 def _undecided_check(training: Training) -> Problem | None:
@@ -226,11 +228,19 @@ def _budget_spent(training: Training, loop: LoopRecord) -> Problem:
     return replace(problem, notice=Notice("budget", f"{training.key} has spent its budget", (told,)))
 
 
-def _rejections(training: Training, count: int) -> Problem | None:
-    """A lucky model of a healthy run can stay the best for long, so receivers are told only of a plateau."""
+def _rejections(training: Training, count: int, unchanged: int = 0) -> Problem | None:
+    """A lucky model of a healthy run can stay the best for long, so receivers are told only of a plateau.
+
+    ``unchanged`` of the ``count`` models are the same file as the best one, so no gate has judged them.
+    """
     if count < REJECTIONS_MIN:
         return None
     cause = f"the gate has rejected the last {count} models"
+    if unchanged == count:
+        cause = f"the last {count} models have the same weights as the best one, so training no longer changes them"
+    elif unchanged:
+        cause = f"the gate has rejected {count - unchanged} of the last {count} models, "
+        cause += "and the others have the same weights as the best one"
     problem = training.problem(Kind.GATE_REJECTS, INFO, "keeps its best model", cause, _look(training))
     return replace(problem, notice=None)
 

@@ -101,7 +101,11 @@ const SENTENCES = {
   LOOP_PAUSED: ["amber", (d) => [loop(d), " was paused", why(d.why)]],
   LOOP_RESUMED: ["green", (d) => [loop(d), " was resumed"]],
   LOOP_CHANGED: ["gray", (d) => [loop(d), ` was changed${by(d)}`, why(d.text)]],
-  LOOP_GENERATION: ["gray", (d) => [loop(d), ` ${d.promoted ? "promoted" : "rejected"} generation ${d.generation}`]],
+  // The event does not say why a model stayed behind. It may be the same file as the best one, and have had no gate.
+  LOOP_GENERATION: [
+    "gray",
+    (d) => [loop(d), ` ${d.promoted ? "promoted" : "did not promote"} generation ${d.generation}`],
+  ],
   LOOP_FINISHED: ["green", (d) => [loop(d), ` is ${d.state}`]],
   LOOP_FAILED: ["red", (d) => [loop(d), " failed at ", item(d), why(d.error)]],
   CAMPAIGN_CREATED: ["blue", (d) => [campaign(d), ` started to make ${d.work_type} items`]],

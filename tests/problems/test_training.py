@@ -252,6 +252,16 @@ def test_with_a_lead_of_one_window_no_game_is_wasted_and_the_loop_never_stalls(s
     assert run.use is None or run.use["unused_games"] == 0
 
 
+def test_models_with_the_weights_of_the_best_one_are_not_said_to_be_rejected():
+    run = Run()
+    run.generations(1, model=MODEL)
+    run.generations(strength.REJECTIONS_MIN, promoted=False, model=MODEL)
+    cause = run.problems["gate_rejects"].cause
+    assert f"last {strength.REJECTIONS_MIN} models have the same weights" in cause and "rejected" not in cause
+    run.generations(1, promoted=False)
+    assert f"rejected 1 of the last {strength.REJECTIONS_MIN + 1} models" in run.problems["gate_rejects"].cause
+
+
 def test_many_rejected_models_in_a_row_are_a_problem_while_the_loop_runs():
     run = Run()
     run.generations(1)
