@@ -142,6 +142,8 @@ class String:
             faults.append(Fault(pointer, f"has {len(value)} characters, the minimum is {self.min_chars}"))
         elif not self.predicate()(value):
             form = f" (it must match {self.pattern})" if 0 < len(self.pattern or "") <= PATTERN_SHOWN_MAX else ""
+            if self.pattern == ID_PATTERN:
+                form = "; use only letters, digits, '.', '_' and '-', and begin with a letter or a digit"
             faults.append(Fault(pointer, f"{shown(value)} is not {self.what}{form}"))
 
     def json_schema(self) -> dict[str, Any]:
