@@ -158,6 +158,8 @@ class Baseline(TypedDict):
     agent: str
     elo: float
     error: float
+    is_anchored: NotRequired[bool]
+    """If false, `elo` is only relative to the agents that games link it with. These rows come last."""
 
 
 class GamesSample(TypedDict):
@@ -379,6 +381,8 @@ class ExperimentsVerdict(Words):
     state: Literal["too_early", "unlinked", "different_params", "same", "unclear", "clear"]
     warning: str | None
     top: str | None
+    rival: NotRequired[str]
+    """The run against which `top` is judged."""
 
 
 class Differences(TypedDict):
@@ -388,6 +392,10 @@ class Differences(TypedDict):
 
 class MatchVerdict(Words):
     state: Literal["unclear", "clear"]
+
+
+class CheckVerdict(Words):
+    state: Literal["collapsed", "no_collapse", "undecided"]
 
 
 class Match(TypedDict):
@@ -407,6 +415,8 @@ class Match(TypedDict):
     """In a game for points: the first side's lead per game, which decides."""
     verdict: MatchVerdict | None
     why: str | None
+    is_in_verdict: NotRequired[bool]
+    """Whether the comparison's verdict is on the same two models, from these and all their other rating games."""
 
 
 class LossPoint(TypedDict):

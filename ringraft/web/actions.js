@@ -65,12 +65,17 @@ export function roleButton(role, text, onclick, props = {}) {
   return h("button", { ...props, "aria-disabled": "true", title: why, onclick: explain }, text);
 }
 
-/** Runs an action that ends in a write, and shows its outcome. `act` resolves to the message, or to null for none. */
+/**
+ * Runs an action that ends in a write, and shows its outcome.
+ * `act` resolves to the message, to { done, warnings }, or to null for none.
+ */
 export async function reported(title, act) {
   try {
-    const done = await act();
-    if (done === null) return;
-    toast(done);
+    const outcome = await act();
+    if (outcome === null) return;
+    const { done = outcome, warnings = [] } = outcome;
+    // A warning stays on the screen, as an error does.
+    toast([done, ...warnings.map((warning) => `Warning: ${warning}.`)].join(" "), { isError: warnings.length > 0 });
   } catch (error) {
     const outcome = error.outcome === "unknown" ? "the outcome is unknown" : "not done";
     toast(`${title}: ${outcome}. ${error.message}`, { isError: true });
@@ -82,8 +87,8 @@ export async function reported(title, act) {
 export function actionButton({ role, verb, title, text, path, body = null, done, author = null }) {
   const act = async () => {
     if (!(await confirm(`${title}?`, text, verb, author && h("p", `It was started by ${author}.`)))) return null;
-    await write(path, body);
-    return done;
+    const { warnings } = await write(path, body);
+    return { done, warnings };
   };
   return roleButton(role, verb, () => reported(title, act), { "aria-label": title, key: verb });
 }

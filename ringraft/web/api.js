@@ -14,6 +14,8 @@ export class ApiError extends Error {
     this.status = status;
     this.code = problem.code ?? "no_answer";
     this.outcome = problem.outcome ?? "unknown";
+    /** What is wrong with the request's fields, each as { pointer, message }. */
+    this.faults = problem.errors ?? [];
   }
 }
 

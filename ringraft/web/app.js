@@ -169,9 +169,11 @@ function failureNotice() {
       retry,
     );
   }
+  const clear = [h("a", { href: href(address.path) }, "Clear the filters"), ". "];
   const advice = {
     403: "Sign out, and sign in with a token that has this role. ",
-    422: [h("a", { href: href(address.path) }, "Clear the filters"), ". "],
+    404: Object.keys(address.params).length > 0 && clear,
+    422: clear,
     503: ["The ", h("a", { href: href("cluster") }, "Cluster page"), " shows which voters are missing. "],
   }[failure.status];
   return notice("red", h("strong", "This page could not be loaded: "), `${failure.message}. `, age, advice, retry);

@@ -6,7 +6,7 @@ import { get, newKey, post } from "./api.js";
 import { h } from "./dom.js";
 import { capitalize, gameName, plural, shortHash } from "./format.js";
 import { partsOf, runKey, variantOf } from "./run_key.js";
-import { card, facts, muted, notice, settingPairs, table, timeAgo } from "./widgets.js";
+import { card, facts, muted, notice, table, timeAgo } from "./widgets.js";
 
 const REMAINS = /:?~deleted-\d+$/;
 
@@ -97,21 +97,81 @@ async function rollBack(config, to, title) {
   return `${gameName(config)} went back to generation ${to}.`;
 }
 
+const PARAMS_PREFIX = "params.";
+const asTyped = (value) => (typeof value === "string" ? value : JSON.stringify(value));
+
+/** Text that is no JSON stays text, and the cluster says if the setting takes none. */
+function parseSetting(text, old) {
+  try {
+    return typeof old === "string" ? text : JSON.parse(text);
+  } catch {
+    return text;
+  }
+}
+
+/** The fields of a loop's start for those of the `typed` settings that differ from the `old` ones. */
+function changedFields(old, typed) {
+  const fields = {};
+  for (const [name, text] of Object.entries(typed)) {
+    if (text === asTyped(old[name])) continue;
+    const value = parseSetting(text, old[name]);
+    if (name.startsWith(PARAMS_PREFIX)) fields.params = { ...fields.params, [name.slice(PARAMS_PREFIX.length)]: value };
+    else fields[name] = value;
+  }
+  return fields;
+}
+
+/** `draft` has the name and each setting as text, and follows what the user types. */
+function forkForm(draft, refusal) {
+  const field = (label, texts, name, props = {}) => {
+    const oninput = ({ target }) => (texts[name] = target.value.trim());
+    return h("label", label, h("input", { ...props, type: "text", value: texts[name], oninput }));
+  };
+  const names = Object.keys(draft.settings).sort((a, b) => b.startsWith(PARAMS_PREFIX) - a.startsWith(PARAMS_PREFIX));
+  return h(
+    "div.fields",
+    { key: newKey() },
+    refusal && h("div", { id: "refusal", role: "alert" }, notice("red", refusal)),
+    field("Its name", draft, "name", { id: "fork-name", maxlength: 64, autofocus: true }),
+    names.map((name) => field(h("code", name), draft.settings, name, { name })),
+  );
+}
+
+function refusalText({ faults, message }) {
+  const sentence = (fault) => `${fault.pointer.slice(1).replaceAll("/", ".")} ${fault.message}.`;
+  return faults.length > 0 ? faults.map(sentence).join(" ") : `${message}.`;
+}
+
+/** Asks again with what was typed, until the cluster accepts the fork or the user goes back. */
 async function fork(config, generation, title) {
   const page = await get(`models/${encodeURIComponent(config)}/details`, { first: generation, limit: 1 });
-  const { settings, can_keep_settings: isKept } = page.items[0];
+  const isKept = page.items[0].can_keep_settings;
+  const settings = isKept ? page.items[0].settings : {};
   const text =
     "A new loop starts with this generation's model, trainer's state and games, and with " +
-    `${isKept ? "the settings above, which trained it" : "the default settings"}. This run goes on as it is.`;
-  const input = h("input", { id: "fork-name", type: "text", maxlength: 64, autofocus: true });
-  const form = [h("label.beside", { key: newKey() }, "Its name", input), isKept && settingPairs(settings)];
-  if (!(await confirm(`${title}?`, text, "Fork", form))) return null;
-  const name = document.getElementById("fork-name").value.trim();
+    `${isKept ? "the settings above, which trained it unless you change them" : "the default settings"}. ` +
+    "This run goes on as it is.";
   const { boardType, players } = partsOf(config);
-  const game = { board_type: boardType, num_players: players };
-  const started = await write("loop/start", { ...game, name, from: `${config}@${generation}`, keep_settings: isKept });
-  location.assign(href(["run", runKey(variantOf(config), name)]));
-  return [`${started.id} has started.`, ...started.warnings.map((warning) => `Warning: ${warning}.`)].join(" ");
+  const start = { board_type: boardType, num_players: players, from: `${config}@${generation}`, keep_settings: isKept };
+  const texts = Object.entries(settings).map(([name, value]) => [name, asTyped(value)]);
+  const draft = { name: "", settings: Object.fromEntries(texts) };
+  let refusal = null;
+  while (await confirm(`${title}?`, text, "Fork", forkForm(draft, refusal))) {
+    if (draft.name === "") {
+      refusal = "Give the fork a name.";
+      continue;
+    }
+    try {
+      const body = { ...changedFields(settings, draft.settings), ...start, name: draft.name };
+      const { id, warnings } = await write("loop/start", body);
+      location.assign(href(["run", runKey(variantOf(config), draft.name)]));
+      return { done: `${id} has started.`, warnings };
+    } catch (error) {
+      if (![409, 422].includes(error.status)) throw error;
+      refusal = refusalText(error);
+    }
+  }
+  return null;
 }
 
 /** The buttons of a model that can be gone back to. */

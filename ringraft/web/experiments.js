@@ -2,7 +2,7 @@
 
 import { roleButton, toast, write } from "./actions.js";
 import { href, hrefWith } from "./address.js";
-import { get, optional } from "./api.js";
+import { get } from "./api.js";
 import { curveLook, swatch } from "./chart.js";
 import { h } from "./dom.js";
 import { cost, count, duration, evenWins, NONE, number, percent, record, signed } from "./format.js";
@@ -26,12 +26,16 @@ const VERDICT_COLORS = {
 const label = (name) => (name === UNNAMED ? "(no name)" : name);
 const allNames = ({ experiments, others }) => [...experiments.map((one) => one.name), ...others].sort();
 
-/** Resolves to null if the variant has no run with a name. A name in the address may be that of a deleted run. */
+/** Resolves to null if the address names no runs, and the variant is unknown or has no run with a name. */
 export async function loadComparison(config, { names, y }) {
   const loss = /loss/i.test(y) && y;
-  const compare = (query) => optional(get("training/experiments", { config, ...query }));
-  const found = (names && (await compare({ names, loss }))) || (await compare({ loss }));
-  return found && allNames(found).some((name) => name !== UNNAMED) ? found : null;
+  try {
+    const comparison = await get("training/experiments", { config, names, loss });
+    return names || allNames(comparison).some((name) => name !== UNNAMED) ? comparison : null;
+  } catch (error) {
+    if (error.status === 404 && !names) return null;
+    throw error;
+  }
 }
 
 export function comparisonCards(comparison, params) {
@@ -163,7 +167,7 @@ function runsTable(comparison, experiments, top) {
   const isRanked = experiments.length > 2 && !groupVerdict && !hasPoints;
   const columns = [
     ["Of generation", (one) => one.rated_generation ?? muted(NONE)],
-    isRanked && [`Against ${label(top.name)}`, behind],
+    isRanked && [`Estimated against ${label(top.name)}`, behind],
     ["Loop", (one) => (one.loop ? planBadge(one) : muted(NONE))],
     ["Generations", (one) => count(one.generations)],
     ["Self-play games", (one) => count(one.games), "wide"],
@@ -196,14 +200,16 @@ function matchRow(match) {
     h("b", label(names[index])),
     generations[index] && muted(` generation ${generations[index]}`),
   ];
-  const progress = `${count(games)} of ${count(match.num_games)} games`;
+  const result = () => {
+    if (!verdict) return h("p", planBadge({ state: match.state }), ` ${count(games)} of ${count(match.num_games)} games`);
+    if (match.is_in_verdict) return h("p.muted", "Its games are part of the answer above.");
+    return h("p", badge(verdict.answer, VERDICT_COLORS[verdict.state]), " ", verdict.detail);
+  };
   return h(
     "li",
     { key: id },
     h("div", side(0), " against ", side(1)),
-    verdict
-      ? h("p", badge(verdict.answer, VERDICT_COLORS[verdict.state]), " ", verdict.detail)
-      : h("p", planBadge({ state: match.state }), " ", progress),
+    result(),
     why && h("p", { class: match.state === "failed" ? "error" : "muted" }, why),
     h(
       "small",

@@ -17,8 +17,10 @@ const TEST_DECISIONS = {
   not_better: ["Not better", "red"],
   undecided: ["Undecided", "amber"],
 };
-/** A collapse check's candidate is an earlier model, so passing it is the bad news. */
-const CHECK_DECISIONS = { ...TEST_DECISIONS, better: ["Collapsed", "red"], not_better: ["No collapse", "green"] };
+/** A collapse check's candidate is an earlier model, so passing it is the bad news. These are of one checked model. */
+const CHECK_DECISIONS = { ...TEST_DECISIONS, better: ["Fell", "red"], not_better: ["Did not fall", "green"] };
+/** The server's verdicts on matches and on collapse checks. */
+const VERDICT_COLORS = { clear: "green", no_collapse: "green", collapsed: "red" };
 const STATE_COLORS = { running: "blue", done: "green", failed: "red", cancelled: "gray" };
 
 /** Gauntlets that are done do not change, so they are loaded once. */
@@ -41,22 +43,27 @@ export function kindName({ kind, id }) {
 
 export const planLink = ({ kind, id }) => h("a.id", { href: href(["plan", kind, id]) }, id);
 
-/** A badge with the plan's state, or with the decision of a finished gauntlet. */
-export function planBadge({ id, state, decision = null, passed = false }) {
+/** A badge with the plan's state, or with the verdict or the decision of a finished gauntlet. */
+export function planBadge({ id, state, verdict = null, decision = null, passed = false }) {
   if (state !== "done" || !decision) return badge(words(state), STATE_COLORS[state] ?? "amber");
-  return passed && !isCheck(id) ? badge("Passed", "green") : decisionBadge(id, decision);
+  if (verdict) return badge(verdict.answer, VERDICT_COLORS[verdict.state] ?? "amber");
+  if (isCheck(id) || isMatch({ id })) return badge("Done", "green");
+  return passed ? badge("Passed", "green") : decisionCell(id, decision);
 }
 
-function decisionBadge(id, decision) {
+/** A check has one verdict, so those on its single models get no badge. */
+function decisionCell(id, decision) {
   const [text, color] = decisionsOf(id)[decision] ?? [words(decision)];
-  return badge(text, color);
+  return isCheck(id) ? text : badge(text, color);
 }
 
 /** The model that a gauntlet judges. A check's newest one is its first opponent. */
 export const judgedBy = (gauntlet) => (isCheck(gauntlet.id) ? gauntlet.opponents?.[0]?.opponent : gauntlet.candidate);
 
 /** Returns a function that prefers the names that a plan has for its agents. */
-export function withGivenNames({ agent_names: names = {} }, nameOf) {
+export function withGivenNames({ id, agent_names: names = {} }, nameOf) {
+  // All players of a check are generations of one run.
+  if (isCheck(id)) return nameOf;
   return (agent) => (Object.hasOwn(names, agent) ? names[agent] : nameOf(agent));
 }
 
@@ -162,17 +169,19 @@ export function opponentsTable(gauntlet, nameOf = shortHash) {
     return isCheck(id) ? interval(-value, -high, -low) : interval(value, low, high);
   };
   const results = (one) => record(isCheck(id) ? { ...one, wins: one.losses, losses: one.wins } : one);
+  const pairs = (row) => pentanomial(isCheck(id) ? { pentanomial: row.pentanomial?.toReversed() } : row);
+  const isTest = !isMatch(gauntlet);
   return table(
     `Opponents in ${gauntlet.id}`,
     [
       [isCheck(id) ? `Against ${nameOf(candidate)}` : "Opponent", (one) => nameOf(one.opponent)],
-      ["Decision", (one) => decisionBadge(id, one.decision)],
-      ["LLR", (one) => hundredths(one.llr), "number wide"],
-      ["Test", (one) => testGauge(one.llr, one.bounds, decisionsOf(id)), "wide test-gauge"],
+      isTest && [isCheck(id) ? "Result" : "Decision", (one) => decisionCell(id, one.decision)],
+      isTest && ["LLR", (one) => hundredths(one.llr), "number wide"],
+      isTest && ["Test", (one) => testGauge(one.llr, one.bounds, decisionsOf(id)), "wide test-gauge"],
       ["Elo", elo, "number"],
       ...pointsColumns(gauntlet.opponents ?? [], isCheck(id)),
       ["W / D / L", results, "number wide counts"],
-      gauntlet.opponents?.some((one) => one.pentanomial) && ["Pentanomial", pentanomial, "number wide counts"],
+      gauntlet.opponents?.some((one) => one.pentanomial) && ["Pentanomial", pairs, "number wide counts"],
       ["Distinct", (one) => (one.distinct ? count(one.distinct) : NONE), "number wide"],
     ],
     gauntlet.opponents ?? [],

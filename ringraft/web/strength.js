@@ -59,6 +59,7 @@ export function eloChart(progress, { size = "", withBaselines = false, marks = [
   const models = progress.models.filter(isRated);
   if (models.length === 0) return null;
   const best = bestModel(progress);
+  const anchored = progress.baselines.filter((baseline) => baseline.is_anchored);
   const line = new Set(ancestry(best ?? models.findLast((model) => !model.is_abandoned), progress.models));
   const hasLineage = models.some((model) => model.parent !== null);
   const series = (label, color, style, isIn) => ({
@@ -87,7 +88,7 @@ export function eloChart(progress, { size = "", withBaselines = false, marks = [
     series: all.filter(({ values }) => values.some((value) => value !== null)),
     marks,
     onPick: generationOpener(progress.config),
-    levels: withBaselines ? progress.baselines.slice(0, 4).map(({ agent, elo }) => ({ y: elo, label: agent })) : [],
+    levels: withBaselines ? anchored.slice(0, 4).map(({ agent, elo }) => ({ y: elo, label: agent })) : [],
   });
 }
 

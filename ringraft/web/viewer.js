@@ -1,7 +1,7 @@
 // @ts-check
 // The <game-viewer> element, which steps through one game, and the card that offers the games of some files.
 
-import { hrefWith } from "./address.js";
+import { currentAddress, hrefWith } from "./address.js";
 import { ApiError, get } from "./api.js";
 import { board, SEAT_COLORS } from "./board.js";
 import { chart } from "./chart.js";
@@ -21,6 +21,9 @@ const CANDIDATE = /^candidate\b/i;
 /** A match with {agents} is not told which seat that is. Its files are in a directory with the number of the game. */
 const NUMBERED_GAME = /(?:^|\/)game-(\d+)\//;
 const PAGE_MOVES = 10;
+/** The address follows after this pause, because browsers refuse to change it many times a second. */
+const ADDRESS_PAUSE_MS = 200;
+const EMPTY_ROW = /^[. ]*$/;
 const STEPS = new Map(
   Object.entries({
     ArrowLeft: -1,
@@ -56,20 +59,19 @@ export async function loadViewerFile(sha256) {
 
 /**
  * @param {ViewerFile} file
- * @param {Record<string, string>} params `game` chooses one of the file's games, from 1, and `move` one of its moves
+ * @param {Record<string, string>} params `game` chooses one of the file's games, from 1
  * @param {{ picker?: unknown, candidate?: Candidate }} [options] a control that chooses the file, and who its candidate is
  */
 export function viewerCard({ sha256, games, fault }, params, { picker, candidate } = {}) {
   const chosen = games[Number(params.game) - 1] ?? games[0];
   const links = games.map((game, index) => [`Game ${index + 1}`, hrefWith({ game: index + 1, move: null }), game === chosen]);
-  const move = /^\d+$/.test(params.move) ? Number(params.move) : Infinity;
-  const spec = { ...chosen, candidate, move, sha256 };
+  const spec = { ...chosen, candidate, sha256 };
   return card(
     "Games",
     { id: "viewer", aside: picker },
     fault && notice("amber", `Some games cannot be shown: ${fault}`),
     chosen
-      ? h("game-viewer", { key: `${sha256} ${games.indexOf(chosen)} ${move}`, tabindex: -1, spec })
+      ? h("game-viewer", { key: `${sha256} ${games.indexOf(chosen)}`, tabindex: -1, spec })
       : empty("No games in this file", "Check the game with ", h("code", "ringraft game check DIR"), "."),
     games.length > 1 && h("div", choices("segments", "Games of this file", links)),
   );
@@ -86,16 +88,28 @@ function findSeat({ fileName }, players) {
   return named < 0 && numbered ? Number(numbered[1]) % players.length : named;
 }
 
+/**
+ * Returns the move in the address. Without one it is the last, or the first if the game ends on an empty board.
+ * @param {Move[]} moves
+ */
+function addressedMove(moves) {
+  const { move } = currentAddress().params;
+  if (/^\d+$/.test(move)) return Number(move);
+  return moves.at(-1).board.every((row) => EMPTY_ROW.test(row)) ? 0 : Infinity;
+}
+
 class GameViewer extends HTMLElement {
   /** @type {Game & { candidate?: Candidate, sha256?: string }} */
   #game = { players: [], result: "", moves: [] };
   /** @type {number | null} the move that is shown */
   #at = null;
+  /** @type {ReturnType<typeof setTimeout> | null} set while the address has an earlier move */
+  #addressTimer = null;
 
-  /** @param {Game & { move: number }} game it opens at `move` */
+  /** @param {Game} game */
   set spec(game) {
     this.#game = game;
-    this.#goTo(this.#at ?? game.move);
+    this.#show(this.#addressTimer === null ? addressedMove(game.moves) : this.#at);
   }
 
   connectedCallback() {
@@ -120,6 +134,18 @@ class GameViewer extends HTMLElement {
 
   /** @param {number} wanted */
   #goTo(wanted) {
+    this.#show(wanted);
+    const before = location.hash;
+    clearTimeout(this.#addressTimer);
+    this.#addressTimer = setTimeout(() => {
+      this.#addressTimer = null;
+      // Unlike setParams, this does not load the page again.
+      if (location.hash === before) history.replaceState(null, "", hrefWith({ file: this.#game.sha256, move: this.#at }));
+    }, ADDRESS_PAUSE_MS);
+  }
+
+  /** @param {number} wanted */
+  #show(wanted) {
     const { players, result, style = "cells", moves } = this.#game;
     const at = Math.max(0, Math.min(moves.length - 1, wanted));
     const { board: rows, move, value } = moves[at];
@@ -132,7 +158,6 @@ class GameViewer extends HTMLElement {
         "div.stack",
         facts(
           ["Move", h("b", { id: "move", role: "status" }, `${at} of ${moves.length - 1}`, move && `: ${move}`)],
-          ["Link", h("a", { id: "move-link", href: hrefWith({ file: this.#game.sha256, move: at }) }, "To this move")],
           ["Players", players.map((_, seat) => this.#player(seat))],
           ["Result", result],
           this.#hasValues() && ["Value", `${number(value)} for the first player`],

@@ -1,5 +1,6 @@
 """The page of a game's runs and the page of one run, in Chromium."""
 
+import asyncio
 import json
 import re
 
@@ -7,12 +8,14 @@ import pytest
 
 from tests.api.training.seeded_runs import SMALL, open_lab
 from tests.api.training.test_controller import lease, start
+from tests.cli import conftest
 from tests.dashboard.browser import browser, needs_chromium
 from tests.dashboard.test_training_pages import boxes, each_look
 from tests.problems.test_failing_items import fail
 
 pytestmark = needs_chromium
 
+run_at = conftest.run_at
 FIRST_SCREEN = 640
 SERIES = """import('/web/run_curves.js').then(module => {{
     const runs = {runs}.map(([group, curve]) => ({{group, label: group, curve}}));
@@ -147,3 +150,24 @@ async def test_the_first_screen_counts_failed_items_and_names_one_to_reproduce(l
     await lab.add(agents="[random, greedy]")
     await page.shows("#trouble", "Failed: 3 of 3 self-play items, but none lately")
     assert "none lately" in await page.text("#trouble .notice.gray")
+
+
+async def test_a_match_between_runs_has_their_names_one_interval_and_no_sequential_test(lab, page, run_at, tmp_path):
+    async def command(*words):
+        return (await asyncio.to_thread(run_at, lab.api.node.url, *words))[1]
+
+    await lab.train("fast", 700)
+    await lab.train("slow", 500)
+    match = (await lab.post("/training/match", config="toy", names=["fast", "slow"]))["id"]
+    await lab.work()
+    lab.api.node.archive = lab.api.node.real_archive
+    await page.go("#/training/toy_2p")
+    await page.shows("#matches", "part of the answer above")
+    for text in (await page.text(".page"), await command("elo", "compare", "toy")):
+        assert text.count("It leads slow by") == 1
+    await page.go(f"#/plan/gauntlet/{match}")
+    for text in (await page.text(".page"), await command("gauntlet", "status", match)):
+        assert "fast is stronger" in text and "toy_2p:fast@" in text and "toy_2p:slow@" in text
+        assert not re.search(r"(?i)LLR|bounds|sequential|passed|better|\b[0-9a-f]{8,64}\b", text.replace(match, ""))
+    async for _ in each_look(page, tmp_path / "match"):
+        assert await page.column("h1 .badge") == ["fast is stronger"]

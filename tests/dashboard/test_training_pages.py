@@ -19,6 +19,7 @@ pytestmark = needs_chromium
 
 run, toy = test_safeguards.run, test_safeguards.toy
 LOOKS = (("light", 1280), ("dark", 1280), ("dark", 360), ("light", 360))
+CLEARED = {"state": "no_collapse", "answer": "No collapse"}
 BOXES = "[...document.querySelectorAll({})].map(node => node.getBoundingClientRect().toJSON())"
 
 
@@ -125,7 +126,7 @@ async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, 
         assert "Against Generation" in (text := await page.text(card)) and not re.search("[0-9a-f]{64}", text)
         async for _ in each_look(page, tmp_path / path.partition("/")[0]):
             assert await boxes(page, f"{card} .track .green") == []
-    cleared = json.dumps({"id": check, "state": "done", "decision": "not_better", "passed": False})
+    cleared = json.dumps({"id": check, "state": "done", "decision": "not_better", "verdict": CLEARED})
     shown = await page.evaluate(f"import('/web/plans.js').then(module => module.planBadge({cleared}))")
     assert (shown["children"], shown["props"]["class"]) == (["No collapse"], "badge green")
 

@@ -7,11 +7,12 @@ import re
 import pytest
 import pytest_asyncio
 
+from ringraft.training.ratings.decline import CHECK
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, ok
 from tests.api.training.test_games import upload
 from tests.api.training.test_rollback import GAME, KEY, TOY, Run
-from tests.api.training.test_safeguards import Toy
+from tests.api.training.test_safeguards import TYPO, Toy
 from tests.breadth import by_tier
 from tests.cli import conftest
 from tests.dashboard import test_dashboard
@@ -134,8 +135,8 @@ async def test_a_comparison_and_a_fork_have_the_parameters_that_trained_the_mode
     await archive(toy.run.api.node)
     await page.go(f"#/run/{KEY}?tab=models")
     await page.click("[aria-label='Fork generation 2']")
-    await page.shows("#dialog", "params.width=3")
-    await picture("fork")
+    await page.shows("#dialog", "params.width")
+    assert await page.evaluate("document.querySelector('[name=\"params.width\"]').value") == "3"
     await page.type("#fork-name", "again")
     await page.click("#dialog-yes")
     await page.shows("h1", "toy: again")
@@ -146,6 +147,87 @@ async def test_a_comparison_and_a_fork_have_the_parameters_that_trained_the_mode
     assert {"3", "7"} <= set(await page.column("#side-by-side mark"))
     rows = (await toy.run.get("/training/experiments?config=toy&names=-"))["experiments"]
     assert [(row["rated_generation"], row["params"]) for row in rows] == [(3, {"width": 3})]
+
+
+async def test_a_fork_takes_a_changed_parameter_and_its_dialog_stays_after_a_bad_name(page, toy, picture):
+    await toy.start(params={"width": 3})
+    await toy.until(2)
+    await page.go(f"#/run/{KEY}?tab=models")
+    await page.click("[aria-label='Fork generation 2']")
+    await page.shows("#dialog", "params.width")
+    await page.type("[name='params.width']", "5")
+    for name, refusal in (("", "Give the fork a name"), ("my fork", "use only letters")):
+        await page.type("#fork-name", name)
+        await page.click("#dialog-yes")
+        await page.shows("#dialog[open] #refusal", refusal)
+    await picture("fork")
+    await page.type("#fork-name", "wider")
+    await page.click("#dialog-yes")
+    await page.shows("h1", "toy: wider")
+    fork = await toy.run.get("/loop/status?id=toy:wider")
+    assert (fork["params"], fork["settings"]["num_games"]) == ({"width": 5}, 100)
+
+
+async def test_a_rollback_and_a_resume_warn_of_the_parameter_that_is_still_set(page, toy, picture):
+    await toy.start()
+    await toy.until(1)
+    await toy.set(params=TYPO)
+    await toy.until(2)
+    await toy.run.post("/loop/pause", id=toy.id)
+    await page.go(f"#/run/{KEY}?tab=models")
+    await page.click("[aria-label='Roll back to generation 1']")
+    await page.shows("#dialog .notice", "params.width from 1 to 100")
+    await picture("still-set")
+    await page.click("#dialog-yes")
+    await page.shows("#toast", "went back")
+    await page.go(f"#/plan/loop/{toy.id}")
+    await test_dashboard.confirm(page, f"[aria-label='Resume {toy.id}']", "params.width from 1 to 100")
+
+
+async def test_a_check_has_one_verdict_and_counts_its_pairs_from_the_fallen_side(page, toy, command, picture):
+    await toy.start()
+    await toy.until(4)
+    check = f"{toy.id}.g4.check"
+    toy.elos |= {toy.run.model(number): elo for number, elo in ((1, 900), (2, 900), (3, 300), (4, 300))}
+    config = {**TOY, **CHECK, "planner": "gauntlet", "source": "bundle", "candidate": toy.run.model(1)}
+    config["opponents"] = [toy.run.model(number) for number in (4, 3, 2)]
+    await toy.run.post("/work/add", work_id=check, work_type="plan", group=check, config=config)
+    await toy.until(4)
+    toy.run.api.node.archive = toy.run.api.node.real_archive
+    for address, card in ((f"plan/gauntlet/{check}", ".page"), (f"run/{KEY}?tab=matches", f"[id='{check}']")):
+        await page.go(f"#/{address}")
+        await page.shows(card, "The newest model fell, but an older one did not")
+        await picture(f"check-{address[:3]}")
+        assert await page.column(f"{card} .badge") == ["Not confirmed"]
+    printed = await command(f"gauntlet status {check}")
+    assert "verdict Not confirmed." in printed and "better" not in printed and f"{KEY}@4" in printed
+    [row, *_] = (await toy.run.get(f"/gauntlet/status?id={check}"))["opponents"]
+    paired = json.dumps({"id": check, "opponents": [row | {"pentanomial": [0, 0, 2, 0, 28]}]})
+    table = await page.evaluate(f"import('/web/plans.js').then(module => module.opponentsTable({paired}))")
+    assert "28 / 0 / 2 / 0 / 0" in json.dumps(table)
+
+
+async def test_agents_that_have_played_only_each_other_have_no_elo_beside_the_others(page, toy, picture):
+    await toy.start()
+    await toy.until(1)
+    for candidate, opponent in (("linked", "random"), ("high", "low")):
+        await toy.run.post("/elo/result", **TOY, candidate=candidate, opponent=opponent, wins=8, losses=2)
+    await archive(toy.run.api.node)
+    await page.go(f"#/run/{KEY}?tab=matches")
+    await picture("unanchored")
+    rows = [row.split() for row in await page.column("#baselines tbody tr")]
+    assert [row[0] for row in rows[:2]] == ["linked", "random"]
+    assert rows[2:] == [["high", "Unanchored"], ["low", "Unanchored"]]
+
+
+async def test_a_comparison_that_is_refused_or_names_no_run_is_an_error(page, toy, picture):
+    await toy.start()
+    for address in (f"training/{KEY}?names=-,gone", "training?names=gone"):
+        await page.go(f"#/{address}")
+        assert "has no run 'gone'" in await page.text("#failure") and await page.column(".page") == []
+    await picture("no-run")
+    await page.go(f"#/training/{KEY}?y={'loss' * 100}")
+    assert "the maximum is 255" in await page.text("#failure") and await page.column(".page") == []
 
 
 async def test_the_dialog_of_a_rollback_has_the_words_of_the_command(page, toy, command, picture):

@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 
 from ringraft.auth.principals import ADMIN
+from ringraft.games.template import nim
 from ringraft.membership.base import Member, MemberState
 from ringraft.state.commands import Add
 from ringraft.state.model import Command
@@ -131,7 +132,7 @@ async def test_statistics_of_one_name_from_two_stages_are_both_shown(page, api):
     assert ["Entropy", "self-play"] in titles and ["Entropy", "training"] in titles
 
 
-async def test_a_move_has_a_link_and_the_viewer_leaves_a_control_its_keys(page, api, tmp_path):
+async def test_the_address_follows_the_move_and_the_viewer_leaves_a_control_its_keys(page, api, tmp_path):
     await play_run(api, tmp_path)
     await page.go("#/generation/hex5_2p/2")
     await page.press("Home")
@@ -139,13 +140,25 @@ async def test_a_move_has_a_link_and_the_viewer_leaves_a_control_its_keys(page, 
     await page.press("ArrowLeft")
     assert await page.text("#move") == "2 of 2"
     await page.click("[aria-label='Previous move']")
-    await page.click("#move-link")
     await page.until("location.hash.endsWith('move=1')")
     await page.reload()
     assert await page.text("#move") == "1 of 2"
     await page.click(".board")
     await page.press("Home")
     assert await page.text("#move") == "0 of 2"
+    await page.until("location.hash.endsWith('move=0')")
+    await page.go((await page.evaluate("location.hash")).replace("move=0", "move=1"))
+    assert await page.text("#move") == "1 of 2"
+
+
+async def test_a_game_that_ends_on_an_empty_board_opens_at_its_start(page, api, tmp_path):
+    game = nim.for_viewer([5, 3, 0], lambda pile: 0)
+    (tmp_path / "games").write_text(json.dumps(game) + "\n")
+    stored = await api.node.files.keep(tmp_path / "games")
+    artifact = {"name": "games.viewer.jsonl", "sha256": stored.sha256, "bytes": (tmp_path / "games").stat().st_size}
+    await finish(api, {"work_type": "selfplay", "config": {"board_type": "hex5"}}, result={}, artifacts=[artifact])
+    await page.go(f"#/games/{stored.sha256}")
+    assert await page.text("#move") == "0 of 2" and len(await page.column(".board .stone")) == 5
 
 
 async def test_a_killed_worker_is_still_down_after_a_restart_of_the_voter(page, tmp_path):

@@ -43,6 +43,9 @@ async def compare(call: Call) -> Experiments:
     run_groups, group_verdict = await asyncio.to_thread(groups.compare, runs, until)
     loss_names, loss_curves = await asyncio.to_thread(losses.compare, runs, call.query.get("loss"))
     rows = [run.row for run in runs]
+    newest_matches = await matches.MATCHES.newest(call, variant)
+    if group_verdict is None or group_verdict["state"] == "too_few":  # Otherwise that is shown in its place.
+        comparison.mark_judged_matches(newest_matches, verdict, rows)
     return {
         "config": variant,
         "anchor": lines[0].ratings.anchor if lines else None,
@@ -55,7 +58,7 @@ async def compare(call: Call) -> Experiments:
         "loss_curves": loss_curves,
         "differences": comparison.differences(rows),
         "others": [name_of(key) for key in known if key not in keys],
-        "matches": await matches.MATCHES.newest(call, variant),
+        "matches": newest_matches,
     }
 
 

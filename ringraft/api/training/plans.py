@@ -56,7 +56,10 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.games import TRAINING, with_game
 from ringraft.state.training.outliers import MATCH_TYPES, set_aside
 from ringraft.state.training.plans import STREAMING_PLANNERS
+from ringraft.state.training.protection import lead_points
 from ringraft.training import catalog
+from ringraft.training.history import matches
+from ringraft.training.history.check_verdict import CHECK_ID, judge_check
 from ringraft.training.history.deleted import is_deleted_plan
 from ringraft.training.history.plans import Step, report_of, result_of, scalars
 from ringraft.training.plan_item import WORK_TYPE, plan_item
@@ -244,7 +247,7 @@ class Plans:
         # A plan whose games stream may have taken many thousands of steps.
         start = await self._recent_step(call, name) if self._kind.name in STREAMING_PLANNERS else None
         report = await self._report(call, name, start or item)
-        return cast(Plan, report | self._params(item) | self._agent_names(call, item, report))
+        return cast(Plan, report | self._additions(call, item, report))
 
     async def steer(self, call: Call) -> PlanChanged:
         """Pause or resume a plan, or change the priority of its games."""
@@ -275,6 +278,22 @@ class Plans:
         recent, _ = await call.node.archive.history(work_type=WORK_TYPE, group=name, limit=3, cursor=None)
         return next((step for step in recent if self._is_own(step) and result_of(step)), None)
 
+    def _additions(self, call: Call, first: Step, report: Json) -> Json:
+        """Return the fields that a plan's status and its row have beside those of its report."""
+        return self._params(first) | self._agent_names(call, first, report) | self._verdict(call, first, report)
+
+    def _verdict(self, call: Call, first: Step, report: Json) -> Json:
+        """Return the field ``verdict`` of a finished match or collapse check."""
+        if report.get("state") != "done" or not report.get("opponents"):
+            return {}
+        if CHECK_ID.match(first["work_id"]):
+            run_lead = lead_points(call.node.replica.machine.tables, self._key(first["config"]))
+            return {"verdict": judge_check(report, run_lead)}
+        if not matches.is_match(first, self._variant(first["config"])):
+            return {}
+        verdict = matches.match_view(first, report)["verdict"]
+        return {} if verdict is None else {"verdict": verdict}
+
     def _params(self, first: Step) -> Json:
         """Return the field ``params`` of a plan of matches, unless it has none."""
         params = first["config"].get(PLAYED_WITH, first["config"].get("params"))
@@ -287,7 +306,7 @@ class Plans:
         agents = [*agent_names.agents_in(first["config"]), *opponents]
         tables, variant = call.node.replica.machine.tables, self._variant(first["config"])
         names = agent_names.of_agents(tables, variant, agents)
-        if self._kind.name == "tournament":
+        if self._kind.name == "tournament" or matches.is_match(first, variant) or CHECK_ID.match(first["work_id"]):
             names = agent_names.of_generations(tables, variant, agents) | names
         return {"agent_names": names} if names and self._kind.work_types[0] in MATCH_TYPES else {}
 
@@ -366,9 +385,8 @@ class Plans:
         start = await self._recent_step(call, name)
         report = await self._report(call, name, start or call.node.replica.machine.item(name) or first)
         requested = {key: first["config"].get(key) for key in ("board_type", "num_players", "name")}
-        names = self._agent_names(call, first, report)
-        figures = scalars(report) | self._kind.listed(report) | self._params(first)
-        return cast(PlanRow, {**requested, **figures, **names, "created_at": first["created_at"]})
+        figures = scalars(report) | self._kind.listed(report) | self._additions(call, first, report)
+        return cast(PlanRow, {**requested, **figures, "created_at": first["created_at"]})
 
     async def _report(self, call: Call, name: str, item: Step) -> Json:
         machine = call.node.replica.machine

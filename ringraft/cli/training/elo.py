@@ -117,12 +117,16 @@ LEADERBOARD = Rows(
 
 
 def _anchored_first(rows: Iterable[Answer]) -> list[Answer]:
-    """Rank each variant's unanchored agents last, because their numbers are on another scale."""
-    ranked = []
+    """List each variant's unanchored agents last and without a rank, because their numbers are on another scale."""
+    ranked: list[Answer] = []
     for _, group in groupby(rows, key=lambda row: row["config"]):
-        own = list(group)
-        moved = sorted(own, key=lambda row: row.get("is_anchored") is False)
-        ranked += [{**row, "rank": place["rank"]} for row, place in zip(moved, own, strict=True)]
+        unanchored: list[Answer] = []
+        for row in group:
+            if row["is_anchored"]:
+                ranked.append({**row, "rank": row["rank"] - len(unanchored)})
+            else:
+                unanchored.append({**row, "rank": None})
+        ranked += unanchored
     return ranked
 
 
@@ -141,8 +145,8 @@ async def leaderboard(target: Target, run: RunKey | None, limit: int) -> None:
 
     The column ± is half the 95 % interval. In CSV, read ERROR and PINNED instead. A pinned agent has a fixed rating
     that anchors the scale. A provisional rating rests on games that decided a promotion. No game links an unanchored
-    agent to the pinned one, so the table has it last. The counts include gate games. GAME:NAME leaves out the models
-    of the game's other runs.
+    agent to the pinned one, so the table has it last, without a rank. The counts include gate games. GAME:NAME leaves
+    out the models of the game's other runs.
 
     \b
     Examples:

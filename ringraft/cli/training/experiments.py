@@ -314,7 +314,10 @@ def _notes(found: Body) -> list[str]:
         lines.append("One run each cannot tell a better setting from a lucky seed; loop start --seeds 3 starts more.")
     for played in found["matches"]:
         if set(played["names"]) <= {row["name"] for row in rows}:
-            lines += _match_lines(played)
+            told = _match_lines(played)
+            if played.get("is_in_verdict"):
+                told[1] = "  Its games are part of the answer above."
+            lines += told
     if is_on_models and verdict["state"] in ("unlinked", "different_params", "unclear"):
         names = [one["name"] for one in rows] if len(rows) == 2 else [verdict["top"], _rival(verdict, rows)]
         runs = " ".join(RunKey.join(found["config"], name) for name in names)

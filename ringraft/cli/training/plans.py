@@ -56,6 +56,8 @@ if TYPE_CHECKING:
 
     from ringraft.client import Client
 
+MATCH_PREFIX = "match-"
+"""The start of the ids that ``elo match`` prints."""
 BAR_COLUMNS = 14
 """The width of the progress bar, which leaves room for its text in 80 columns."""
 NAMES = "agent_names"
@@ -464,7 +466,20 @@ def _opponents_table(shown: Report) -> tuple[Rows, ...]:
         "+PENTANOMIAL": lambda row: _pentanomial_text(row) or None,
         "+GAMES LEFT#": lambda row: row.get("games_left"),
     }
+    if not _is_test(shown):
+        del columns["!DECISION"], columns["+LLR#"], columns["+GAMES LEFT#"]
     return (Rows("opponents", with_lead(columns, shown.get("opponents", ()), before="GAMES#")),)
+
+
+def _is_test(report: Report) -> bool:
+    """A match has no sequential test, and that of a finished collapse check is told by its verdict."""
+    return not report["id"].startswith(MATCH_PREFIX) and "verdict" not in report
+
+
+def _decision_cell(report: Report) -> str | None:
+    if "verdict" in report:
+        return str(report["verdict"]["answer"])
+    return report.get("decision") if _is_test(report) else None
 
 
 def _pentanomial_text(row: Report) -> str:
@@ -481,13 +496,18 @@ def _closest_cell(text_of: Callable[[Report], str]) -> Cell:
     return lambda report: None if (row := _closest(report)) is None else text_of(row) or None
 
 
+def _llr_cell(report: Report) -> str | None:
+    row = _closest(report)
+    return f"{row['llr']:.2f}" if row is not None and _is_test(report) else None
+
+
 def _test_elo_text(row: Report) -> str:
     value, low, high = (row["elo"][part] for part in ("value", "low", "high"))
     return f"{value:+.1f} ({low:+.1f} to {high:+.1f})" if high - low < FINE_ELO_RANGE else elo_text(row["elo"], unit="")
 
 
 def _bounds_text(report: Report) -> str | None:
-    test = report.get("test")
+    test = _is_test(report) and report.get("test")
     return f"[{test['elo0']:g}, {test['elo1']:g}] in {test['elo_model']} Elo" if test else None
 
 
@@ -499,7 +519,7 @@ def _params_text(report: Report) -> str | None:
 
 def _test_fields(report: Report) -> dict[str, str]:
     """Describe the sequential test against the closest opponent."""
-    if (row := _closest(report)) is None:
+    if (row := _closest(report)) is None or not _is_test(report):
         return {}
     low, high = row["bounds"]
     fields = {"LLR": f"{row['llr']:.2f} ({low:.2f}, {high:.2f})", "Elo": _test_elo_text(row)}
@@ -557,10 +577,16 @@ def _gauntlet_shown(report: Report) -> Report:
     """Return a block to paste into a pull request. ``errors`` counts the void games, and those of failed items."""
     rows, defined = report.get("opponents", []), report.get("builds", {})
     shown = {key: report.get(key) for key in ("id", "state", "decision", "passed", "board_type")}
+    if not _is_test(report):
+        shown |= dict.fromkeys(("decision", "passed"))
+    if "verdict" in report:
+        shown["verdict"] = "{answer}. {detail}".format_map(report["verdict"])
     shown["params"] = _params_text(report)
     players = {"candidate": report.get("candidate", "")} | ({"opponent": rows[0]["opponent"]} if len(rows) == 1 else {})
     for role, agent in players.items():
         shown[role] = f"{agent}: {_build_text(report, agent)}" if agent in defined else agent
+        if not _is_test(report):
+            shown[role] = report.get(NAMES, {}).get(agent, agent)
     shown |= {f"build {name}": _build_text(report, name) for name in defined if name not in players.values()}
     shown |= {"bounds": _bounds_text(report), **_test_fields(report)}
     if "wins" in report:
@@ -570,7 +596,7 @@ def _gauntlet_shown(report: Report) -> Report:
     if defined and len(rows) == 1 and "points" not in rows[0] and output_format() is OutputFormat.TABLE:
         hidden.add("opponents")  # The table would only repeat these lines.
     shown |= {key: value for key, value in report.items() if key not in hidden}
-    if name := _name_cell("candidate")(report):
+    if (name := _name_cell("candidate")(report)) not in (None, shown["candidate"]):
         shown["candidate's name"] = name
     shown["note"] = even_text(report.get("num_players")) or None
     if report.get("errors"):
@@ -588,8 +614,8 @@ GAUNTLET = Kind(
     f"of agents. {AGENTS} {builds.HELP}",
     "hex8@40 'opponents=[\"random\"]' --wait",
     _gauntlet_progress,
-    {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "!DECISION": "decision", "GAMES#": "games",
-     "LLR#": _closest_cell(lambda row: f"{row['llr']:.2f}"), "ELO#": _closest_cell(_test_elo_text),
+    {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "!DECISION": _decision_cell, "GAMES#": "games",
+     "LLR#": _llr_cell, "ELO#": _closest_cell(_test_elo_text),
      "?PARAMS": _params_text, "+OPPONENT": _closest_cell(lambda row: short_agent(row["opponent"])),
      "+BOUNDS": _bounds_text, "+PENTANOMIAL": _closest_cell(_pentanomial_text)},
     _opponents_table,

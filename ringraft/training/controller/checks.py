@@ -106,24 +106,19 @@ def _follow(tables: Tables, key: str, check: Check) -> Check:
 
 
 def _conclude(tables: Tables, key: str, check: Check, result: Mapping[str, Any]) -> Check:
-    """Return the check with the outcome of its gauntlet.
-
-    Many void games leave a gauntlet undecided. It is a fall all the same if the finished games pass the test, and the
-    suspects would be clearly weaker even if they had won every void game.
-    """
+    """Return the check with the outcome of its gauntlet."""
     matches = result.get("opponents")
     if not matches:
         return check
     if result["decision"] == Decision.UNDECIDED:
-        would_pass = all(match["llr"] >= match["bounds"][1] or not match["games"] for match in matches)
-        if not (would_pass and result["errors"]):
+        if not decline.passes_without_void(result):
             return check
         if any(match["elo"]["low"] < 1 for match in matches):
             void_share = result["errors"] / (result["errors"] + result["games"])
             return replace(check, void_percent=math.ceil(100 * void_share))
     newest = matches[0]
     check = replace(check, record=(newest["losses"], newest["draws"], newest["wins"]))
-    if result["decision"] == Decision.NOT_BETTER or decline.is_slight(newest, protection.lead_points(tables, key)):
+    if not decline.confirms_fall(result, protection.lead_points(tables, key)):
         return check
     return replace(check, fall_elo=round(newest["elo"]["low"]))
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from ringraft.base.outcomes import as_subject, label
 from ringraft.games.description import Description
 from ringraft.responses.parts import Json
-from ringraft.responses.ratings import CurvePoint, Differences, Experiment, ExperimentsVerdict, MatchVerdict
+from ringraft.responses.ratings import CurvePoint, Differences, Experiment, ExperimentsVerdict, Match, MatchVerdict
 from ringraft.training.history.compared_run import (
     CURVE_POINTS_MAX,
     ComparedRun,
@@ -154,7 +154,19 @@ def _judge(ranked: Sequence[Contender], ratings: Ratings) -> ExperimentsVerdict:
         return {**verdict, "state": "same", "answer": "Same model", "detail": detail}
     rival, match_verdict = _judge_closest(top, rivals, ratings)
     models = " and ".join(f"generation {side.row['rated_generation']} of {side.name}" for side in (top, rival))
-    return {**verdict, **match_verdict, "detail": f"{match_verdict['detail']} This compares {models}."}
+    detail = f"{match_verdict['detail']} This compares {models}."
+    return {**verdict, **match_verdict, "detail": detail, "rival": rival.row["name"]}
+
+
+def mark_judged_matches(matches: Sequence[Match], verdict: ExperimentsVerdict, rows: Sequence[Experiment]) -> None:
+    """Mark the matches of the two models that the verdict judges, so that a page gives only one interval for them."""
+    if verdict["state"] not in ("clear", "unclear"):
+        return
+    names = verdict["top"], verdict.get("rival")
+    judged = {(row["name"], row["rated_generation"]) for row in rows if row["name"] in names}
+    for match in matches:
+        if match["verdict"] is not None and set(zip(match["names"], match["generations"], strict=True)) == judged:
+            match["is_in_verdict"] = True
 
 
 def _judge_closest(top: Contender, rivals: Sequence[Contender], ratings: Ratings) -> tuple[Contender, MatchVerdict]:

@@ -97,7 +97,8 @@ def progress_view(
     now_ms: int,
 ) -> Progress:
     record = tables.configs.get(key)
-    baselines = [rating for rating in line.ratings.rows if model_of(rating.model)[0] is None][:BASELINES_MAX]
+    named = (rating for rating in line.ratings.rows if model_of(rating.model)[0] is None)
+    baselines = sorted(named, key=lambda rating: not rating.is_anchored)[:BASELINES_MAX]
     loop, cost = newest_loop(tables, key), cost_of_run(tables, key)
     return {
         "config": key,
@@ -112,7 +113,10 @@ def progress_view(
         "milestones": milestone_scores(line),
         "points": mean_points(line) if line.ratings.points else [],
         "models": [_model(row, line.rating_of(row["model"])) for row in line.rows],
-        "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
+        "baselines": [
+            {"agent": rating.model, "elo": rating.elo, "error": rating.error, "is_anchored": rating.is_anchored}
+            for rating in baselines
+        ],
         "games": _games(games_by_minute, now_ms),
         "stats": stats,
         "changes": changes_view(tables, key),

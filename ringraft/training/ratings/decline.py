@@ -14,7 +14,7 @@ from statistics import linear_regression, median_low
 from typing import Any, Final
 
 from ringraft.training.ratings.elo import Ratings
-from ringraft.training.ratings.statistics import Tally
+from ringraft.training.ratings.statistics import Decision, Tally
 
 FALL_ELO: Final = 300.0
 WOBBLE_ELO: Final = 120.0
@@ -120,6 +120,26 @@ def is_slight(match: Mapping[str, Any], run_lead: float = 0.0) -> bool:
         return False
     size = run_lead or max(abs(points[side]["value"]) for side in ("candidate", "opponent"))
     return bool(abs(points["lead"]["value"]) < FALL_POINTS_SHARE * size)
+
+
+def passes_without_void(report: Mapping[str, Any]) -> bool:
+    """Return whether only its void games have kept a check's gauntlet from passing."""
+    would_pass = all(match["llr"] >= match["bounds"][1] or not match["games"] for match in report["opponents"])
+    return would_pass and bool(report["errors"])
+
+
+def confirms_fall(report: Mapping[str, Any], run_lead: float) -> bool:
+    """Return whether the gauntlet of a check has found that every suspect fell.
+
+    Many void games leave a gauntlet undecided. It is a fall all the same if the finished games pass the test, and the
+    suspects would be clearly weaker even if they had won every void game.
+    """
+    matches = report["opponents"]
+    if report["decision"] == Decision.NOT_BETTER or is_slight(matches[0], run_lead):
+        return False
+    if report["decision"] == Decision.BETTER:
+        return True
+    return passes_without_void(report) and all(match["elo"]["low"] >= 1 for match in matches)
 
 
 def peak_elo(elos: Sequence[float]) -> float:

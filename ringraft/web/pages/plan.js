@@ -30,6 +30,7 @@ import {
   configOf,
   eloCell,
   isCheck,
+  isMatch,
   isRunning,
   judgedBy,
   kindName,
@@ -169,6 +170,7 @@ function pauseButton(kind, { id, state }) {
 }
 
 const EVEN = "50% is even";
+const PAIRS = "pairs with 0, ½, 1, 1½ and 2 points";
 const score = (share) => percent(Number.isFinite(share) ? 100 * share : null);
 const ofTotal = (part, total) => `${count(part)} of ${count(total)}`;
 const OUTCOME_COLORS = { promoted: "green", undecided: "amber" };
@@ -178,12 +180,35 @@ const voidByWorker = (report) =>
     .map(([worker, games]) => `${count(games)} on ${worker}`)
     .join(", ");
 
-function gauntlet(report) {
-  const nameOf = withGivenNames(report, namerOf(report.models));
+/** A match has a fixed length, and so no sequential test. */
+function match(report, nameOf) {
+  const { verdict, opponents = [], games, test } = report;
   return [
     card(
       null,
       {},
+      verdict && h("p", { id: "verdict" }, `${verdict.answer}. ${verdict.detail}`),
+      figures(
+        ["Model", nameOf(report.candidate)],
+        ["Opponent", nameOf(opponents[0]?.opponent)],
+        ["Games", isRunning(report) ? ofTotal(games, test?.num_games) : count(games)],
+        ["Wins / draws / losses", record(report), evenWins(report)],
+        report.errors > 0 && ["Games without a result", count(report.errors), voidByWorker(report)],
+        opponents[0]?.pentanomial && ["Pentanomial", pentanomial(opponents[0]), PAIRS],
+      ),
+    ),
+    conditionsCard(report),
+  ];
+}
+
+function gauntlet(report) {
+  const nameOf = withGivenNames(report, namerOf(report.models));
+  if (isMatch(report)) return match(report, nameOf);
+  return [
+    card(
+      null,
+      {},
+      report.verdict && h("p", { id: "verdict" }, report.verdict.detail),
       figures(
         [isCheck(report.id) ? "Checked model" : "Candidate", nameOf(judgedBy(report))],
         ["Games", count(report.games)],
@@ -214,7 +239,7 @@ function testFigures(report, nameOf) {
     ["LLR", hundredths(row.llr), testGauge(row.llr, row.bounds)],
     ["Bounds", `[${number(test.elo0)}, ${number(test.elo1)}]`, `in ${test.elo_model} Elo`],
     ["Elo", eloCell(row.elo), against],
-    row.pentanomial && ["Pentanomial", pentanomial(row), "pairs with 0, ½, 1, 1½ and 2 points"],
+    row.pentanomial && ["Pentanomial", pentanomial(row), PAIRS],
     isRunning(report) && ["Games still expected", count(left), `at priority ${report.priority}`],
   ];
 }

@@ -175,7 +175,7 @@ function matchesTab({ progress, loop, plans, matrix, gauntlets }, params) {
   return [
     matrixCard(matrix, params),
     gauntlets.map((gauntlet) => gauntletCard(gauntlet, nameOf)),
-    progress.baselines.length > 1 && baselinesCard(progress.baselines),
+    progress.baselines.length > 1 && baselinesCard(progress),
     plans.some((plan) => plan.id !== loop?.id) && runsCard(plans, nameOf),
   ];
 }
@@ -247,6 +247,7 @@ function gauntletCard(gauntlet, nameOfGeneration) {
   return card(
     `${kindName({ kind: "gauntlet", id: gauntlet.id })} of ${nameOf(judgedBy(gauntlet))}`,
     { id: gauntlet.id, class: "gauntlet", aside },
+    gauntlet.verdict && h("p", gauntlet.verdict.detail),
     warningNotice(gauntlet, nameOf),
     h(
       "div.grid.one-two",
@@ -305,7 +306,12 @@ function modelsCard(progress, nameOf, params) {
   );
 }
 
-function baselinesCard(baselines) {
+function baselinesCard({ config, baselines }) {
+  const unanchored = [
+    "No game links an unanchored agent to the anchor, so it has no Elo beside the others. ",
+    h("code", `ringraft elo leaderboard ${variantOf(config)}`),
+    " has the differences within its group.",
+  ];
   return card(
     "Named opponents",
     { id: "baselines", flush: true },
@@ -313,11 +319,12 @@ function baselinesCard(baselines) {
       "Named opponents",
       [
         ["Agent", (one) => one.agent],
-        ["Elo", rating, "number"],
+        ["Elo", (baseline) => (baseline.is_anchored ? rating(baseline) : muted("Unanchored")), "number"],
       ],
       baselines,
       (one) => one.agent,
     ),
+    baselines.some((baseline) => !baseline.is_anchored) && h("div.footer", muted(unanchored)),
   );
 }
 

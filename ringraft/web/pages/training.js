@@ -20,8 +20,8 @@ export async function load({ path: [, key], params }) {
   const [runs, plans] = await Promise.all([get("training/runs"), listPlans()]);
   const own = plans.filter((plan) => !isMatch(plan));
   const listed = [...new Set([...runs.items, ...own].map((one) => one.config).filter(Boolean))];
-  if (listed.length === 1) return loadRun(listed[0], params);
   if (params.names && listed.length > 0) return loadKey(variantOf(listed[0]), params);
+  if (listed.length === 1) return loadRun(listed[0], params);
   const troubles = runs.items.length > 0 ? await loadTroubles(runs.items.map((one) => one.config)) : [];
   return { runs, troubles, unlisted: [...listed, ...runs.others].filter((one) => !isListed(runs, one)) };
 }

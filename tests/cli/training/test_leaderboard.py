@@ -18,7 +18,7 @@ async def test_the_table_has_unanchored_agents_last_and_programs_get_the_order_b
             for form in ("table", "json", "csv")
         ]
     ranks = [" ".join(line.split()[1:3]) for line in table.splitlines()[1:]]
-    assert ranks == ["1 linked", "2 random", "3 high", "4 low"]
+    assert ranks == ["1 linked", "2 random", "- high", "- low"]
     by_elo = ["high", "low", "linked", "random"]
     assert [row["agent"] for row in json.loads(document)["items"]] == by_elo
     assert [row["AGENT"] for row in csv.DictReader(io.StringIO(values))] == by_elo
