@@ -8,11 +8,14 @@ import os
 import pytest
 
 from ringraft.cli.training import model_files, model_info
+from ringraft.responses.generations import GenerationDetails
+from ringraft.responses.training import Models
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import finish, ok
 from tests.api.training.experiments import HEX
 from tests.api.training.played_run import MODELS, play_run
 from tests.cli.fake_node import FakeNode
+from tests.cli.responses import whole
 from tests.wording import Naming
 
 MODEL = hashlib.sha256(b"net").hexdigest()
@@ -40,7 +43,7 @@ def info_path(tmp_path):
 def node():
     """A voter without the details of generations."""
     with FakeNode() as fake:
-        fake.answers["GET", "/models/toy"] = (200, {"config": "toy_1p", "model": MODEL, "generation": 3})
+        fake.answers["GET", "/models/toy"] = (200, whole(Models, config="toy_1p", model=MODEL, generation=3))
         fake.answers["GET", "/elo/leaderboard"] = (200, {"items": []})
         yield fake
 
@@ -87,7 +90,7 @@ async def test_a_forks_first_model_has_its_parents_facts_until_that_is_deleted(d
 
 
 def test_the_info_has_the_parameters_the_version_and_the_mean_points(node, download, info_path):
-    row = {"model": MODEL, "version": 4, "settings": {"params.lr": 0.1, "gate": False}, "elo": None}
+    row = whole(GenerationDetails, model=MODEL, version=4, settings={"params.lr": 0.1, "gate": False})
     mean = {"value": 50, "low": 40, "high": 60}
     node.answers["GET", "/models/toy_1p/details"] = (200, {"items": [row]})
     node.answers["GET", "/training/progress"] = (200, {"points": [{"generation": 3, "rounds": 9, "points": mean}]})

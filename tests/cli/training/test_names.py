@@ -5,7 +5,9 @@ import json
 import pytest
 
 from ringraft.cli.support.exits import ExitCode
+from ringraft.responses.training import Models, ModelsRow
 from tests.cli.fake_node import FakeNode
+from tests.cli.responses import whole
 
 
 @pytest.fixture
@@ -54,6 +56,7 @@ def test_results_of_more_players_go_to_the_variant_that_is_named(live, ok):
 def test_the_ratings_of_a_game_name_its_other_variants(run_at, command, given, others):
     known = ["toy.small_2p", "toy.small_3p", "toy.big_2p", "toy.big_2p:a", "toys_2p"]
     verdict = {"stronger": {"answer": "Too early", "detail": "Why."}, "gain": None}
+    verdict["trend"] = verdict["stronger"]
     row = {"config": known[0], "rank": 1, "agent": "random", "elo": 400, "is_pinned": True}
     row |= dict.fromkeys(("games", "wins", "draws", "losses"), 0)
     with FakeNode() as node:
@@ -116,12 +119,9 @@ def test_a_game_stands_for_its_variant_and_a_short_hash_for_its_model(live, ok, 
 
 @pytest.mark.parametrize(("is_settled", "shown"), [(False, "unknown"), (True, "0")])
 def test_a_model_has_no_nodes_only_if_a_settled_leader_says_so(run_at, is_settled, shown):
-    row = {"config": "a_2p", "model": "0f" * 32, "promotions": 1, "nodes": []}
+    row = whole(ModelsRow, config="a_2p", model="0f" * 32, promotions=1)
     with FakeNode() as node:
-        node.answers["GET", "/models"] = (
-            200,
-            {"items": [dict.fromkeys(("promoted_at", "promoted_by", "games_at")) | row]},
-        )
+        node.answers["GET", "/models"] = (200, {"items": [row]})
         node.answers["GET", "/sync/status"] = (200, {"is_settled": is_settled})
         node.answers["GET", f"/data/where/{row['model']}"] = (404, {"code": "not_found", "detail": "no node has it"})
         assert run_at(node.address, "model", "list")[1].splitlines()[1].split()[-2] == shown
@@ -137,7 +137,7 @@ def test_gate_games_are_not_shown_as_rated(run_at):
 
 def test_an_empty_list_of_generations_names_the_experiments(run_at):
     with FakeNode() as node:
-        node.answers["GET", "/models/a"] = (200, {"config": "a_2p", "experiments": ["a_2p:main"]})
+        node.answers["GET", "/models/a"] = (200, whole(Models, config="a_2p", experiments=["a_2p:main"]))
         node.answers["GET", "/models/a_2p/generations"] = (200, {"items": []})
         code, _, errors = run_at(node.address, "model", "list", "a")
         assert code == 0 and "a_2p:main" in errors
