@@ -11,8 +11,8 @@ import msgspec
 class Payload(msgspec.Struct, frozen=True):
     """The known fields of a config or a result.
 
-    Decoding checks no value. A config's types hold once the schema of its work type has accepted it. A result comes
-    from a user's program, so each of its fields is an ``object``, which the reader must check.
+    Decoding checks no value. A config's types hold once the schema of its work type has accepted it, and a result's
+    once the worker has checked it. A user's own executor may report anything, so the leader checks what it reads.
     """
 
     @classmethod

@@ -37,7 +37,7 @@ class TrainingConfig(ModelConfig, frozen=True):
     files: Sequence[str] | None = None
     judge: Mapping[str, Any] | None = None
     """The settings of the gauntlet that tests the new model."""
-    state: str | None = None
+    state: str = ""
     """The directory of the trainer's state."""
     files_missing: Sequence[str] = ()
     is_default_window: bool = False
@@ -46,8 +46,8 @@ class TrainingConfig(ModelConfig, frozen=True):
 class MatchConfig(GameConfig, frozen=True):
     """An ``evaluation`` has a candidate and an opponent. A ``tournament`` item is one game, with ``seats``."""
 
-    candidate: str | None = None
-    opponent: str | None = None
+    candidate: str = ""
+    opponent: str = ""
     first_game: int | None = None
     seats: Sequence[str] = ()
     match: int | None = None
@@ -59,50 +59,75 @@ class MatchConfig(GameConfig, frozen=True):
     """Only the built-in games have this and ``uct_c``."""
 
 
+class BuildConfig(Payload, frozen=True):
+    """One of the ``builds`` of a match or a plan. It has a ``source`` or an ``agent``."""
+
+    source: str = ""
+    agent: str = ""
+    options: Mapping[str, Any] = {}
+    signature: str = ""
+
+
 class FitnessConfig(GameConfig, frozen=True):
     """The config of a ``cmaes`` item."""
 
-    candidate: int = 0
+    candidate: int | None = None
     weights: Sequence[float] = ()
     options: Mapping[str, Any] = {}
 
 
-class SelfplayResult(Payload, frozen=True):
-    games: object = None
+class StageResult(Payload, frozen=True):
+    """What every stage may report."""
+
+    seed: int | None = None
+    warning: str = ""
+    stats: object = None
+
+
+class SelfplayResult(StageResult, frozen=True):
+    games: int | None = None
     rows: object = None
-    seed: object = None
-    sha256: object = None
-    """The only file to train on. Without it, all artifacts are."""
+    """The worker checks it only if the trainer asks for the sum."""
+    engine: Mapping[str, Any] = {}
+    """Only from continuous self-play."""
 
 
-class TrainingResult(Payload, frozen=True):
-    model: object = None
+class TrainingResult(StageResult, frozen=True):
+    model: str | None = None
     """Null, and not absent, after too little new data."""
-    model_name: object = None
-    from_model: object = None
-    files_missing: object = None
-    window_share: object = None
+    model_name: str | None = None
+    model_files: int | None = None
+    """Only if the model is a directory."""
+    from_model: str | None = None
+    positions: object = None
+    policy_loss: object = None
+    value_loss: object = None
 
 
-class MatchResult(Payload, frozen=True):
+class MatchResult(StageResult, frozen=True):
     """The counts are the candidate's. One game reports each seat's ``points`` instead."""
 
-    candidate: object = None
-    opponent: object = None
-    games: object = None
-    wins: object = None
-    draws: object = None
-    losses: object = None
-    shared: object = None
+    candidate: str | None = None
+    opponent: str | None = None
+    games: int = 0
+    wins: int | None = None
+    draws: int | None = None
+    losses: int | None = None
+    errors: int = 0
+    """The games without a result, as the worker has counted them. A program reports them as ``void``."""
     void: object = None
+    first_error: object = None
+    shared: object = None
     distinct: object = None
     pairs: object = None
-    points: object = None
+    points: Sequence[float] | None = None
     point_sums: object = None
     faults: object = None
-    signatures: object = None
+    signatures: Mapping[str, str] = {}
+    """By build: the signature that it had on the worker."""
 
 
-class FitnessResult(Payload, frozen=True):
-    candidate: object = None
-    fitness: object = None
+class FitnessResult(StageResult, frozen=True):
+    fitness: float | None = None
+    score: float | None = None
+    """The built-in game's word for its fitness."""

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, nearest, shown
+from ringraft.payloads.games import GameConfig
 from ringraft.run_key import RunKey
 from ringraft.training.builtin import openspiel
 
@@ -99,7 +100,8 @@ def _variant(board_type: str, game: openspiel.Playable, players: int, params: Ma
 
 def board_of(config: Mapping[str, Any]) -> Board:
     """Return the built-in game that an item's validated config names. Raises ArgumentError."""
-    found = board(config["board_type"], config.get("num_players"), config.get("params"))
+    game = GameConfig.of(config)
+    found = board(game.board_type, game.num_players, game.params)
     if isinstance(found, str):
         raise ArgumentError(found)
     return found

@@ -19,6 +19,7 @@ import pyspiel
 from ringraft.games import repeats
 from ringraft.games.arguments import SIMULATIONS
 from ringraft.games.work_types import DEFAULT_GAMES
+from ringraft.payloads.games import MatchConfig
 from ringraft.state.training.match_counts import count_places, pairs_field
 from ringraft.training.builtin import viewer
 from ringraft.training.builtin.agents import RandomPlayer, load_game, search_by_network, search_by_rollouts
@@ -52,7 +53,7 @@ class Table:
     """The game of an item and the networks of its agents. Raises ArgumentError, FileMissing."""
 
     def __init__(self, task: Task, agents: Iterable[str]) -> None:
-        self._config = task.config
+        self._config = MatchConfig.of(task.config)
         self.board = board_of(task.config)
         self.game = load_game(self.board)
         models = {agent.partition("@")[0] for agent in agents if not agent.startswith(("random", "mcts-"))}
@@ -61,26 +62,27 @@ class Table:
     def play(self, seats: Sequence[str], seed: int, opening_seed: int) -> Played:
         """Play one game between the agents in ``seats``."""
         bots = [self._bot(agent, derived_seed(seed, seat)) for seat, agent in enumerate(seats)]
-        return finish(self.game, bots, random.Random(opening_seed), self._config.get("opening_moves"))
+        return finish(self.game, bots, random.Random(opening_seed), self._config.opening_moves)
 
     def _bot(self, agent: str, seed: int) -> Any:
         """Create the player ``random``, ``mcts-64``, ``MODEL`` or ``MODEL@SIMULATIONS``."""
-        uct_c = float(self._config.get("uct_c", UCT_C))
+        uct_c = float(self._config.uct_c or UCT_C)
         if agent == "random":
             return RandomPlayer(seed)
         if agent.startswith("mcts-"):
             return search_by_rollouts(self.game, int(agent.removeprefix("mcts-")), uct_c, seed)
         model, _, own = agent.partition("@")
-        simulations = int(own or self._config.get("simulations", SIMULATIONS))
+        simulations = int(own or self._config.simulations or SIMULATIONS)
         return search_by_network(self.game, self.networks[model], simulations, uct_c, seed)
 
 
 def run(task: Task) -> Outcome:
     """The executor of ``evaluation``: plays the games and counts them from the candidate's side."""
-    candidate, opponent = task.config["candidate"], task.config["opponent"]
+    config = MatchConfig.of(task.config)
+    candidate, opponent, first_game = config.candidate, config.opponent, config.first_game or 0
     table = Table(task, (candidate, opponent))
-    games, players = task.config.get("num_games", DEFAULT_GAMES["evaluation"]), table.board.players
-    seed = task.config.get("seed", derived_seed(task.work_id, "evaluation", bits=53))
+    games, players = config.num_games or DEFAULT_GAMES["evaluation"], table.board.players
+    seed = derived_seed(task.work_id, "evaluation", bits=53) if config.seed is None else config.seed
     moves, errors = 0, []
     shares: list[float] = []
     places: list[float | None] = [None] * games
@@ -88,7 +90,7 @@ def run(task: Task) -> Outcome:
     artifacts: list[dict[str, Any]] = []
     reported_s = time.monotonic()
     for index in range(games):
-        number = task.config.get("first_game", 0) + index
+        number = first_game + index
         opening, own_seat = divmod(number, players)
         seats = [candidate if seat == own_seat else opponent for seat in range(players)]
         try:
@@ -118,7 +120,7 @@ def run(task: Task) -> Outcome:
             "candidate": candidate,
             "opponent": opponent,
             **count_places(places, players),
-            **pairs_field(places, task.config.get("first_game", 0), players),
+            **pairs_field(places, first_game, players),
             "distinct": len(distinct),
             **({"warning": warning} if warning else {}),
             "errors": len(errors),
@@ -132,10 +134,11 @@ def run(task: Task) -> Outcome:
 
 def run_match(task: Task) -> Outcome:
     """The executor of ``tournament``: plays one game and reports each seat's points."""
-    seats, match, board = task.config["seats"], task.config.get("match", 0), board_of(task.config)
+    config = MatchConfig.of(task.config)
+    seats, match, board = config.seats, config.match or 0, board_of(task.config)
     if len(seats) != board.players:
         raise ArgumentError(f"/config/seats: {len(seats)} agents for {board.players} seats of {board.name}")
-    seed = task.config.get("seed", derived_seed(task.work_id, "match", bits=53))
+    seed = derived_seed(task.work_id, "match", bits=53) if config.seed is None else config.seed
     played = Table(task, seats).play(seats, derived_seed(seed, match), mixed_seed(seed, match))
     return Outcome(
         {

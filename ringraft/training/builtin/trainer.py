@@ -19,6 +19,7 @@ import numpy.typing as npt
 from ringraft.base.atomic_file import write_durably
 from ringraft.base.schema import Checker
 from ringraft.games.arguments import CONTENT
+from ringraft.payloads.games import TrainingConfig
 from ringraft.training.builtin.agents import load_game, return_scale
 from ringraft.training.builtin.boards import Board, board_of
 from ringraft.training.builtin.learner import learner_for
@@ -98,7 +99,7 @@ class Positions:
 def run(task: Task) -> Outcome:
     """The executor of ``training``: trains the built-in network and writes a checkpoint after each epoch."""
     plan = Plan.of(task.work_id, task.config)
-    paths, missing = task.window(), task.config.get("files_missing", [])
+    paths, missing = task.window(), list(TrainingConfig.of(task.config).files_missing)
     if paths is None:
         missing = [sha256 for sha256 in plan.files if not task.has(sha256)]
         paths = [task.file(sha256) for sha256 in [one for one in plan.files if one not in missing] or missing]

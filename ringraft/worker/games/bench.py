@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +14,7 @@ from ringraft.base.endings import ProgramFailed
 from ringraft.base.schema import shown
 from ringraft.games import builds, command
 from ringraft.games.manifest import CLOCK_SCALE, FILE_NAME, Manifest
+from ringraft.payloads.games import BuildConfig, MatchConfig
 from ringraft.worker.plan import Command, Steps
 from ringraft.worker.task import ArgumentError, Task, WrongResult
 
@@ -45,14 +45,15 @@ def _report_of(bench: Command, build: Path) -> Steps[dict[str, Any]]:
     return report
 
 
-def measure(game: Manifest, config: Mapping[str, Any], task: Task) -> Steps[Measured]:
+def measure(game: Manifest, task: Task) -> Steps[Measured]:
     """Bench each of the item's sources. Raises ProgramFailed if one has not its signature, so another worker tries."""
-    sources, defined = builds.sources_of(config), builds.builds_of(config)
+    sources = builds.sources_of(task.config)
+    stated = {name: BuildConfig.of(build).signature for name, build in builds.builds_of(task.config).items()}
     if not set(sources.values()) <= task.inputs.keys():
         raise ArgumentError("/config/builds: only a worker compiles a build; run the item in a cluster")
     if game.build is None or game.build.bench is None:
-        if stated := [name for name in sources if "signature" in defined[name]]:
-            raise ArgumentError(f"the signature of {stated[0]} cannot be checked; add build.bench to {FILE_NAME}")
+        if unchecked := [name for name in sources if stated[name]]:
+            raise ArgumentError(f"the signature of {unchecked[0]} cannot be checked; add build.bench to {FILE_NAME}")
         return Measured(1.0, {})
     reports: dict[str, dict[str, Any]] = {}
     for source in sorted(set(sources.values())):
@@ -60,7 +61,7 @@ def measure(game: Manifest, config: Mapping[str, Any], task: Task) -> Steps[Meas
         reports[source] = yield from _report_of(Command("bench", arguments, game.env), task.inputs[source])
     signatures = {name: str(reports[own]["signature"]) for name, own in sources.items() if "signature" in reports[own]}
     for name in sources:
-        if (expected := defined[name].get("signature")) not in (None, signatures.get(name)):
+        if (expected := stated[name]) and expected != signatures.get(name):
             found = f"the signature {signatures[name]}" if name in signatures else "no signature"
             raise ProgramFailed(
                 f"{builds.BUILD_FAILED.format(name)} its bench: it has {found} here, and not {expected}"
@@ -69,7 +70,7 @@ def measure(game: Manifest, config: Mapping[str, Any], task: Task) -> Steps[Meas
     if game.build.reference_speed is None or not sources:
         return Measured(1.0, fields)
     # Both sides get one clock, which follows the base. Otherwise a patch would gain time by being slow.
-    speed = reports[sources.get(config.get("opponent", ""), sources[min(sources)])].get("speed")
+    speed = reports[sources.get(MatchConfig.of(task.config).opponent, sources[min(sources)])].get("speed")
     if not isinstance(speed, int | float) or not 0 < speed < math.inf:
         raise WrongResult(f'bench reported speed = {shown(speed)}; expected a number above 0, as in {{"speed": 9e5}}')
     scale = float(f"{game.build.reference_speed / speed:.3g}")

@@ -25,6 +25,7 @@ from ringraft.data.store import StoreError
 from ringraft.games import faults, points, repeats
 from ringraft.games.builds import SIGNATURES
 from ringraft.games.manifest import data_matcher
+from ringraft.payloads.games import FitnessResult, MatchResult, SelfplayResult, TrainingResult
 from ringraft.state.training.match_counts import COUNTS, distinct_of, read_rotations, read_shared
 from ringraft.state.training.results import PLAYED_BY, UNPLAYED_GAMES, VIEWER_FILE
 from ringraft.worker.files.scratch import remove_tree
@@ -68,13 +69,14 @@ class Run:
         if not self.output.was_stopped:
             return self._games(num_games, data, needs_rows=needs_rows)
         try:
-            if not _count(self.optional().get("games")):
+            if not _count(SelfplayResult.of(self.optional()).games):
                 last = f": {self.output.last_line}" if self.output.last_line else ", without output"
                 raise ProgramFailed(f"{self.stage} was stopped by SIGTERM{last}")
             result = self._games(num_games, data, needs_rows=needs_rows)
         except WrongResult as error:
             raise ProgramFailed(f"{self.stage} was stopped by SIGTERM, and {error}") from None
-        return result | ({UNPLAYED_GAMES: num_games - result["games"]} if result["games"] < num_games else {})
+        unplayed = num_games - (SelfplayResult.of(result).games or 0)
+        return result | ({UNPLAYED_GAMES: unplayed} if unplayed > 0 else {})
 
     def _games(self, num_games: int, data: Sequence[str], *, needs_rows: bool) -> dict[str, Any]:
         expected = "one or more files of games in {out}"
@@ -92,13 +94,14 @@ class Run:
         if empty == files:
             # A full disk or a broken driver does this on one machine only, so another attempt may succeed.
             raise ProgramFailed(f"{self.stage} left only files of 0 bytes ({_some(empty)}); expected {expected}")
-        if (rows := _count(result.get("rows"))) is not None:
-            result["rows"] = rows
-        elif needs_rows and result.get("rows") is not None:
-            raise self._wrong(f"reported rows = {shown(result['rows'])}", "a whole number, for {total_rows}")
-        games = num_games if result.get("games") is None else _count(result["games"])
+        reported = SelfplayResult.of(result)
+        if (rows := _count(reported.rows)) is not None:
+            result |= {"rows": rows}
+        elif needs_rows and reported.rows is not None:
+            raise self._wrong(f"reported rows = {shown(reported.rows)}", "a whole number, for {total_rows}")
+        games = num_games if reported.games is None else _count(reported.games)
         if not games:
-            raise self._wrong(f"reported games = {shown(result['games'])}", "a whole number above 0, or no such key")
+            raise self._wrong(f"reported games = {shown(reported.games)}", "a whole number above 0, or no such key")
         if empty and len(files) == games:
             warning = f"{len(empty)} of the {games} games do not count, because their files have 0 bytes"
             result, games = {"warning": f"{warning}: {_some(empty)}"} | result, games - len(empty)
@@ -123,7 +126,7 @@ class Run:
             return result | {"model_name": None}
         if (directory := self._directory_in_out(named)) is not None:
             return result | self._packed(directory)
-        files, named = self._files(), result.get("model")
+        files, named = self._files(), TrainingResult.of(result).model
         if not files:
             raise self._wrong("left no file in {out}", expected)
         listed = _some(files)
@@ -176,13 +179,13 @@ class Run:
             if (count := _count(result[key])) is None:
                 raise self._wrong(f"reported {key} = {shown(result[key])}", expected)
             counts[key] = count
-        games = sum(counts.values())
-        void = 0 if games == num_games else _count(result.get("void")) or 0
+        games, reported = sum(counts.values()), MatchResult.of(result)
+        void = 0 if games == num_games else _count(reported.void) or 0
         if games + void == 0 or num_games not in (None, games + void):
             wanted = "at least 1" if num_games is None else f"{{num_games}}, which is {num_games}"
-            reported = json.dumps(counts | ({"void": result["void"]} if "void" in result else {}))
+            given = json.dumps(counts | ({"void": reported.void} if "void" in result else {}))
             raise self._wrong(
-                f"reported {reported}, which is {games + void} games",
+                f"reported {given}, which is {games + void} games",
                 f'them to add up to {wanted}; count games without a result as "void"',
             )
         warning = None
@@ -190,39 +193,39 @@ class Run:
             # A program may count its void games too.
             result = result | {"distinct": min(distinct, games)}
             warning = repeats.warning(games, distinct)
-        elif games and result.get("distinct") is not None:
+        elif games and reported.distinct is not None:
             wanted = f"a whole number from 1 to {games + void}"
-            warning = f"distinct = {shown(result['distinct'])} is ignored; report {wanted}"
-        if read_shared(result.get("shared"), counts["draws"], players) is None:
+            warning = f"distinct = {shown(reported.distinct)} is ignored; report {wanted}"
+        if read_shared(reported.shared, counts["draws"], players) is None:
             warning = (
-                f"shared = {shown(result['shared'])} is ignored; report how many of the draws were shared by "
+                f"shared = {shown(reported.shared)} is ignored; report how many of the draws were shared by "
                 f'2 to {players} seats, such as {{"2": 1}}'
             )
         if read_rotations(result | counts, players) is None:
             warning = (
-                f"pairs = {shown(result['pairs'])} is ignored; report the candidate's points from each opening whose "
+                f"pairs = {shown(reported.pairs)} is ignored; report the candidate's points from each opening whose "
                 f"{players} games have all ended, such as [1.5, 1]"
             )
-        if faults.read(result.get(faults.FIELD)) is None:
-            warning = _faults_warning(result, '{"candidate": {"crash": 1}, "opponent": {"time": 2}}')
-        if not void and result.get("void"):
-            warning = f"void = {shown(result['void'])} is ignored; report the games that are in no other count"
+        if faults.read(reported.faults) is None:
+            warning = _faults_warning(reported, '{"candidate": {"crash": 1}, "opponent": {"time": 2}}')
+        if not void and reported.void:
+            warning = f"void = {shown(reported.void)} is ignored; report the games that are in no other count"
         return ({"warning": warning} if warning else {}) | result | counts | {"games": games, "errors": void}
 
     def is_void(self) -> bool:
         """Return whether a run of one game reports that this has no result."""
-        result = self.optional()
-        return result.get("points") is None and result.get("void") == 1
+        reported = MatchResult.of(self.optional())
+        return reported.points is None and reported.void == 1
 
     def side_faults(self) -> faults.Faults:
         """Return the faults of the candidate and of the opponent in a run of several games."""
-        return faults.read(self.optional().get(faults.FIELD)) or {}
+        return faults.read(MatchResult.of(self.optional()).faults) or {}
 
     def seat_faults(self, seats: int, note: Note) -> list[Mapping[str, int]]:
         """Return the faults of each seat in a run of one game."""
-        result = self.optional()
-        if (by_seat := faults.read_seats(result.get(faults.FIELD), seats)) is None:
-            note(f"warning: {_faults_warning(result, json.dumps(['crash'] + [None] * (seats - 1)))}")
+        reported = MatchResult.of(self.optional())
+        if (by_seat := faults.read_seats(reported.faults, seats)) is None:
+            note(f"warning: {_faults_warning(reported, json.dumps(['crash'] + [None] * (seats - 1)))}")
         return by_seat or [{}] * seats
 
     def points(self, seats: int) -> dict[str, Any]:
@@ -231,7 +234,7 @@ class Run:
             f"one number for each of the {seats} seats, such as {json.dumps({'points': [1] + [0] * (seats - 1)})}"
         )
         result = self._required(("points",), expected)
-        given = result["points"]
+        given = MatchResult.of(result).points
         if not isinstance(given, list) or len(given) != seats or not all(map(_is_number, given)):
             raise self._wrong(f"reported points = {shown(given)}", expected)
         # An evaluation of several such games keeps the last one's result, and one game cannot count the distinct ones.
@@ -258,9 +261,10 @@ class Run:
         """Validate a tune run, and return its result with ``fitness`` as a float."""
         expected = 'a finite number, such as {"fitness": 0.5}'
         result = self._required(("fitness",), expected)
-        if not _is_number(result["fitness"]):
-            raise self._wrong(f"reported fitness = {shown(result['fitness'])}", expected)
-        return result | {"fitness": float(result["fitness"])}
+        fitness = FitnessResult.of(result).fitness
+        if fitness is None or not _is_number(fitness):
+            raise self._wrong(f"reported fitness = {shown(fitness)}", expected)
+        return result | {"fitness": float(fitness)}
 
     def _wrong(self, what: str, expected: str) -> WrongResult:
         return WrongResult(f"{self.stage} {what}; expected {expected}")
@@ -346,9 +350,9 @@ def stored(result: Mapping[str, Any], note: Note) -> dict[str, Any]:
     return {key: value for key, value in values.items() if key in kept}
 
 
-def _faults_warning(result: Mapping[str, Any], example: str) -> str:
+def _faults_warning(reported: MatchResult, example: str) -> str:
     kinds = ", ".join(faults.KINDS)
-    return f"faults = {shown(result[faults.FIELD])} is ignored; report them as in {example}, with the kinds {kinds}"
+    return f"faults = {shown(reported.faults)} is ignored; report them as in {example}, with the kinds {kinds}"
 
 
 def winners_share(scores: list[float]) -> list[float]:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import accumulate, product
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from ringraft.base import as_typed, packed_directory, schema
 from ringraft.base.filenames import OVERFLOW_NAME
@@ -34,6 +34,18 @@ from ringraft.games.manifest import (
     Stage,
 )
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
+from ringraft.payloads.games import (
+    BuildConfig,
+    FitnessConfig,
+    GameConfig,
+    MatchConfig,
+    MatchResult,
+    ModelConfig,
+    SelfplayConfig,
+    SelfplayResult,
+    TrainingConfig,
+    TrainingResult,
+)
 from ringraft.run_key import RunKey
 from ringraft.state.training.match_counts import count_places, pairs_field
 from ringraft.state.training.results import VIEWER_FILE
@@ -62,6 +74,7 @@ MODELS_MAX: Final = 16
 VOID_MATCH: Final = "match reported its game as void; a tournament needs a result for each game"
 
 Result = Steps[dict[str, Any]]
+Config = TypeVar("Config", bound=GameConfig, covariant=True)
 _parse: Final = functools.lru_cache(maxsize=64)(manifest.parse)
 
 
@@ -136,29 +149,32 @@ def plan(task: Task, note: Note) -> Result:
         raise ArgumentError(f"a game runs the work types {', '.join(STAGE_NAMES)}, not {task.work_type}")
     if name not in game.stages:
         raise ArgumentError(f"{task.work_type} needs the stage {name}; add it to the {FILE_NAME} of {game.name}")
-    config = {key: value for key, value in task.config.items() if value is not None}
+    config_type, run_stage = _RUNNERS[task.work_type]
+    config = config_type.of(task.config)
     game = _on_board(game, config)
-    players = config.get("num_players", game.players[0])
+    players = game.players[0] if config.num_players is None else config.num_players
     if players not in game.players:
         raise ArgumentError(f"/config/num_players: is {players}, but {game.name} has players: {list(game.players)}")
     item = _Item(task, config, game, name, players, note)
-    for unknown in sorted(config.get("params", {}).keys() - game.params.keys()):
+    for unknown in sorted(config.params.keys() - game.params.keys()):
         note(f"warning: {FILE_NAME} has no parameter {unknown!r}; it is ignored")
-    measured = yield from bench.measure(game, config, task)
-    result = yield from _RUNNERS[task.work_type](replace(item, clock_scale=measured.clock_scale))
+    measured = yield from bench.measure(game, task)
+    result = yield from run_stage(replace(item, clock_scale=measured.clock_scale))
     result |= measured.fields
     result.pop(UNREAD_INPUTS, None)
     if (roles := item.unread_roles(result)) is not None:
         result[UNREAD_INPUTS] = roles
         for role in roles:
             note(f"warning: {unread.warning(name, item.stage, role)}")
-    seed = result["seed"] if item.stage.continuous else item.seed  # An engine has that of its first item.
+    seed = (
+        SelfplayResult.of(result).seed if item.stage.continuous else item.seed
+    )  # An engine has that of its first item.
     return stored(result | {"board_type": game.board_type, "num_players": players, "seed": seed}, note)
 
 
-def _on_board(game: Manifest, config: Mapping[str, Any]) -> Manifest:
+def _on_board(game: Manifest, config: GameConfig) -> Manifest:
     """Return the game on the board that an item names, if it names one. Raises ArgumentError."""
-    board, given = RunKey.split_board(config.get("board_type", ""))[1], config.get("params", {})
+    board, given = RunKey.split_board(config.board_type)[1], config.params
     if not board:
         if missing := sorted(game.board_params - game.params.keys() - given.keys()):
             fix = f"give it a default under params in {FILE_NAME}, or play on one of {', '.join(game.boards)}"
@@ -175,11 +191,11 @@ def _on_board(game: Manifest, config: Mapping[str, Any]) -> Manifest:
 
 
 @dataclass(frozen=True, slots=True)
-class _Item:
+class _Item(Generic[Config]):
     """One attempt at a work item, with its validated config."""
 
     task: Task
-    config: Mapping[str, Any]
+    config: Config
     game: Manifest
     name: str
     players: int
@@ -206,27 +222,27 @@ class _Item:
 
     @property
     def num_games(self) -> int:
-        return int(self.config.get("num_games", DEFAULT_GAMES.get(self.task.work_type, 1)))
+        return int(self.config.num_games or DEFAULT_GAMES.get(self.task.work_type, 1))
 
     @property
-    def first_game(self) -> int:
+    def first_game(self: _Item[MatchConfig]) -> int:
         """The number of the item's first game in its match. In a tournament, each game begins a rotation."""
         if self.task.work_type == "tournament":
-            return int(self.config.get("match", 0)) * self.players
-        return int(self.config.get("first_game", 0))
+            return int(self.config.match or 0) * self.players
+        return int(self.config.first_game or 0)
 
     @property
     def seed(self) -> int:
         """The command's seed. The items of a match or tournament share one config seed, so each derives its own."""
-        seed: int | None = self.config.get("seed")
+        config, seed = self.config, self.config.seed
         if seed is None:
             return _derived(self.task.work_id)
-        if self.name != "match":
+        if not isinstance(config, MatchConfig):
             return seed if seed < SEED_LIMIT else _derived(seed)
-        if seed < SEED_LIMIT and not self.config.keys() & {"first_game", "match"}:
+        if seed < SEED_LIMIT and config.first_game is None and config.match is None:
             return seed
-        seats = sorted(self.config.get("seats", ())) or None  # The games of a rotation have the same opening.
-        return _derived(seed, *map(self.config.get, ("first_game", "match", "candidate", "opponent")), seats)
+        seats = sorted(config.seats) or None  # The games of a rotation have the same opening.
+        return _derived(seed, config.first_game, config.match, config.candidate or None, config.opponent or None, seats)
 
     def file(self, sha256: str) -> str:
         """The path of a model's file or directory. Raises FileMissing, ArgumentError."""
@@ -248,34 +264,31 @@ class _Item:
     def unread_roles(self, result: Mapping[str, Any]) -> list[str] | None:
         """The roles of the inputs that the command has not opened. None if that was not checked, or is unknown."""
         is_training = self.name == "train"
-        roles = {unread.GAMES: [*self.inputs]} if is_training else unread.roles(self.task.work_type, self.config)
+        roles = {unread.GAMES: [*self.inputs]} if is_training else unread.roles(self.task.work_type, self.task.config)
         verdicts = {role: {self.opened.get(name) for name in names} for role, names in roles.items()}
         if found := [role for role in verdicts if False in verdicts[role]]:
-            return None if is_training and result["model"] is None else found
+            return None if is_training and TrainingResult.of(result).model is None else found
         return [] if verdicts and all(each == {True} for each in verdicts.values()) else None
 
-    def model(self) -> str:
-        return self.file(self.config["model"]) if "model" in self.config else ""
-
-    def players_of_league(self) -> dict[str, str]:
+    def players_of_league(self: _Item[ModelConfig]) -> dict[str, str]:
         """``{model}``, and ``{opponent}`` if the stage has it. An item that names no opponent plays its own model."""
-        model = self.model()
+        model = self.file(self.config.model) if self.config.model else ""
         if "opponent" not in self.stage.placeholders:
-            if "opponent" in self.config:
+            if self.config.opponent:
                 self.note(f"warning: {self.name} has no {{opponent}} in {FILE_NAME}; the item's opponent is ignored")
             return {"model": model}
-        opponent = self.player(self.config["opponent"]) if "opponent" in self.config else model
+        opponent = self.player(self.config.opponent) if self.config.opponent else model
         return {"model": model, "opponent": opponent}
 
-    def build(self, name: str) -> Mapping[str, Any]:
+    def build(self, name: str) -> BuildConfig:
         """The definition of a player. Any other agent is a build of itself without options."""
-        return builds.builds_of(self.config).get(name, {"agent": name})
+        return BuildConfig.of(builds.builds_of(self.task.config).get(name, {"agent": name}))
 
     def player(self, name: str) -> str:
         """The path of a model or of a build's directory, or the name of an agent."""
-        if "source" in (build := self.build(name)):
-            return str(self.task.inputs[build["source"]])
-        name = str(build["agent"])
+        if (build := self.build(name)).source:
+            return str(self.task.inputs[build.source])
+        name = build.agent
         if model := unread.MODEL.fullmatch(name):
             return self.file(model[1])
         if name not in self.game.agents:
@@ -284,26 +297,26 @@ class _Item:
             raise ArgumentError(f"{name!r} is neither a model's SHA-256 nor an agent of {self.game.name}; {fix}")
         return name
 
-    def simulations(self, name: str) -> str:
+    def simulations(self, name: str, parameter: str) -> str:
         """A player's search budget in a match: that of ``MODEL@800``, or else the parameter's value."""
-        if (model := unread.MODEL.fullmatch(self.build(name).get("agent", ""))) and model[2]:
+        if (model := unread.MODEL.fullmatch(self.build(name).agent)) and model[2]:
             return model[2].removeprefix("@")
-        return _text({**self.game.spelled_params, **self.config.get("params", {})}[self.stage.simulations])
+        return _text({**self.game.spelled_params, **self.config.params}[parameter])
 
     def match_players(self, candidate: str, opponent: str, seats: Sequence[str] = ()) -> dict[str, str | Sequence[str]]:
         """The values of the placeholders for a match's agents."""
         values: dict[str, str | Sequence[str]] = {}
-        options = {name: _text(self.build(name).get("options", {})) for name in (candidate, opponent, *seats)}
+        options = {name: _text(self.build(name).options) for name in (candidate, opponent, *seats)}
         roles = {"candidate": candidate} if self.seats == 1 else {"candidate": candidate, "opponent": opponent}
         for role, name in roles.items():
             values[role], values[OPTIONS[role]], values[AGENT_NAMES[role]] = self.player(name), options[name], name
             if self.stage.simulations:
-                values[SIMULATIONS[role]] = self.simulations(name)
+                values[SIMULATIONS[role]] = self.simulations(name, self.stage.simulations)
         if seats:
             values["agents"] = [self.player(name) for name in seats]
             values[OPTIONS["agents"]] = [options[name] for name in seats]
             if self.stage.simulations:
-                values[SIMULATIONS["agents"]] = [self.simulations(name) for name in seats]
+                values[SIMULATIONS["agents"]] = [self.simulations(name, self.stage.simulations) for name in seats]
         values[CLOCK_SCALE] = _text(self.clock_scale)
         return {
             name: value for name, value in values.items() if name in self.stage.placeholders or name not in OF_BUILDS
@@ -314,7 +327,7 @@ class _Item:
     ) -> Steps[Run]:
         """Run the stage's command once. ``values`` fill its placeholders and override those common to all stages."""
         out = (out or self.task.output_dir).absolute()
-        overrides = self.config.get("params", {})
+        overrides = self.config.params
         common = {"num_games": self.num_games, "num_players": self.seats, "seed": self.seed, "out": str(out)}
         common["metrics"] = str((self.run_dir / METRICS_FILE).absolute())
         common |= {f"params.{name}": value for name, value in {**self.game.spelled_params, **overrides}.items()}
@@ -340,7 +353,7 @@ class _Item:
         self.opened.update(output.opened)
         return Run(self.name, self.task.directory, out, result_file, output)
 
-    def match(self, candidate: str, opponent: str, games: int) -> Result:
+    def match(self: _Item[MatchConfig], candidate: str, opponent: str, games: int) -> Result:
         """Run a match command that takes a candidate and an opponent, and assigns their seats itself."""
         numbers = {"num_games": str(games), "first_game": str(self.first_game)}
         run = yield from self.call({**self.match_players(candidate, opponent), **numbers})
@@ -355,7 +368,7 @@ class _Item:
         with contextlib.suppress(OSError):
             out.rmdir()
 
-    def game_of(self, seats: Sequence[str], number: int, out: Path | None = None) -> Steps[Run]:
+    def game_of(self: _Item[MatchConfig], seats: Sequence[str], number: int, out: Path | None = None) -> Steps[Run]:
         """Play the game with this number, with a match command that takes the agents of all seats as ``{agents}``."""
         own_seat, seed = number % self.players, (self.seed + number - self.first_game) % SEED_LIMIT
         players = self.match_players(seats[own_seat], seats[own_seat - 1], seats)
@@ -363,9 +376,9 @@ class _Item:
         return (yield from self.call({**players, **numbers}, out))
 
 
-def _continuous_selfplay(item: _Item) -> Result:
+def _continuous_selfplay(item: _Item[SelfplayConfig]) -> Result:
     """Make the item's model the current one. The supervisor takes the files from the engine, and makes the result."""
-    directory, sha256 = item.task.directory.parent.absolute(), item.config.get("model")
+    directory, sha256 = item.task.directory.parent.absolute(), item.config.model
     values = {"models_dir": str(directory / ENGINE_MODELS), "model": ""}
     if sha256 is not None:
         if (staged := item.task.inputs.get(sha256)) is None:
@@ -375,7 +388,7 @@ def _continuous_selfplay(item: _Item) -> Result:
         except packed_directory.BadDirectory as error:
             raise ArgumentError(f"the model {sha256} cannot be unpacked: {error}") from None
         values["model"] = str(model)
-    if "opponent" in item.config:
+    if item.config.opponent:
         item.note("warning: a continuous stage has no {opponent}; the item's opponent is ignored")
     used, is_data = item.stage.placeholders, manifest.data_matcher(item.stage.data or ["*"])
     stream = Stream(sha256, "models_dir" in used or "model" not in used, item.num_games, item.stage.report_s, is_data)
@@ -383,7 +396,7 @@ def _continuous_selfplay(item: _Item) -> Result:
     return dict(run.output.json_object or {})
 
 
-def _selfplay(item: _Item) -> Result:
+def _selfplay(item: _Item[SelfplayConfig]) -> Result:
     if item.stage.continuous:
         return (yield from _continuous_selfplay(item))
     run = yield from item.call(item.players_of_league())
@@ -398,17 +411,17 @@ def _selfplay(item: _Item) -> Result:
     return result
 
 
-def _training(item: _Item) -> Result:
+def _training(item: _Item[TrainingConfig]) -> Result:
     has_state = "state" in item.stage.placeholders
-    if has_state and "state" not in item.config:
+    if has_state and not item.config.state:
         raise ArgumentError(f"{{state}} was not in {FILE_NAME} when the game was added; run 'ringraft game add' again")
-    has_games = "files" in item.config or item.task.window() is not None
+    has_games = item.config.files is not None or item.task.window() is not None
     games = _provide_games(item) if has_games else _Games({}, {})
-    state = {"state": item.config["state"]} if has_state else {}
+    state = {"state": item.config.state} if has_state else {}
     run = yield from item.call({**item.players_of_league(), **state, **games.values})
-    result = run.model(has_games=has_games) | {"from_model": item.config.get("model")} | games.facts
-    if result["model_name"] is not None:
-        (item.run_dir / MODEL_FILE).write_bytes(os.fsencode(result["model_name"]))
+    result = run.model(has_games=has_games) | {"from_model": item.config.model} | games.facts
+    if (model_name := TrainingResult.of(result).model_name) is not None:
+        (item.run_dir / MODEL_FILE).write_bytes(os.fsencode(model_name))
     return result
 
 
@@ -421,32 +434,32 @@ class _Games(NamedTuple):
     """What the item's result says of them."""
 
 
-def _provide_games(item: _Item) -> _Games:
-    files, missing = item.task.window(), item.config.get("files_missing", [])
+def _provide_games(item: _Item[TrainingConfig]) -> _Games:
+    files, missing = item.task.window(), list(item.config.files_missing)
     files_list, files_dir, used = item.run_dir / WINDOW_FILE, item.run_dir / LINKS_DIRECTORY, item.stage.placeholders
     if files is None:
         files, missing = _named_files(item)
         files_list.write_bytes(b"".join(os.fsencode(path.absolute()) + b"\n" for path in files))
     listed = len(files) + len(missing)
     if "files" in used and not item.stage.warm:
-        files = _fitting(files, item.note, may_cut=item.config.get("is_default_window", False))
+        files = _fitting(files, item.note, may_cut=item.config.is_default_window)
     if "files_dir" in used:
         _link_all(files, files_dir, are_stable=item.stage.stable_names)
-    if not item.stage.warm and (unknown := sorted(used.intersection(TOTALS) - item.config.keys())):
+    totals = {name: item.task.config.get(name) for name in TOTALS}
+    if not item.stage.warm and (unknown := sorted(name for name in used.intersection(TOTALS) if totals[name] is None)):
         raise ArgumentError(f"{{{unknown[0]}}} is unknown, because this training has no dataset")
     window = {"files": list(map(str, files)), "files_dir": str(files_dir), "files_list": str(files_list.absolute())}
-    totals = {name: json.dumps(item.config.get(name)) for name in TOTALS}
     # Named after the newest file, because a warm command may keep the games that it has read.
     item.inputs[f"{unread.GAMES} to {files[-1].parent.name}"] = files[::-1]
     facts: dict[str, Any] = {"files_missing": missing[:MISSING_SHOWN]}
     if len(files) < listed:
         facts["window_share"] = len(files) / listed
-    return _Games({**window, **totals}, facts)
+    return _Games({**window, **{name: json.dumps(total) for name, total in totals.items()}}, facts)
 
 
-def _named_files(item: _Item) -> tuple[list[Path], list[str]]:
+def _named_files(item: _Item[TrainingConfig]) -> tuple[list[Path], list[str]]:
     """The paths of the files that a training's config lists, and the hashes of those that this node lacks."""
-    wanted, inputs = dict.fromkeys(sha256.lower() for sha256 in item.config["files"]), item.task.inputs
+    wanted, inputs = dict.fromkeys(sha256.lower() for sha256 in item.config.files or ()), item.task.inputs
     if not wanted.keys() & inputs.keys():
         raise FileMissing(f"none of the {len(wanted)} files to train on is on this node")
     files = []
@@ -477,19 +490,18 @@ def _fitting(files: Sequence[Path], note: Note, *, may_cut: bool) -> list[Path]:
     return list(files[len(files) - count :])
 
 
-def _evaluation(item: _Item) -> Result:
-    names = {key: item.config[key] for key in ("candidate", "opponent")}
-    candidate, opponent = names.values()
+def _evaluation(item: _Item[MatchConfig]) -> Result:
+    candidate, opponent = item.config.candidate, item.config.opponent
     if item.game.rounds:
         result = yield from _play_rounds(item, item.game.rounds, (candidate, opponent), item.num_games)
     elif "agents" in item.stage.placeholders:
         result = yield from _rotate_seats(item, candidate, opponent)
     else:
         result = yield from item.match(candidate, opponent, item.num_games)
-    return result | names | faults.as_field(faults.added({}, item.side_faults))
+    return result | {"candidate": candidate, "opponent": opponent} | faults.as_field(faults.added({}, item.side_faults))
 
 
-def _rotate_seats(item: _Item, candidate: str, opponent: str) -> Result:
+def _rotate_seats(item: _Item[MatchConfig], candidate: str, opponent: str) -> Result:
     """Play one game at a time, with the opponent in all other seats."""
     shares: list[float | None] = []
     result: dict[str, Any] = {}
@@ -512,7 +524,7 @@ def _rotate_seats(item: _Item, candidate: str, opponent: str) -> Result:
     return others | count_places(shares, item.players) | {"errors": shares.count(None)}
 
 
-def _play_rounds(item: _Item, rounds: points.Rounds, sides: Sequence[str], count: int) -> Result:
+def _play_rounds(item: _Item[MatchConfig], rounds: points.Rounds, sides: Sequence[str], count: int) -> Result:
     """Play ``count`` rounds of a game for points, and reduce them to a result between the two sides."""
     own: list[float | None] = []
     others: list[float | None] = []
@@ -529,7 +541,7 @@ def _play_rounds(item: _Item, rounds: points.Rounds, sides: Sequence[str], count
     return points.result_of((own[at : at + rounds.games], others[at : at + rounds.games]) for at in starts)
 
 
-def _play_sides(item: _Item, sides: Sequence[str], games: range, seed: int) -> Steps[list[points.Scores]]:
+def _play_sides(item: _Item[MatchConfig], sides: Sequence[str], games: range, seed: int) -> Steps[list[points.Scores]]:
     """Return each side's scores in the same ``games``, from one run of the command with that side as the candidate."""
     numbers = {"num_games": str(len(games)), "first_game": str(games.start), "seed": str(seed)}
     scores: list[points.Scores] = []
@@ -542,7 +554,7 @@ def _play_sides(item: _Item, sides: Sequence[str], games: range, seed: int) -> S
     return scores
 
 
-def _play_deal(item: _Item, sides: Sequence[str], games: range, seed: int) -> Steps[list[points.Scores]]:
+def _play_deal(item: _Item[MatchConfig], sides: Sequence[str], games: range, seed: int) -> Steps[list[points.Scores]]:
     """Return each side's points from each seat of one deal. With two seats, both sides have them in the same games."""
     by_seating: dict[tuple[int, ...], points.Scores] = {}
     scores: list[list[float | None]] = [[], []]
@@ -561,8 +573,8 @@ def _play_deal(item: _Item, sides: Sequence[str], games: range, seed: int) -> St
     return [*scores]
 
 
-def _tournament(item: _Item) -> Result:
-    names = list(item.config["seats"])
+def _tournament(item: _Item[MatchConfig]) -> Result:
+    names = list(item.config.seats)
     if len(names) != item.players:
         raise ArgumentError(f"/config/seats: has {len(names)} names for {item.players} players")
     rounds = item.game.rounds
@@ -573,26 +585,27 @@ def _tournament(item: _Item) -> Result:
         result = run.points(item.players)
     elif len(names) == 2:
         result = yield from (_play_rounds(item, rounds, names, 1) if rounds else item.match(names[0], names[1], 1))
-        if not result["games"]:
+        counts = MatchResult.of(result)
+        if not counts.games:
             raise WrongResult(VOID_MATCH)
-        result["points"] = winners_share([result["wins"], result["losses"]])
+        result |= {"points": winners_share([counts.wins or 0, counts.losses or 0])}
     else:
         raise ArgumentError(f"a tournament of {len(names)} players needs {{agents}} in match.command of {FILE_NAME}")
-    return result | {"seats": names, "match": item.config.get("match", 0)}
+    return result | {"seats": names, "match": item.config.match or 0}
 
 
-def _cmaes(item: _Item) -> Result:
-    options = {"options": _text(item.config.get("options", {}))} if "options" in item.stage.placeholders else {}
-    run = yield from item.call({"weights": _text(item.config["weights"]), **options})
-    return run.fitness() | {"candidate": item.config.get("candidate", 0)}
+def _cmaes(item: _Item[FitnessConfig]) -> Result:
+    options = {"options": _text(item.config.options)} if "options" in item.stage.placeholders else {}
+    run = yield from item.call({"weights": _text(item.config.weights), **options})
+    return run.fitness() | {"candidate": item.config.candidate or 0}
 
 
-_RUNNERS: Final[Mapping[str, Callable[[_Item], Result]]] = {
-    "selfplay": _selfplay,
-    "training": _training,
-    "evaluation": _evaluation,
-    "tournament": _tournament,
-    "cmaes": _cmaes,
+_RUNNERS: Final[Mapping[str, tuple[type[GameConfig], Callable[[_Item[Any]], Result]]]] = {
+    "selfplay": (SelfplayConfig, _selfplay),
+    "training": (TrainingConfig, _training),
+    "evaluation": (MatchConfig, _evaluation),
+    "tournament": (MatchConfig, _tournament),
+    "cmaes": (FitnessConfig, _cmaes),
 }
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.games.manifest import FILE_NAME, WINDOW, Stage
+from ringraft.payloads.games import MatchConfig, SelfplayConfig
 from ringraft.state.training.league import LEAGUE_OPPONENT
 
 MODEL: Final = re.compile(r"([0-9a-fA-F]{64})(@[0-9]+)?")
@@ -31,15 +32,15 @@ def roles(work_type: str, config: Mapping[str, Any]) -> dict[str, list[str]]:
     """
     if work_type == "training":
         return {GAMES: [GAMES]}
-    seats = config.get("seats") or []
-    players = {
-        "selfplay": {"model": [config.get("model")], LEAGUE_OPPONENT: [config.get("opponent")]},
-        "evaluation": {"candidate": [config.get("candidate")], "opponent": [config.get("opponent")]},
-        "tournament": {"candidate": seats[:1], "opponent": seats[1:]},
-    }.get(work_type, {})
+    selfplay, match = SelfplayConfig.of(config), MatchConfig.of(config)
+    players: dict[str, dict[str, Sequence[str | None]]] = {
+        "selfplay": {"model": [selfplay.model], LEAGUE_OPPONENT: [selfplay.opponent]},
+        "evaluation": {"candidate": [match.candidate], "opponent": [match.opponent]},
+        "tournament": {"candidate": match.seats[:1], "opponent": match.seats[1:]},
+    }
     models = {
         role: [model[1].lower() for name in names if (model := MODEL.fullmatch(name or ""))]
-        for role, names in players.items()
+        for role, names in players.get(work_type, {}).items()
     }
     return {role: names for role, names in models.items() if names}
 
