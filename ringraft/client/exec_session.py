@@ -16,7 +16,7 @@ from ringraft.client.cluster import Client
 from ringraft.client.dev_cluster import approval_directory
 from ringraft.client.errors import ClientError
 from ringraft.client.subject import given
-from ringraft.responses.work import ExecOutput
+from ringraft.responses.work import ExecInput, ExecOutput
 
 CLOSE_S: Final = 3.0
 
@@ -43,7 +43,7 @@ class RemoteCommand:
         async with self._writing:
             encoded = base64.b64encode(data).decode()
             body = given(number=next(self._inputs), data=encoded, is_last=is_last, terminal=terminal)
-            while not (await self._poll("exec/input", body))["is_taken"]:
+            while not (await self._send_input(body))["is_taken"]:
                 pass
 
     async def output(self) -> AsyncIterator[ExecOutput]:
@@ -58,6 +58,10 @@ class RemoteCommand:
         """End the command. If that fails, the worker soon does it."""
         with suppress(ClientError):
             await self._post("exec/close", {}, deadline_s=CLOSE_S)
+
+    async def _send_input(self, body: Mapping[str, Any]) -> ExecInput:
+        answer: ExecInput = await self._poll("exec/input", body)
+        return answer
 
     async def _poll(self, path: str, body: Mapping[str, Any]) -> Any:
         return await self._post(path, body, params={"wait_s": POLL_S}, wait_s=POLL_S, deadline_s=ABANDONED_S)

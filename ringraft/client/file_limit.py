@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES, LOWEST_FILE_LIMIT_BYTES, format_bytes
 from ringraft.client import presigned
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError
+from ringraft.client.files import Files
+
+if TYPE_CHECKING:
+    from ringraft.responses.files import StoreStatus
 
 
 async def check_sizes(client: Client, bytes_by_label: Mapping[str, int], way_out: str) -> None:
@@ -23,9 +27,9 @@ async def check_sizes(client: Client, bytes_by_label: Mapping[str, int], way_out
         await check_size(client, await presigned.store_status(client), largest, bytes_by_label[largest], way_out)
 
 
-async def check_size(client: Client, status: Mapping[str, Any], label: str, size_bytes: int, way_out: str) -> None:
+async def check_size(client: Client, status: StoreStatus | None, label: str, size_bytes: int, way_out: str) -> None:
     """Like ``check_sizes``, given one voter's ``store_status``. A file within that voter's limit costs no request."""
-    if size_bytes <= status.get("file_bytes_max", size_bytes):
+    if status is None or size_bytes <= status["file_bytes_max"]:
         return
     has_store = status["store"] is not None
     limit_bytes = await (_limit_of_leader(client) if has_store else _highest_limit(client))
@@ -47,10 +51,9 @@ async def check_size(client: Client, status: Mapping[str, Any], label: str, size
 
 async def _limit_of_leader(client: Client) -> int | None:
     try:
-        limit_bytes: int | None = (await client.get("/sync/status")).get("file_bytes_max")
+        return (await Files(client).status())["file_bytes_max"]
     except ClientError:
         return None
-    return limit_bytes
 
 
 async def _highest_limit(client: Client) -> int | None:

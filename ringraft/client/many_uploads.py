@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgpack
 
@@ -20,6 +20,9 @@ from ringraft.client.errors import ClientError
 from ringraft.client.slow_links import PIECES_AT_ONCE, Pace
 from ringraft.client.small_files import REPLICATE_HEADER, SMALL_FILE_BYTES_MAX, STALL_S, take_batch
 from ringraft.client.transfer import check_users_file, put_file
+
+if TYPE_CHECKING:
+    from ringraft.responses.files import BatchUploaded
 
 HEADERS: Final = {"Content-Type": "application/octet-stream", REPLICATE_HEADER: "1"}
 
@@ -58,9 +61,9 @@ async def _put_batches(
     while paths := take_batch(left, sizes, pace.piece_bytes):
         sent, body = await asyncio.to_thread(_read_batch, paths)
         begun_s = time.monotonic()
-        answer = await client.send("PUT", address, "/data/batch", body, HEADERS, STALL_S)
+        answer: BatchUploaded = (await client.send("PUT", address, "/data/batch", body, HEADERS, STALL_S)).body
         pace.took(len(body), time.monotonic() - begun_s)
-        if not (replicated := set(answer.body["replicated"])):
+        if not (replicated := set(answer["replicated"])):
             return
         hashes |= {path: sha256 for path, sha256 in sent.items() if sha256 in replicated}
 

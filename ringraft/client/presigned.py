@@ -14,7 +14,7 @@ import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from dataclasses import dataclass
-from typing import Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import aiohttp
 from yarl import URL
@@ -23,6 +23,9 @@ from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError, TransferError
 from ringraft.client.slow_links import PIECE_BYTES_MIN, Body, StallTimeout
+
+if TYPE_CHECKING:
+    from ringraft.responses.files import StoredFile, StoreStatus, StoreUpload
 
 PART_BYTES: Final = 512 << 20
 """A larger file is stored as several objects of this size. It is part of the store's format, and cannot change."""
@@ -65,18 +68,19 @@ def reason(error: ClientError) -> str:
     return error.detail if isinstance(error, ApiError) else str(error)
 
 
-async def store_status(client: Client, address: str | None = None) -> dict[str, Any]:
-    """Return a voter's answer to ``GET /data/store``. It is empty if none came."""
+async def store_status(client: Client, address: str | None = None) -> StoreStatus | None:
+    """Return a voter's answer to ``GET /data/store``, or None if none came."""
     with contextlib.suppress(ClientError):
-        status = await client.get("/data/store", deadline_s=min(ASK_S, client.timeout_s), address=address)
+        status: StoreStatus = await client.get("/data/store", deadline_s=min(ASK_S, client.timeout_s), address=address)
         if isinstance(status, dict):
             return status
-    return {}
+    return None
 
 
 async def has_store(client: Client) -> bool:
     """Whether the cluster has a store. False also without an answer, since nodes take and serve files in any case."""
-    return (await store_status(client)).get("store") is not None
+    status = await store_status(client)
+    return status is not None and status["store"] is not None
 
 
 async def report_damage(client: Client, sha256: str) -> None:
@@ -151,7 +155,7 @@ async def upload(
     retries, furthest = _Retries(client), 0
     while True:
         try:
-            step = await client.post("/data/store/upload", sending.body(), key=client.new_key())
+            step: StoreUpload = await client.post("/data/store/upload", sending.body(), key=client.new_key())
         except ApiError as error:
             if error.code == "not_found":
                 raise NoStore(error.detail) from None
@@ -162,8 +166,8 @@ async def upload(
         if step["state"] == "stored":
             if progress is not None:
                 progress(sending.size_bytes, sending.size_bytes)
-            return str(step["store"])
-        if step["state"] == "wait":
+            return step["store"]
+        if step["state"] == "wait" or step["url"] is None:
             await asyncio.sleep(WAIT_S)
             continue
         if step["part"] < sending.sent:
@@ -285,13 +289,13 @@ class Source:
 async def locate(client: Client, sha256: str) -> Source | None:
     """Return where to read a file, or None if the store lacks it. Raises NoStore, ClientError."""
     try:
-        found = await client.get(f"/data/store/file/{sha256}", wait_s=LOOKUP_S)
+        stored: StoredFile = await client.get(f"/data/store/file/{sha256}", wait_s=LOOKUP_S)
     except ApiError as error:
         if error.code == "not_found":
             raise NoStore(error.detail) from None
         raise
     return (
-        Source(client, sha256, found["size_bytes"], found["urls"], FileName.of(found["name"] or ""))
-        if found["urls"]
+        Source(client, sha256, stored["size_bytes"], stored["urls"], FileName.of(stored["name"] or ""))
+        if stored["urls"]
         else None
     )

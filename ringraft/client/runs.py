@@ -26,11 +26,13 @@ from ringraft.base.byte_sizes import format_bytes
 from ringraft.base.git_commit import read_commit
 from ringraft.base.rows import Commas, Rows, as_argument, read_rows
 from ringraft.base.schema import ID, Checker, nearest, shown
+from ringraft.client.admin import Admin
 from ringraft.client.batches import add_items
 from ringraft.client.cluster import Client
 from ringraft.client.dev_cluster import approval_directory
 from ringraft.client.errors import ApiError
 from ringraft.client.file_limit import check_sizes
+from ringraft.client.nodes import Raft
 from ringraft.client.records import Job
 from ringraft.client.transfer import Upload, put_file
 
@@ -311,7 +313,7 @@ async def check_may_upload_code(client: Client, action: str) -> None:
 
     The credential needs the role developer or admin. ``action`` starts the error message.
     """
-    role = (await client.get("/whoami"))["role"]
+    role = (await Admin(client).whoami())["role"]
     if role not in ("admin", "developer"):
         detail = (
             f"{action} needs the role developer or admin, and this credential has {role}; "
@@ -324,7 +326,7 @@ async def voters_before(client: Client, command_version: int) -> list[str]:
     """Return the ids of the voters that do not support ``command_version``. Those that never started are left out."""
     return [
         member["node_id"]
-        for member in (await client.get("/raft/members"))["items"]
+        for member in (await Raft(client).members())["items"]
         if member["role"] == "voter" and member["data_id"] and member["command_version"] < command_version
     ]
 

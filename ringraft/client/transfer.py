@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 from urllib.parse import urlencode
 
 from ringraft.base import credential_files, git_lfs, packed_directory
@@ -28,6 +28,9 @@ from ringraft.client.errors import ApiError, ClientError, TransferError, Unreach
 from ringraft.client.file_limit import check_size
 from ringraft.client.slow_links import PIECE_BYTES_MAX, Investment, Pace
 from ringraft.reach.proxies import is_body_limit
+
+if TYPE_CHECKING:
+    from ringraft.responses.files import Replicated, Uploaded
 
 Progress = Callable[[int, int], None]
 """Called with the bytes done and the total."""
@@ -185,7 +188,7 @@ async def put_file(
         label = label or str(path)
         status = await presigned.store_status(client)
         await check_size(client, status, label, os.fstat(file.fileno()).st_size, "make it smaller")
-        if status.get("store") is not None:
+        if status is not None and status["store"] is not None:
             with contextlib.suppress(presigned.NoStore, presigned.Interrupted):
                 return await _put_in_store(client, path, file, label, progress)
         return await _put_on_node(client, path, file, label, progress, sha256)
@@ -287,19 +290,20 @@ async def _upload(
             headers["Content-Range"] = f"bytes {offset}-{offset + len(piece) - 1}/{size}"
         timeout_s = PIECE_TIMEOUT_S + (size / VERIFIED_BYTES_PER_S if offset + len(piece) == size else 0)
         try:
-            taken = (await transfer.send("PUT", f"/data/file/{sha256}", piece, headers, timeout_s)).body
+            taken: Uploaded = (await transfer.send("PUT", f"/data/file/{sha256}", piece, headers, timeout_s)).body
         except ApiError as error:
             if is_body_limit(error.status, error.headers):
                 if transfer.pace.stay_below(len(piece)):
                     continue
                 raise TransferError(error.detail) from None
-            taken = error.problem
-            if not isinstance(taken.get("offset"), int):
+            if not isinstance(resume_offset := error.problem.get("offset"), int):
                 raise
-        if taken.get("is_whole"):
-            moved(size)
-            return
-        offset = taken["offset"]
+            offset = resume_offset
+        else:
+            if taken["is_whole"]:
+                moved(size)
+                return
+            offset = taken["offset"]
         moved(offset)
 
 
@@ -313,7 +317,8 @@ async def _replicate(transfer: _Transfer, sha256: str, name: FileName | None) ->
             old = "runs a release that cannot replicate uploads; upgrade the node, or upload to an upgraded one"
             raise TransferError(f"the node has stored file {sha256}, but {old}") from None
         raise
-    return bool(answer.body["is_replicated"])
+    replicated: Replicated = answer.body
+    return replicated["is_replicated"]
 
 
 async def get_file(

@@ -391,7 +391,7 @@ class RerunRow(TypedDict):
     """Which of ``code``, ``arguments``, ``limits`` and ``requirements`` differ from the item that first had the row."""
 
 
-class Comparison(TypedDict):
+class ComparisonTable(TypedDict):
     columns: list[Column]
     sort: str | None
     total: int
@@ -402,6 +402,9 @@ class Comparison(TypedDict):
     reruns: dict[str, RerunRow]
     """The rows of this page that a rerun has taken over, by its id."""
     items: list[Json]
+
+
+class Comparison(ComparisonTable):
     next_cursor: str | None
 
 
