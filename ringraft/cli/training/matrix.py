@@ -12,7 +12,6 @@ from ringraft.cli.support.output import OutputFormat, output_format, render
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.tables import Heading, print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.training.agents import BOUNDS
 from ringraft.client.ratings import Ratings
 from ringraft.run_key import RunKey
 
@@ -104,6 +103,6 @@ def _print_cells(answer: Matrix) -> None:
         sides = own["first"], own["last"], opponent["first"], opponent["last"], opponent["agent"]
         counts = cell["games"], cell["wins"], cell["draws"], cell["losses"], cell["void"]
         lead = cell["points"]["lead"] if "points" in cell else None
-        points = [lead and lead.get(part) for part in BOUNDS] if has_points else []
-        rows.append((*sides, cell["score"], cell["low"], cell["high"], *counts, *points))
+        points = (None, None, None) if lead is None else (lead["value"], lead["low"], lead["high"])
+        rows.append((*sides, cell["score"], cell["low"], cell["high"], *counts, *(points if has_points else ())))
     print_table((*CSV_COLUMNS, *(POINTS_COLUMNS if has_points else ())), rows)

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import shlex
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import ago, options, plural, render
-from ringraft.cli.support.request import DRY_RUN, Answer, Rows
+from ringraft.cli.support.request import DRY_RUN, Rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.times import TimeParamType
 from ringraft.cli.work.model_names import expand_agents
 from ringraft.client.ratings import Ratings
 from ringraft.run_key import RunKey
+
+if TYPE_CHECKING:
+    from ringraft.responses.result_exclusions import ResultCount, ResultExclusion, ResultsChanged
 
 CONDITIONS = ("item", "agent", "node", "since", "until")
 RUN = run_argument()
@@ -40,21 +43,21 @@ async def _checked(target: Target, fields: dict[str, Any]) -> dict[str, Any]:
     return {**fields, "agent": agent, "dry_run": fields["dry_run"] or None}
 
 
-def _counted(count: Answer) -> str:
+def _counted(count: ResultCount) -> str:
     return f"{plural(count['results'], 'result')} with {plural(count['games'], 'game')}"
 
 
-def _lines(done: Answer) -> list[str]:
+def _lines(done: ResultsChanged) -> list[str]:
     is_excluding, would = done["status"] == "excluded", done["dry_run"]
     verb = f"would {done['status'][:-1]}" if would else done["status"]
     total = f"{'then ' * would}excluded in all: {_counted(done['excluded'])}"
-    found = [f"{done['config']}: {verb} {_counted(done['changed'])}; {total}"]
+    lines = [f"{done['config']}: {verb} {_counted(done['changed'])}; {total}"]
     listing = f"see ringraft elo exclusions {done['config']}"
     if not done["has_changed_rules"]:
-        found.append("this exclusion exists already" if is_excluding else f"no exclusion has these options; {listing}")
+        lines.append("this exclusion exists already" if is_excluding else f"no exclusion has these options; {listing}")
     if done["still_excluded"]["results"]:
-        found.append(f"other exclusions still cover {_counted(done['still_excluded'])} of these; {listing}")
-    return found
+        lines.append(f"other exclusions still cover {_counted(done['still_excluded'])} of these; {listing}")
+    return lines
 
 
 @click.command()
@@ -91,8 +94,21 @@ async def include(target: Target, run: RunKey, **fields: Any) -> None:
     render(done, *_lines(done))
 
 
-def _flags(rule: Answer) -> str:
-    return " ".join(f"--{name} {shlex.quote(rule[name])}" for name in CONDITIONS if rule[name] is not None)
+def _flags(rule: ResultExclusion) -> str:
+    values = rule["item"], rule["agent"], rule["node"], rule["since"], rule["until"]
+    conditions = zip(CONDITIONS, values, strict=True)
+    return " ".join(f"--{name} {shlex.quote(value)}" for name, value in conditions if value is not None)
+
+
+EXCLUSIONS: Rows[ResultExclusion] = Rows(
+    {
+        "^!EXCLUDED": _flags,
+        "WHEN": lambda row: ago(row["at"]),
+        "?BY": lambda row: row["by"],
+        "WHY~": lambda row: row["why"],
+    },
+    "no results are excluded",
+)
 
 
 @click.command()
@@ -105,9 +121,5 @@ async def exclusions(target: Target, run: RunKey) -> None:
     Examples:
       ringraft elo exclusions hex8
     """
-    rows = Rows(
-        "items",
-        {"^!EXCLUDED": _flags, "WHEN": lambda row: ago(row["at"]), "?BY": "by", "WHY~": "why"},
-        "no results are excluded",
-    )
-    render({"items": await Ratings(target.client).exclusions(run.run)}, rows)
+    rules = await Ratings(target.client).exclusions(run.run)
+    render({"items": rules}, lambda _: EXCLUSIONS(rules))

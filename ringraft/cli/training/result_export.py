@@ -17,12 +17,9 @@ from ringraft.cli.support.output import echo_err, plural, render, wants_csv, wan
 from ringraft.cli.support.spreadsheet import print_csv
 from ringraft.cli.training.result_files import AGENT_TAGS, COUNT_OF_RESULT, KEY_TAG
 from ringraft.client.ratings import Ratings
-from ringraft.state.training.match_counts import COUNTS
 
 if TYPE_CHECKING:
     from ringraft.responses.ratings import RatedResult, Rating
-
-Row = Mapping[str, Any]
 
 
 def is_generation_label(label: str) -> bool:
@@ -34,7 +31,7 @@ def labels_of(ratings: Sequence[Rating]) -> dict[str, str]:
     """Return the name or the generation of each model. Those that would look like another agent keep their hash."""
     labels = {}
     for rating in ratings:
-        label = rating.get("name")
+        label = rating["name"]
         if label is None and rating["generation"] is not None:
             simulations = "" if rating["simulations"] is None else f"@{rating['simulations']}"
             label = f"{rating['experiment'] or rating['config']} generation {rating['generation']}{simulations}"
@@ -43,18 +40,23 @@ def labels_of(ratings: Sequence[Rating]) -> dict[str, str]:
     return {agent: label for agent, label in labels.items() if label != agent and uses[label] == 1}
 
 
-def _counts(result: Row) -> bool:
-    return bool(result["is_rated"]) and not any(map(result.get, ("is_gate", "is_set_aside", "is_excluded")))
+def _counts(result: RatedResult) -> bool:
+    return result["is_rated"] and not (result["is_gate"] or result["is_set_aside"] or result["is_excluded"])
 
 
-def pgn_games(result: Row, labels: Mapping[str, str]) -> Iterator[str]:
+def _game_counts(result: RatedResult) -> dict[str, int | None]:
+    return {"wins": result["wins"], "draws": result["draws"], "losses": result["losses"]}
+
+
+def pgn_games(result: RatedResult, labels: Mapping[str, str]) -> Iterator[str]:
     """Yield a result's games.
 
     One game of a tournament or an import has its agents by seat. Any other result does not say who had White in which
     game. Its agents took turns, so they do that here too, within each outcome.
     """
     event = {"Event": result["config"], "Site": "?", "Date": result["at"][:10].replace("-", ".")}
-    outcomes = [outcome for outcome, count in COUNT_OF_RESULT.items() for _ in range(result[count])]
+    counts = _game_counts(result)
+    outcomes = [outcome for outcome, count in COUNT_OF_RESULT.items() for _ in range(counts[count] or 0)]
     has_seats = len(outcomes) == 1 and result["source"] != "evaluation"
     first_turn = zlib.crc32(result["key"].encode())
     for number, outcome in enumerate(outcomes, 1):
@@ -66,17 +68,17 @@ def pgn_games(result: Row, labels: Mapping[str, str]) -> Iterator[str]:
         yield pgn.game_text({**event, "Round": str(number), **names, "Result": score, **hashes, KEY_TAG: result["key"]})
 
 
-def _csv_row(result: Row, labels: Mapping[str, str], players: int) -> dict[str, Any]:
+def _csv_row(result: RatedResult, labels: Mapping[str, str], players: int) -> dict[str, Any]:
     """Every row of a variant has the same columns. With two players, one game's points are written as counts."""
-    is_by_seat = players > 2 and result["points"] is not None
-    pair: list[Any] = [None, None] if is_by_seat else result["agents"]
-    row = {"key": result["key"], "at": result["at"]}
+    seat_points = result["points"] if players > 2 else None
+    pair: list[Any] = [None, None] if seat_points else result["agents"]
+    row: dict[str, object] = {"key": result["key"], "at": result["at"]}
     for role, agent in zip(("candidate", "opponent"), pair, strict=True):
         row |= {role: agent, f"{role}_name": labels.get(agent, agent)}
-    row |= {name: result.get(name) for name in (*COUNTS, "void", "distinct")}
-    row |= {f"shared_{seats}": result.get("shared", {}).get(str(seats)) for seats in range(2, players)}
+    row |= {**_game_counts(result), "void": result["void"], "distinct": result["distinct"]}
+    row |= {f"shared_{seats}": result["shared"].get(str(seats)) for seats in range(2, players)}
     for seat in range(players if players > 2 else 0):
-        agent, points = (result["agents"][seat], result["points"][seat]) if is_by_seat else (None, None)
+        agent, points = (result["agents"][seat], seat_points[seat]) if seat_points else (None, None)
         column = f"seat_{seat + 1}"
         row |= {column: agent, f"{column}_name": labels.get(agent or "", agent), f"points_{seat + 1}": points}
     return row
@@ -85,7 +87,7 @@ def _csv_row(result: Row, labels: Mapping[str, str], players: int) -> dict[str, 
 def results_table(results: Sequence[RatedResult], labels: Mapping[str, str]) -> tuple[list[str], list[list[Any]]]:
     """Return the headings and rows of some results of one variant."""
     rows = [_csv_row(result, labels, players_of(result["config"])) for result in results]
-    if any(result.get("points_lead") is not None for result in results):
+    if any(result["points_lead"] is not None for result in results):
         rows = [row | {"points_lead": result["points_lead"]} for row, result in zip(rows, results, strict=True)]
     return list(rows[0]), [list(row.values()) for row in rows]
 
@@ -117,5 +119,5 @@ async def export_results(ratings: Ratings, run: str) -> None:
     if not results:
         raise CommandFailed(ExitCode.ERROR, f"{run} has no rated results; `ringraft elo history` lists all results")
     _print(results, labels_of(await ratings.all(results[0]["config"])))
-    games = sum(1 if result["points"] else sum(result[name] or 0 for name in COUNTS) for result in results)
+    games = sum(1 if result["points"] else sum(filter(None, _game_counts(result).values())) for result in results)
     echo_err(f"exported {plural(games, 'game')} of {results[0]['config']}")

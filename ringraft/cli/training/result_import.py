@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import groupby
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypedDict
 
 from ringraft.base.rows import RowsError
 from ringraft.base.schema import shown
@@ -58,6 +58,21 @@ class Answers:
     def counts(self, key: str) -> bool:
         """Return whether the cluster has the result, from an import that is not excluded."""
         return key in self.known and self.known[key] not in self.excluded
+
+
+class ImportReport(TypedDict):
+    """What came of a file."""
+
+    file: str
+    config: str
+    id: str | None
+    ids: list[str]
+    games: int
+    known_games: int
+    known_from: list[str]
+    skipped: int
+    dry_run: bool
+    warnings: list[str]
 
 
 def _hashed(*parts: object) -> str:
@@ -354,7 +369,7 @@ async def _import_part(
     sender.sent.update(dict.fromkeys(new, import_id))
 
 
-async def _import(sender: Sender, *, is_again: bool, is_dry: bool) -> dict[str, Any]:
+async def _import(sender: Sender, *, is_again: bool, is_dry: bool) -> ImportReport:
     """Check all results first, so that a file with a fault adds none. Then send the new ones."""
     file = sender.file
     whole = await _look_up(sender)
@@ -396,7 +411,7 @@ def _skipped_texts(file: ResultFile) -> list[str]:
     return texts
 
 
-def _summary(done: dict[str, Any]) -> str:
+def _summary(done: ImportReport) -> str:
     verb = "would import" if done["dry_run"] else "imported"
     text = f"{done['config']}: {verb} {plural(done['games'], 'game')} from {done['file']}"
     if done["known_games"]:
@@ -409,7 +424,7 @@ def _summary(done: dict[str, Any]) -> str:
     return text
 
 
-async def import_exported(ratings: Ratings, game: str, file: ResultFile) -> dict[str, Any]:
+async def import_exported(ratings: Ratings, game: str, file: ResultFile) -> ImportReport:
     """Import the results of an exported run, and return what came of it. Raises CommandFailed, ClientError."""
     with count_bar(file.name) as progress:
         return await _import(Sender(ratings, game, file, "", progress, keeps_keys=True), is_again=False, is_dry=False)
