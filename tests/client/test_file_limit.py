@@ -20,12 +20,13 @@ class Read(Exception):
 
 
 def voter(limit_gib, leader_limit_gib, has_store):
-    """A limit of None is not told."""
+    """The request for a limit of None fails."""
 
     async def answer(request):
         gib = {"/data/store": limit_gib, "/sync/status": leader_limit_gib}[request.path]
-        limit = {} if gib is None else {"file_bytes_max": int(gib * GIB)}
-        return web.json_response({"store": {} if has_store else None, **limit})
+        if gib is None:
+            raise web.HTTPForbidden
+        return web.json_response({"store": {} if has_store else None, "file_bytes_max": int(gib * GIB)})
 
     return answer
 
