@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.subject import Json, Subject, given
 
 if TYPE_CHECKING:
+    from ringraft.requests.runs import DifferenceQuery, ExperimentsQuery, ProgressQuery
     from ringraft.responses import generations, matrix, parts, players, ratings, result_exclusions, training
 
 
@@ -40,25 +42,27 @@ class Ratings(Subject):
 
     async def configs(self) -> list[str]:
         """The variants and experiments that have been trained, the most recently active first."""
-        rows: list[Json] = await self._items("/training/configs")
+        rows: list[ratings.ActiveConfig] = await self._items("/training/configs")
         return [row["config"] for row in rows]
 
     async def progress(self, config: str) -> ratings.Progress:
         """The models with their ratings, and the ``verdict`` on whether they are getting stronger."""
-        return await self._get("/training/progress", config=config)
+        return await self._get("/training/progress", **fields_of(lambda: ProgressQuery)(config=config))
 
     async def compare(
         self, config: str, names: Sequence[str] = (), *, generation: int | None = None, consistency: str | None = None
     ) -> ratings.Experiments:
         """A game's experiments by Elo, cost and settings, their ``groups`` of seeds, and their ``matches``."""
-        query = {"names": ",".join(names) or None, "generation": generation}
-        return await self._get("/training/experiments", config=config, consistency=consistency, **query)
+        listed = ",".join(names) or None
+        query = fields_of(lambda: ExperimentsQuery)(config=config, names=if_given(listed), generation=generation)
+        return await self._get("/training/experiments", consistency=consistency, **query)
 
     async def difference(
         self, first: str, second: str, *, config: str | None = None
     ) -> generations.GenerationsCompared:
         """The Elo of one generation, ``second``, over another, with its interval. Each is ``GAME[:NAME]@N``."""
-        return await self._get("/training/difference", first=first, second=second, config=config)
+        query = fields_of(lambda: DifferenceQuery)(first=first, second=second, config=if_given(config))
+        return await self._get("/training/difference", **query)
 
     async def matrix(
         self, config: str, *, first: int | None = None, last: int | None = None, size: int | None = None

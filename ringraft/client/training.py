@@ -5,9 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.subject import Subject, given, part
 
 if TYPE_CHECKING:
+    from ringraft.requests.games import GameRestore, NewGame
+    from ringraft.requests.runs import (
+        DetailsQuery,
+        GenerationQuery,
+        GenerationsQuery,
+        Promotion,
+        RecordsQuery,
+        RollbackRequest,
+    )
     from ringraft.responses import play, training
     from ringraft.responses.deletion import RunsDeleted
     from ringraft.responses.generations import DetailedGenerations
@@ -32,9 +42,8 @@ class Games(_Deleting):
         self, bundle: str, *, git: Mapping[str, object] | None = None, key: str | None = None
     ) -> training.GameAdded:
         """Register the game in an uploaded archive. ``bundle`` is its SHA-256."""
-        return await self._write(
-            "/games", given(bundle=bundle, git=git), key, deadline_s=max(REGISTER_S, self.client.timeout_s)
-        )
+        body = fields_of(lambda: NewGame)(bundle=bundle, git=if_given(git))
+        return await self._write("/games", body, key, deadline_s=max(REGISTER_S, self.client.timeout_s))
 
     async def all(self) -> list[training.Game]:
         return await self._all("/games")
@@ -51,7 +60,8 @@ class Games(_Deleting):
         self, name: str, version: int, *, dry_run: bool = False, key: str | None = None
     ) -> training.GameRestored:
         """Make an earlier version the current one. Running loops and campaigns use it at once."""
-        return await self._write(f"/games/{part(name)}/restore", {"version": version, "dry_run": dry_run}, key)
+        body = fields_of(lambda: GameRestore)(version=version, dry_run=dry_run)
+        return await self._write(f"/games/{part(name)}/restore", body, key)
 
     async def remove(self, name: str, *, key: str | None = None) -> training.GameRemoved:
         """Its queued items still run, and its models are kept."""
@@ -118,28 +128,32 @@ class Models(_Deleting):
 
     async def promote(self, config: str, model: str | None, *, key: str | None = None) -> training.Promoted:
         """Make a model (a SHA-256, or ``NAME@N``) the best one, unevaluated. With None there is no best model."""
-        return await self._write("/models", {"config": config, "model": model}, key)
+        return await self._write("/models", fields_of(lambda: Promotion)(config=config, model=model), key)
 
     async def named(self, name: str, *, config: str | None = None) -> training.NamedModel:
         """The model that ``NAME@N`` or ``GAME@N`` stands for: generation N of an experiment, or of a game's own."""
-        return await self._get("/training/generation", name=name, config=config)
+        query = fields_of(lambda: GenerationQuery)(name=name, config=if_given(config))
+        return await self._get("/training/generation", **query)
 
     async def generations(
         self, config: str, *, first: int | None = None, limit: int | None = None
     ) -> training.Generations:
         """One page of its models with their origins, by default the newest. ``next`` is the next page's ``first``."""
-        return await self._get(f"/models/{part(config)}/generations", first=first, limit=limit)
+        query = fields_of(lambda: GenerationsQuery)(first=first, limit=if_given(limit))
+        return await self._get(f"/models/{part(config)}/generations", **query)
 
     async def details(self, config: str, *, first: int | None = None, limit: int | None = None) -> DetailedGenerations:
         """Like ``generations``, with each one's rating, losses, statistics, settings and changes."""
-        return await self._get(f"/models/{part(config)}/details", first=first, limit=limit)
+        query = fields_of(lambda: DetailsQuery)(first=first, limit=if_given(limit))
+        return await self._get(f"/models/{part(config)}/details", **query)
 
     async def records(self, config: str, generation: int | None = None) -> list[play.SampledItem]:
         """The items whose game records are kept, of one generation or of all."""
         items = []
         first: int | None = generation or 0
         while first is not None:
-            page: play.GameRecords = await self._get(f"/models/{part(config)}/records", first=first, last=generation)
+            query = fields_of(lambda: RecordsQuery)(first=first, last=if_given(generation))
+            page: play.GameRecords = await self._get(f"/models/{part(config)}/records", **query)
             items += page["items"]
             first = page["next"]
         return items
@@ -152,7 +166,7 @@ class Models(_Deleting):
 
         With ``best``, that generation becomes the best model instead.
         """
-        body = {"to": to, "keep_games": keep_games, "dry_run": dry_run, **({} if best is None else {"best": best})}
+        body = fields_of(lambda: RollbackRequest)(to=to, keep_games=keep_games, dry_run=dry_run, best=if_given(best))
         return await self._write(f"/models/{part(config)}/rollback", body, key)
 
     async def delete(

@@ -5,11 +5,14 @@ from __future__ import annotations
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import ID, ID_CHARS_MAX, Checker, Field, String
+from ringraft.requests.runs import (
+    RUN_DOC,
+)
 from ringraft.run_key import RunKey
 from ringraft.state.records import DatasetRecord
 from ringraft.training.requests import game_catalog, variants
 
-NAMED = {"dataset": Field(String(256, 1), variants.WHAT)}
+NAMED = {"dataset": Field(String(256, 1), RUN_DOC)}
 _is_id = Checker(ID).accepts
 
 

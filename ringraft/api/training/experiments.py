@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
 
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training import matches, setups
 from ringraft.api.training.progress import AGE_DOC, lines_of
 from ringraft.auth.principals import Role
 from ringraft.base.run_name import RUNS_COMPARED_MAX, without_seed
-from ringraft.base.schema import INTEGER_MAX, NAME, Array, Field, Integer, String
+from ringraft.base.schema import String
+from ringraft.requests.runs import (
+    RECENT_RUNS,
+    ExperimentsQuery,
+)
 from ringraft.responses.ratings import Experiments
 from ringraft.state.tables import Tables
 from ringraft.training.history import compared_run, comparison, groups, losses
@@ -19,29 +22,24 @@ from ringraft.training.history.experiments import keys_of, name_of
 from ringraft.training.history.progress import NAME_CHARS_MAX
 from ringraft.training.requests import game_catalog, variants
 
-RECENT: Final = 12
-"""The experiments that are compared by default, besides their other seeds. More lines cannot be told apart."""
-
 
 async def compare(call: Call) -> Experiments:
     await call.node.replica.wait_archived()
-    tables = call.node.replica.machine.tables
-    names = call.query.get("names", ())
-    variant = variants.variant_of_runs(tables, call.query["config"], names, variants.Use.READ)
+    tables, query = call.node.replica.machine.tables, call.query_as(ExperimentsQuery)
+    variant = variants.variant_of_runs(tables, query.config, query.names, variants.Use.READ)
     known = keys_of(tables, variant)
-    named = [key for name in names for key in _keys_of_name(tables, variant, name, known)]
+    named = [key for name in query.names for key in _keys_of_name(tables, variant, name, known)]
     keys = sorted(list(dict.fromkeys(named or _recent(known)))[:RUNS_COMPARED_MAX])
-    until = call.query.get("generation")
     lines = await lines_of(call.node, variant, keys)
     runs = []
     for key, line in zip(keys, lines, strict=True):
         rated = await asyncio.to_thread(compared_run.rated_generation, line)
         record, config = await setups.config_of(call, key, line)
         game = game_catalog.of_config(tables, config)
-        runs.append(compared_run.read_run(tables, key, line, record, config, game, rated, until))
+        runs.append(compared_run.read_run(tables, key, line, record, config, game, rated, query.generation))
     verdict = await asyncio.to_thread(comparison.rate, runs)
-    run_groups, group_verdict = await asyncio.to_thread(groups.compare, runs, until)
-    loss_names, loss_curves = await asyncio.to_thread(losses.compare, runs, call.query.get("loss"))
+    run_groups, group_verdict = await asyncio.to_thread(groups.compare, runs, query.generation)
+    loss_names, loss_curves = await asyncio.to_thread(losses.compare, runs, query.loss)
     rows = [run.row for run in runs]
     newest_matches = await matches.MATCHES.newest(call, variant)
     if group_verdict is None or group_verdict["state"] == "too_few":  # Otherwise that is shown in its place.
@@ -70,7 +68,7 @@ def _keys_of_name(tables: Tables, variant: str, name: str, known: Sequence[str])
 
 def _recent(known: Sequence[str]) -> list[str]:
     """Return the most recently active runs, each with its other seeds."""
-    stems = dict.fromkeys(without_seed(name_of(key)) for key in known[:RECENT])
+    stems = dict.fromkeys(without_seed(name_of(key)) for key in known[:RECENT_RUNS])
     return [key for stem in stems for key in known if without_seed(name_of(key)) == stem]
 
 
@@ -92,13 +90,7 @@ def routes() -> list[Route]:
                   "has several runs, which differ only in their seed. A group's `results` are its runs' after "
                   "`generation`, and its `difference` is from the highest group. `versions` are those of the code. "
                   + AGE_DOC,
-              query={"config": Field(NAME, "A game or a variant.", required=True),
-                     "names": Field(Array(variants.RUN_NAME, RUNS_COMPARED_MAX),
-                                    f"{variants.RUN_NAMES_WHAT} NAME also stands for NAME-seed1 and so on, if it is "
-                                    f"no run. Default: the {RECENT} most recently active, with their other seeds.",
-                                    refers=True),
-                     "loss": Field(String(NAME_CHARS_MAX), "Which of `losses` to give in `loss_curves`."),
-                     "generation": Field(Integer(1, INTEGER_MAX), "Compare all groups after this generation.")},
+              query=ExperimentsQuery.schema(loss=String(NAME_CHARS_MAX)),
               answers=[Answer(200, "The runs, sorted by name.", Experiments)]),
         *matches.routes(),
     ]  # fmt: skip

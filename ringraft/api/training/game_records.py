@@ -9,25 +9,28 @@ from typing import Final
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import INTEGER_MAX, NAME, Field, Integer
+from ringraft.base.schema import Field
 from ringraft.data import whole_files
 from ringraft.games import viewer
 from ringraft.games.arguments import CONTENT
+from ringraft.requests.runs import (
+    RUN_IN_PATH,
+    RecordsQuery,
+)
 from ringraft.responses.play import GameRecords, ViewerFile
 from ringraft.state.training import generations
 from ringraft.training.history.play import sample_view
 from ringraft.training.requests import variants
 
 PAGE_GENERATIONS: Final = 200
-NUMBER: Final = Integer(0, INTEGER_MAX)
 
 
 async def list_records(call: Call) -> GameRecords:
     tables = call.node.replica.machine.tables
     key = variants.used_key(tables, call.params["config"], variants.Use.READ)
-    numbers = [0, *generations.numbers(tables, key)]
-    start = bisect_left(numbers, call.query.get("first", 0))
-    end = bisect_left(numbers, call.query.get("last", INTEGER_MAX) + 1)
+    query, numbers = call.query_as(RecordsQuery), [0, *generations.numbers(tables, key)]
+    start = bisect_left(numbers, query.first)
+    end = bisect_left(numbers, query.last + 1)
     page_end = min(end, start + PAGE_GENERATIONS)
     items = []
     for number in numbers[start:page_end]:
@@ -58,12 +61,9 @@ def routes() -> list[Route]:
             "training",
             answers=[Answer(200, "Oldest first. `next` is the next page's `first`.", GameRecords)],
             problems=("not_found",),
-            path_fields={"config": Field(NAME, variants.WHAT)},
+            path_fields=RUN_IN_PATH,
             consistency=Consistency.LINEARIZABLE,
-            query={
-                "first": Field(NUMBER, "The first generation. 0 has the games without a model."),
-                "last": Field(NUMBER, "The last generation."),
-            },
+            query=RecordsQuery.schema(),
         ),
         Route(
             "GET",

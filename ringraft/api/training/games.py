@@ -7,34 +7,33 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from ringraft.api.server import strictjson
-from ringraft.api.server.leader import at_leader, commit, commit_verb
-from ringraft.api.server.query import PAGE_DEFAULT, PAGING
+from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base import approval
 from ringraft.base.bundle import BundleError, read_member
-from ringraft.base.git_commit import GIT, stored_commit
+from ringraft.base.git_commit import stored_commit
 from ringraft.base.item_fields import packed_requirements
-from ringraft.base.schema import ID, Boolean, Checker, Field, Integer, Object, shown
+from ringraft.base.schema import ID, Checker, Field, Object, shown
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.games import manifest
-from ringraft.games.arguments import CONTENT
 from ringraft.games.description import Description
 from ringraft.games.points import Rounds
 from ringraft.games.stage_hashes import hash_stages
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.pools.document import pool_of
 from ringraft.problems.training import trainings
+from ringraft.requests.games import GameRestore, GamesQuery, NewGame
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.training import Game, GameAdded, GameRemoved, GameRestored, GameVersion
 from ringraft.run_key import RunKey
-from ringraft.state.commands import AddGame, Op, RemoveGame, RestoreGame
+from ringraft.state.commands import AddGame, RemoveGame, RestoreGame
 from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.matching import mismatch
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem, Rejected
@@ -54,33 +53,15 @@ from ringraft.training import catalog
 from ringraft.training.controller.versions import check as check_version
 from ringraft.training.requests import game_catalog, variants
 
-ADD = Object(
-    {
-        "bundle": Field(CONTENT, "SHA-256 of the uploaded bundle.", required=True),
-        "git": Field(GIT, "The commit of its directory."),
-    }
-)
 NAMED = {"name": Field(ID, "The game. To read it, one of its boards or variants will do.")}
-RESTORE = Object(
-    {
-        "version": Field(Integer(1), "One of the game's kept versions.", required=True),
-        "dry_run": Field(Boolean(), "Say what would change, and change nothing."),
-    }
-)
-
-
-def _remove(body: Body, principal: Principal) -> Op:
-    return RemoveGame(body["name"], principal.name)
-
-
 AUDITED_NAME_S = 5.0
 """How long the audit entry of a new version waits for its bundle, which has the game's name."""
 ROUNDS_READ_S = 5.0
 """How long the warning on the length of a round waits for the bundles of two versions."""
 WITHOUT_GPU = "no worker has the optional_gpu, so CPUs do the work; add the game again when one has it"
-ADDED = Verb("games", Role.DEVELOPER, True, False, Checker(ADD))
-RESTORED = Verb("games/restore", Role.DEVELOPER, True, False, Checker(RESTORE))
-REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED)), _remove)
+ADDED = Verb("games", Role.DEVELOPER, True, False, Checker(NewGame.schema()))
+RESTORED = Verb("games/restore", Role.DEVELOPER, True, False, Checker(GameRestore.schema()))
+REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED)))
 
 
 async def add(call: Call) -> GameAdded:
@@ -88,7 +69,8 @@ async def add(call: Call) -> GameAdded:
 
     The leader reads game.yaml from the bundle itself, so the registered description matches what workers will run.
     """
-    sha256 = call.body["bundle"]
+    asked = call.body_as(NewGame)
+    sha256 = asked.bundle
     await _require_approval(call, sha256)
     await at_leader(call)
     game, stage_hashes = await _manifest(call, sha256)
@@ -96,7 +78,7 @@ async def add(call: Call) -> GameAdded:
     replaced = call.node.replica.machine.tables.games.get(game.name)
     is_new = replaced is None
     op = registration(game, sha256, call.principal, stage_hashes)
-    op = replace(op, git=stored_commit(call.body.get("git")))
+    op = replace(op, git=stored_commit(asked.git))
     returning = _taken_back(call.node.replica.machine.tables, op)
     of_boards = _board_warnings(call.node.replica.machine.tables, game)
     of_work = _check_work(call.node.replica.machine.tables, as_record(op, version=0, wall_ms=0))
@@ -132,7 +114,7 @@ async def _require_approval(call: Call, sha256: str) -> None:
 
 async def _audited_name(call: Call) -> Body:
     """Return the name of the bundle's game for the audit log. Empty if it cannot be read, which ``add`` reports."""
-    sha256 = call.body["bundle"]
+    sha256 = call.body_as(NewGame).bundle
     with suppress(Problem, TimeoutError, TransferFailed, StoreError, BundleError, manifest.ManifestError):
         await _require_approval(call, sha256)
         async with asyncio.timeout(min(AUDITED_NAME_S, call.left_s() / 2)):
@@ -359,7 +341,10 @@ def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
 
 async def remove(call: Call) -> GameRemoved:
     """Remove a registered game. Existing items keep using its bundle."""
-    return cast(GameRemoved, await commit_verb(call, REMOVED, {"name": _whole_game(call)}))
+    name = _whole_game(call)
+    command = call.command(REMOVED, RemoveGame(name, call.principal.name), {"name": name})
+    removed: GameRemoved = await commit(call, command, REMOVED)
+    return removed
 
 
 def _whole_game(call: Call) -> str:
@@ -373,14 +358,13 @@ def _whole_game(call: Call) -> str:
 
 async def restore(call: Call) -> GameRestored:
     """Make a kept version the current one."""
-    name = _whole_game(call)
-    op = RestoreGame(name, call.body["version"], call.principal.name)
-    is_dry_run = call.body.get("dry_run")
-    await at_leader(call, Consistency.LINEARIZABLE if is_dry_run else Consistency.LEADER)
+    name, asked = _whole_game(call), call.body_as(GameRestore)
+    op = RestoreGame(name, asked.version, call.principal.name)
+    await at_leader(call, Consistency.LINEARIZABLE if asked.dry_run else Consistency.LEADER)
     tables = call.node.replica.machine.tables
     version = next((kept for kept in versions_of(tables, name) if kept.version == op.version), None)
     warnings = [] if version is None else _check_work(tables, version)
-    if not is_dry_run:
+    if not asked.dry_run:
         command = call.command(RESTORED, op, {**call.body, "name": name})
         replaced = tables.games.get(name)
         restored: GameRestored = await commit(call, command, RESTORED)
@@ -416,8 +400,9 @@ async def games(call: Call) -> Page[Game]:
         **catalog.GAMES,
         **{name: catalog.registered(record) for name, record in tables.games.items()},
     }
-    found, next_cursor = page_of(known, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
-    return {"items": [_view(tables, each) for each in found], "next_cursor": next_cursor}
+    query = call.query_as(GamesQuery)
+    page, next_cursor = page_of(known, query.cursor, query.limit)
+    return {"items": [_view(tables, description) for description in page], "next_cursor": next_cursor}
 
 
 async def game(call: Call) -> Game:
@@ -459,14 +444,13 @@ def routes() -> list[Route]:
     return [
         Route("POST", "/games", add, (Role.DEVELOPER,), "Register a game, or a new version of it", "training",
               answers=[Answer(200, "The game is registered. New items use this version.", GameAdded)],
-              problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), writes=True, body=ADD,
-              body_example={"bundle": "0f" * 32}, audit_fields=_audited_name,
+              problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), writes=True,
+              body=NewGame.schema(), body_example={"bundle": "0f" * 32}, audit_fields=_audited_name,
               doc="The bundle is a file in the content store with `game.yaml` at its top. `ringraft game add` packs, "
                   "uploads and registers a directory. Refused while a loop, campaign or schedule could not run on it."),
         Route("GET", "/games", games, (Role.READER,), "List registered and built-in games", "training",
               answers=[Answer(200, "A page, sorted by name.", Page[Game])],
-              query={**PAGING, "cursor": Field(ID, "`next_cursor` from the previous page.", refers=True)},
-              consistency=Consistency.STALE),
+              query=GamesQuery.schema(), consistency=Consistency.STALE),
         Route("GET", "/games/{name}", game, (Role.READER,), "Get a game", "training",
               answers=[Answer(200, "The game. A registered game shadows a built-in one with the same name.", Game)],
               problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
@@ -477,7 +461,7 @@ def routes() -> list[Route]:
         Route("POST", "/games/{name}/restore", restore, (Role.DEVELOPER,), "Restore a version of a game", "training",
               answers=[Answer(200, "The version is the current one, under its own number.", GameRestored)],
               problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,
-              body=RESTORE, body_example={"version": 1},
+              body=GameRestore.schema(), body_example={"version": 1},
               doc="New items use it, and so do the waiting items of loops and campaigns. Running attempts go on."),
         Route("POST", "/games/{name}/remove", remove, (Role.DEVELOPER,), "Remove a registered game", "training",
               answers=[Answer(200, "The game was removed. Its existing items still run.", GameRemoved)],

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Final
 
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.training import generations
 from ringraft.api.training.progress import line_of, lines_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import NAME, Field, Integer
-from ringraft.games.arguments import GENERATION
+from ringraft.requests.runs import (
+    RUN_IN_PATH,
+    DetailsQuery,
+    DifferenceQuery,
+)
 from ringraft.responses.generations import DetailedGenerations, GenerationDetails, GenerationsCompared, RatedGeneration
 from ringraft.responses.ratings import Words
 from ringraft.run_key import RunKey
@@ -33,8 +35,6 @@ from ringraft.training.ratings.measured import measured_lead
 from ringraft.training.ratings.score import Lead
 from ringraft.training.ratings.statistics import Interval
 from ringraft.training.requests import continuation, model_names, variants
-
-PAGE_MAX: Final = 500
 
 
 async def list_details(call: Call) -> DetailedGenerations:
@@ -96,11 +96,11 @@ def _loop_seed_of(tables: Tables, generation: GenerationRecord) -> int | None:
 
 
 async def compare(call: Call) -> GenerationsCompared:
-    tables = call.node.replica.machine.tables
-    given = variants.variant_of(tables, call.query["config"], variants.Use.READ) if "config" in call.query else ""
+    tables, query = call.node.replica.machine.tables, call.query_as(DifferenceQuery)
+    given = query.config and variants.variant_of(tables, query.config, variants.Use.READ)
     try:
-        first_key, first_number, first_model = model_names.generation(tables, call.query["first"], given)
-        second_key, second_number, second_model = model_names.generation(tables, call.query["second"], given)
+        first_key, first_number, first_model = model_names.generation(tables, query.first, given)
+        second_key, second_number, second_model = model_names.generation(tables, query.second, given)
     except model_names.UnknownModel as error:
         raise Problem("not_found", str(error)) from None
     variant = RunKey.of(first_key).variant
@@ -113,7 +113,7 @@ async def compare(call: Call) -> GenerationsCompared:
     if first is not None and second is not None:
         lead = await asyncio.to_thread(first_line.ratings.difference, second.model, first.model)
         measured = await asyncio.to_thread(measured_lead, first_line.ratings, second.model, first.model)
-    words = _words(call.query["first"], call.query["second"], lead, measured, first_line.ratings)
+    words = _words(query.first, query.second, lead, measured, first_line.ratings)
     if measured is None:
         words["detail"] += f" To play them: ringraft elo match {second_key}@{second_number} {first_key}@{first_number}"
     if first_model == second_model:
@@ -164,12 +164,9 @@ def routes() -> list[Route]:
             "training",
             answers=[Answer(200, "Oldest first. `next` is the next page's `first`.", DetailedGenerations)],
             problems=("not_found", "rate_limited"),
-            path_fields={"config": Field(NAME, variants.WHAT)},
+            path_fields=RUN_IN_PATH,
             consistency=Consistency.LINEARIZABLE,
-            query={
-                "first": Field(generations.GENERATION, "The first generation. Default: the page ends with the newest."),
-                "limit": Field(Integer(1, PAGE_MAX), f"The page size. Default: {generations.PAGE_DEFAULT}."),
-            },
+            query=DetailsQuery.schema(),
         ),
         Route(
             "GET",
@@ -181,10 +178,6 @@ def routes() -> list[Route]:
             answers=[Answer(200, "`difference` is the Elo of the second over the first.", GenerationsCompared)],
             problems=("not_found", "conflict", "rate_limited"),
             consistency=Consistency.LINEARIZABLE,
-            query={
-                "first": Field(GENERATION, "A generation, as `GAME[:NAME]@N`.", required=True),
-                "second": Field(GENERATION, "Another generation of the same game.", required=True),
-                "config": Field(NAME, "The game or variant, if only a run's name is given. Default: any."),
-            },
+            query=DifferenceQuery.schema(),
         ),
     ]

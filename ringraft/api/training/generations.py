@@ -8,14 +8,18 @@ from dataclasses import replace
 from typing import Any, cast
 
 from ringraft.api.server.leader import at_leader, commit
-from ringraft.api.server.query import PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.api.training import rollback_games
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import INTEGER_MAX, NAME, Boolean, Checker, Field, Integer, Object
+from ringraft.base.schema import Checker
 from ringraft.duties.retention import games_retention_s
+from ringraft.requests.runs import (
+    RUN_IN_PATH,
+    GenerationsQuery,
+    RollbackRequest,
+)
 from ringraft.responses.training import Generations, RolledBack
 from ringraft.state.commands import RollBack
 from ringraft.state.model import Done, Rejected
@@ -35,37 +39,27 @@ from ringraft.training.history.generations import generation_view, rollback_line
 from ringraft.training.history.loops import history_of, scaled_score
 from ringraft.training.requests import variants
 
-PAGE_DEFAULT = 100
-GENERATION = Integer(1, INTEGER_MAX)
-BODY = Object(
-    {
-        "to": Field(GENERATION, "The generation to go on from.", required=True),
-        "best": Field(GENERATION, "The generation that becomes the best model: `to` or an ancestor. Default: `to`."),
-        "keep_games": Field(Boolean(), "Do not exclude the games that later models played."),
-        "dry_run": Field(Boolean(), "Only say what would change."),
-    }
-)
-VERB = Verb("rollback", Role.DEVELOPER, True, False, Checker(BODY))
+VERB = Verb("rollback", Role.DEVELOPER, True, False, Checker(RollbackRequest.schema()))
 
 
 async def list_generations(call: Call) -> Generations:
     """Return a page of generations, oldest first."""
     tables = call.node.replica.machine.tables
     key = variants.used_key(tables, call.params["config"], variants.Use.READ)
-    limit = call.query.get("limit", PAGE_DEFAULT)
-    numbers = generations.numbers(tables, key)
-    at = bisect_left(numbers, call.query["first"]) if "first" in call.query else max(0, len(numbers) - limit)
-    rows = [generation_view(tables, tables.generations[key, number]) for number in numbers[at : at + limit]]
-    return {"items": rows, "next": numbers[at + limit] if at + limit < len(numbers) else None}
+    query, numbers = call.query_as(GenerationsQuery), generations.numbers(tables, key)
+    start = max(0, len(numbers) - query.limit) if query.first is None else bisect_left(numbers, query.first)
+    end = start + query.limit
+    rows = [generation_view(tables, tables.generations[key, number]) for number in numbers[start:end]]
+    return {"items": rows, "next": numbers[end] if end < len(numbers) else None}
 
 
 async def rollback(call: Call) -> RolledBack:
     """Go back to a generation. A dry run asks the same decider, and commits nothing."""
     await at_leader(call, Consistency.LINEARIZABLE)
     await at_leader(call)
-    tables, body = call.node.replica.machine.tables, call.body
-    key, is_dry = variants.used_key(tables, call.params["config"], variants.Use.CHANGE), bool(body.get("dry_run"))
-    op = RollBack(key, body["to"], bool(body.get("keep_games")), call.principal.known_name, body.get("best", 0))
+    tables, asked = call.node.replica.machine.tables, call.body_as(RollbackRequest)
+    key, is_dry = variants.used_key(tables, call.params["config"], variants.Use.CHANGE), asked.dry_run
+    op = RollBack(key, asked.to, asked.keep_games, call.principal.known_name, asked.best)
     target, best = (generations.generation(tables, key, number) for number in (op.to, op.best or op.to))
     warnings = []
     if target is not None and best is not None:
@@ -84,7 +78,7 @@ async def rollback(call: Call) -> RolledBack:
     if is_dry:
         answer, rules = try_rollback(tables, op)
     else:
-        answer = await commit(call, call.command(VERB, op, {**body, "config": key}), VERB)
+        answer = await commit(call, call.command(VERB, op, {**call.body, "config": key}), VERB)
         rules = rules_of(call.node.replica.machine.tables, key)
     done = await with_games(call, op, answer, before, rules, protected_from)
     if target is not None and not op.keeps_games:
@@ -113,15 +107,21 @@ async def with_games(
 ) -> RolledBack:
     """Add the counts of games, and the warnings about them, to the state machine's answer."""
     tables, unplaced = call.node.replica.machine.tables, unplaced_games.ItemRange()
+    done = cast(RolledBack, answer)
     games, earlier = await rollback_games.counts(call, op.key, before, after)
     target = generations.generation(tables, op.key, op.to)
     if target is not None and not op.keeps_games:
-        abandoned = tuple((one["first"], one["last"]) for one in answer["abandoned"])
+        abandoned = tuple((span["first"], span["last"]) for span in done["abandoned"])
         unplaced = await unplaced_games.unplaced(tables, target, abandoned, after)
     warnings = unplaced_games.unplaced_warnings(op.key, unplaced)
     warnings += await rollback_games.gone_warnings(call, op.key, after, protected_from)
-    counts = {"excluded_games": games, "already_excluded_games": earlier, "unplaced_items": unplaced.totals.items}
-    return cast(RolledBack, {**answer, **counts, "dry_run": False, "warnings": warnings})
+    return done | {
+        "excluded_games": games,
+        "already_excluded_games": earlier,
+        "unplaced_items": unplaced.totals.items,
+        "dry_run": False,
+        "warnings": warnings,
+    }
 
 
 async def _code_warnings(tables: Tables, target: GenerationRecord, rules: Sequence[Exclusion]) -> list[str]:
@@ -210,20 +210,18 @@ def _is_protected(tables: Tables, one: GenerationRecord) -> bool:
 
 
 def routes() -> list[Route]:
-    named = {"config": Field(NAME, variants.WHAT)}
     return [
         Route("GET", "/models/{config}/generations", list_generations, (Role.READER,),
               "List the generations of a variant", "training",
               answers=[Answer(200, "Oldest first. `next` is the next page's `first`.", Generations)],
-              problems=("not_found",), path_fields=named, consistency=Consistency.LINEARIZABLE,
-              query={"first": Field(GENERATION, "The first generation. Default: the page ends with the newest."),
-                     "limit": Field(Integer(1, PAGE_MAX), f"The page size. Default: {PAGE_DEFAULT}.")},
+              problems=("not_found",), path_fields=RUN_IN_PATH, consistency=Consistency.LINEARIZABLE,
+              query=GenerationsQuery.schema(),
               doc="A generation descends from `parent_generation` of `parent_config`, whose model is `parent`, "
                   "`through` the trainer's state or the model that its training was given. `version` is the game's."),
         Route("POST", "/models/{config}/rollback", rollback, (Role.DEVELOPER,), "Go back to a generation", "training",
               answers=[Answer(200, "`cancelled` counts items by work type.", RolledBack)],
-              problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "upgrading"), path_fields=named,
-              writes=True, body=BODY, body_example={"to": 40},
+              problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "upgrading"),
+              path_fields=RUN_IN_PATH, writes=True, body=RollbackRequest.schema(), body_example={"to": 40},
               doc="The generation becomes the best model, and the trainer's state becomes what its training left. "
                   "Later generations are abandoned, and their games excluded. If that state is no longer kept, the "
                   "error has the `nearest` generations that have one."),

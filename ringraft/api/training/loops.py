@@ -25,13 +25,14 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.endings import ArgumentError
 from ringraft.base.outcomes import unfinished_text
-from ringraft.base.schema import Anything, Array, Checker, Fault, Field, Integer, Object, String, shown
+from ringraft.base.schema import Anything, Array, Checker, Fault, Field, Object, String, shown
 from ringraft.games.arguments import PARAMS_MAX
 from ringraft.games.description import Description
 from ringraft.games.loop_settings import SETTINGS, WINDOWS, LoopSettings, changed, fields_where, with_defaults
 from ringraft.games.manifest import PLACES_OF_STAGE_FIELDS
 from ringraft.problems import short_lives
 from ringraft.problems.work import why_due_items_wait
+from ringraft.requests.loops import LoopRecovery, NamedLoop
 from ringraft.responses.parts import Json
 from ringraft.responses.training import Loop, LoopChanged, LoopRecovered, Plan, PlanRow, PlanStarted
 from ringraft.run_key import RunKey
@@ -74,7 +75,7 @@ from ringraft.training.requests import (
     safeguards,
     variants,
 )
-from ringraft.training.requests.loop_names import LOOP, id_of, unfinished_runs
+from ringraft.training.requests.loop_names import id_of, unfinished_runs
 
 OF_STAGES = {
     name: f"belongs to a stage; write it under {stages} in game.yaml, and add the game again"
@@ -85,12 +86,12 @@ BODY = Object({**league.taking_names(loop.BODY.fields), **continuation.FIELDS, *
 KIND = plans.Kind("loop", BODY, loop.Loop.of, report_running, STAGES)
 CHANGEABLE = fields_where(lambda setting: setting.traits.can_change)
 FIXED = [name for name in BODY.fields if name not in CHANGEABLE]
-NAMED = {"id": LOOP}
+NAMED = NamedLoop.schema()
 REMOVE_PARAMS = "remove_params"
 AS_AT_START = Field(Anything(), "As in `/loop/start`.", refers=True)
 CHANGE = Object(
     {
-        **NAMED,
+        **NAMED.fields,
         **dict.fromkeys(CHANGEABLE, AS_AT_START),
         "window_games": replace(AS_AT_START, always_valid=CHANGEABLE["window_games"].type),
         REMOVE_PARAMS: Field(
@@ -100,9 +101,6 @@ CHANGE = Object(
     refused=OF_STAGES | dict.fromkeys(FIXED, "cannot be changed; start another loop with the new value"),
 )
 CHANGES = Checker(Object(league.taking_names(CHANGEABLE)))
-RECOVER = Object(
-    {**NAMED, "to": Field(Integer(1), "Default: the generation that a collapse's problem names, else the strongest.")}
-)
 
 
 class Loops(plans.Plans):
@@ -215,11 +213,12 @@ class Loops(plans.Plans):
         """Pause, resume or cancel a loop."""
         assert call.route is not None
         action = call.route.path.rpartition("/")[2]
-        verb = Verb(f"loop_{action}", Role.SUBMITTER, True, False, Checker(Object(NAMED)))
-        name = call.body["id"].lower()
+        verb = Verb(f"loop_{action}", Role.SUBMITTER, True, False, Checker(NAMED))
+        given = call.body_as(NamedLoop).id
+        name = given.lower()
         if name not in call.node.replica.machine.tables.loops or action == "resume":
             await at_leader(call)
-            name = id_of(call.node.replica.machine.tables, call.body["id"])
+            name = id_of(call.node.replica.machine.tables, given)
         if action == "resume":
             safeguards.check_budget(call.node.replica.machine.tables, name)
             await _follow_version(call, name)
@@ -239,13 +238,13 @@ class Loops(plans.Plans):
     async def _recover(self, call: Call) -> LoopRecovered:
         await at_leader(call)
         tables = call.node.replica.machine.tables
-        name = id_of(tables, call.body["id"], is_exact=True)
+        name = id_of(tables, call.body_as(LoopRecovery).id, is_exact=True)
         op, warnings = recovery_of(call, name)
         record = tables.loops[name]
         before, protected_from = rules_of(tables, record.key), rollback_games.first_protected(tables, record.key)
         answer, _ = generations.try_rollback(tables, op.rollback)
         why_paused = why_over_budget(tables, record, settings_of(record).budget)
-        verb = Verb("loop_recover", Role.DEVELOPER, True, False, Checker(RECOVER))
+        verb = Verb("loop_recover", Role.DEVELOPER, True, False, Checker(LoopRecovery.schema()))
         recovered: LoopRecovered = await commit(call, call.command(verb, op), verb)
         after = rules_of(call.node.replica.machine.tables, record.key)
         rollback = await generations.with_games(call, op.rollback, answer, before, after, protected_from)
@@ -268,7 +267,7 @@ class Loops(plans.Plans):
     async def _change(self, call: Call) -> LoopChanged:
         await at_leader(call)
         tables = call.node.replica.machine.tables
-        name = id_of(tables, call.body["id"])
+        name = id_of(tables, NamedLoop.of(call.body).id)
         record = tables.loops.get(name)
         if record is None and name in tables.indexes.loop_items:
             raise Problem("conflict", f"{name} began before the upgrade: pause and resume it, then change it")
@@ -330,7 +329,7 @@ class Loops(plans.Plans):
     async def status(self, call: Call) -> Plan:
         """Return a loop's progress."""
         tables = call.node.replica.machine.tables
-        record = tables.loops.get(id_of(tables, call.query["id"]))
+        record = tables.loops.get(id_of(tables, NamedLoop.of(call.query).id))
         if record is None:
             return await super().status(call)
         view = self.view(call, record)
@@ -461,11 +460,11 @@ def routes() -> list[Route]:
         return Route("POST", f"/loop/{action}", served.change if example else served.control, (Role.SUBMITTER,),
                      summary, "training", problems=problems, writes=True, doc=doc,
                      answers=[Answer(200, "The change was applied.", LoopChanged)],
-                     body=CHANGE if example else Object(NAMED), body_forms=({"minProperties": 2},) if example else (),
+                     body=CHANGE if example else NAMED, body_forms=({"minProperties": 2},) if example else (),
                      body_example={"id": name, **example})  # fmt: skip
 
     return [
-        *plans.routes_of(served, KIND, problems=("not_found", "conflict", "upgrading"), named=LOOP),
+        *plans.routes_of(served, KIND, problems=("not_found", "conflict", "upgrading"), named=NAMED.fields["id"]),
         route("pause", "Pause a loop", "None of its items starts. Those that run go on, and count."),
         route("resume", "Resume a loop",
               "A failed loop repeats the work that failed, with the newest version of its game."),
@@ -474,7 +473,7 @@ def routes() -> list[Route]:
               "They apply to the items that are created from now on. `params` are merged into the loop's.",
               window_games=1_000_000),
         Route("POST", "/loop/recover", served.recover, (Role.DEVELOPER,), "Take a loop back to its strongest model",
-              "training", problems=problems, writes=True, body=RECOVER, body_example={"id": name},
+              "training", problems=problems, writes=True, body=LoopRecovery.schema(), body_example={"id": name},
               answers=[Answer(200, "The loop goes on from `generation`.", LoopRecovered)],
               doc="A rollback that also restores the generation's settings and code, and resumes the loop."),
     ]  # fmt: skip

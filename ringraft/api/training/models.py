@@ -9,8 +9,12 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import problem_from_faults
-from ringraft.base.schema import NAME, Boolean, Checker, Fault, Field, Nullable, Object
-from ringraft.games.arguments import CONTENT, NAMED_MODEL
+from ringraft.base.schema import Checker, Fault
+from ringraft.requests.runs import (
+    RUN_IN_PATH,
+    ModelsQuery,
+    Promotion,
+)
 from ringraft.responses.parts import Items
 from ringraft.responses.training import EarlierModel, Models, ModelsRow, Promoted
 from ringraft.run_key import RunKey
@@ -24,38 +28,27 @@ from ringraft.state.view import rfc3339
 from ringraft.training.history.generations import branches_view
 from ringraft.training.requests import game_catalog, lineage_warnings, model_names, variants
 
-CHOICE = Object(
-    {
-        "config": Field(NAME, variants.WHAT, required=True),
-        "model": Field(
-            Nullable(NAMED_MODEL),
-            "The SHA-256 of the model file, or `GAME[:NAME]@N`; null clears the promoted model.",
-            required=True,
-            refers=True,
-            always_valid=Nullable(CONTENT),
-        ),
-    }
-)
-
 
 def _op(body: Body, _principal: Principal) -> Op:
-    return PromoteModel(body["config"], bytes.fromhex(body["model"] or ""))
+    asked = Promotion.of(body)
+    return PromoteModel(asked.config, bytes.fromhex(asked.model or ""))
 
 
-PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(CHOICE), _op)
+PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(Promotion.schema()), _op)
 
 
 async def promote(call: Call) -> Promoted:
     """Promote a model without an evaluation."""
-    given = call.body["config"]
+    given = call.body_as(Promotion).config
     if variants.with_defaults(call.node.replica.machine.tables, given) != given:
         # The game or the run may have been added a moment ago.
         await at_leader(call, Consistency.LINEARIZABLE)
-    call.body = {**call.body, "config": variants.resolved(call.node.replica.machine.tables, given, variants.Use.CHANGE)}
+    key = variants.resolved(call.node.replica.machine.tables, given, variants.Use.CHANGE)
+    call.body = {**call.body, "config": key}
     if model_names.has_names(call.body):
         await at_leader(call)
         faults: list[Fault] = []
-        call.body = model_names.resolved(call.node.replica.machine.tables, call.body, call.body["config"], faults)
+        call.body = model_names.resolved(call.node.replica.machine.tables, call.body, key, faults)
         if faults:
             raise problem_from_faults(faults)
     done = cast(Promoted, await commit_verb(call, PROMOTE))
@@ -67,9 +60,9 @@ async def promote(call: Call) -> Promoted:
 async def models(call: Call) -> Items[ModelsRow]:
     """Return every variant that has games or models."""
     tables = call.node.replica.machine.tables
-    shared = _experiments(tables)
+    shared, holders = _experiments(tables), call.query_as(ModelsQuery).holders
     records = (tables.configs.get(name) or ConfigRecord(name) for name in sorted(game_catalog.used_keys(tables)))
-    rows = (_row(call, record, has_experiments=record.class_key in shared) for record in records)
+    rows = (_row(call, record, has_experiments=record.class_key in shared, with_holders=holders) for record in records)
     # A variant whose games were all played by experiments has nothing of its own to show.
     return {"items": [row for row in rows if row["config"] not in shared or _has_history(row)]}
 
@@ -109,7 +102,7 @@ async def model(call: Call) -> Models:
     }
 
 
-def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> ModelsRow:
+def _row(call: Call, record: ConfigRecord, *, has_experiments: bool, with_holders: bool = True) -> ModelsRow:
     tables, games_ms = call.node.replica.machine.tables, record.games_wall_ms
     lineage, dataset = tables.lineages.get(record.class_key), tables.datasets.get(record.class_key)
     # A variant's record also notes the games of its experiments, and none that were imported.
@@ -123,31 +116,28 @@ def _row(call: Call, record: ConfigRecord, *, has_experiments: bool) -> ModelsRo
         "promoted_by": record.promoted_by or None,
         "promotions": record.promotions,
         "games_at": rfc3339(games_ms),
-        "nodes": call.node.gossip.holders(record.model.hex())
-        if record.model and call.query.get("holders", True)
-        else [],
+        "nodes": call.node.gossip.holders(record.model.hex()) if record.model and with_holders else [],
         "trained": [] if lineage is None else [each.hex() for each in lineage.models],
     }
 
 
 def routes() -> list[Route]:
-    named = {"config": Field(NAME, variants.WHAT)}
     return [
         Route("GET", "/models", models, (Role.READER,), "List the best model of each run", "training",
               answers=[Answer(200, "Sorted by variant.", Items[ModelsRow])], consistency=Consistency.STALE,
-              query={"holders": Field(Boolean(), "False leaves `nodes` empty. Default: true.")},
+              query=ModelsQuery.schema(),
               doc="A model is promoted when it beats the previous one in a gate, or in a gauntlet with `promote`. "
                   "The promotion is in the log entry that ends it. "
                   "`nodes` lists the nodes that report having the model file."),
         Route("GET", "/models/{config}", model, (Role.READER,), "Get the best model of a run", "training",
               answers=[Answer(200, "`model` is null until a model is promoted.", Models)],
-              problems=("not_found",), path_fields=named, consistency=Consistency.LINEARIZABLE,
+              problems=("not_found",), path_fields=RUN_IN_PATH, consistency=Consistency.LINEARIZABLE,
               doc="`trained` lists the newest models and `files` the newest game files, both with the newest last. "
                   "`earlier` lists the former best models that are kept as opponents for rating games."),
         Route("POST", "/models", promote, (Role.ADMIN,), "Promote a model", "training",
               answers=[Answer(200, "The model is promoted. New items use it.", Promoted)],
-              problems=("not_found", "idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CHOICE,
-              body_example={"config": "hex8_2p", "model": "0f" * 32},
+              problems=("not_found", "idempotency_mismatch", "conflict", "queue_full"), writes=True,
+              body=Promotion.schema(), body_example={"config": "hex8_2p", "model": "0f" * 32},
               doc="The trainings and gates in flight that would replace it are `cancelled`, and loops and campaigns go "
                   "on from it. A trainer's state stays as it is, which `warnings` says; `rollback` restores that too."),
     ]  # fmt: skip

@@ -10,8 +10,11 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.archive.usage import SPAN_MAX_S
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import NAME, Field, Integer
-from ringraft.games.arguments import GENERATION
+from ringraft.base.schema import Integer
+from ringraft.requests.runs import (
+    GenerationQuery,
+    ProgressQuery,
+)
 from ringraft.responses.parts import Items
 from ringraft.responses.ratings import ActiveConfig, Progress, RunSummaries
 from ringraft.responses.training import NamedModel
@@ -25,7 +28,6 @@ from ringraft.training.history.progress import games_by_minute, last_activity
 from ringraft.training.history.results import WAITED_AGENTS_MAX
 from ringraft.training.requests import model_names, variants
 
-SPAN_S = 86_400
 RUNS_MAX = 48
 """The most runs in one summary. Each costs as much as its own progress."""
 AGE_DOC = f"Above {WAITED_AGENTS_MAX:,} rated agents, the ratings may lack the results of the last `ratings_age_s`."
@@ -78,12 +80,12 @@ async def newest_generation(call: Call, key: str) -> int:
 
 
 async def progress(call: Call) -> Progress:
-    given, node = call.query["config"], call.node
-    key = variants.find(node.replica.machine.tables, given, variants.Use.READ)
-    if variants.is_of_unknown_game(node.replica.machine.tables, given, key):
-        key = given
+    query, node = call.query_as(ProgressQuery), call.node
+    key = variants.find(node.replica.machine.tables, query.config, variants.Use.READ)
+    if variants.is_of_unknown_game(node.replica.machine.tables, query.config, key):
+        key = query.config
     now_ms = node.clock.wall_ms()
-    since_ms = now_ms - 1000 * call.query.get("span_s", SPAN_S)
+    since_ms = now_ms - 1000 * query.span_s
     since_ms = max(since_ms, deleted_wall_ms(node.replica.machine.tables, key) + 1)
     line = await line_of(call, key)
     played = await node.archive.read(lambda connection: games_by_minute(connection, key, since_ms))
@@ -95,10 +97,10 @@ async def progress(call: Call) -> Progress:
 
 
 async def generation(call: Call) -> NamedModel:
-    tables = call.node.replica.machine.tables
-    variant = variants.variant_of(tables, call.query["config"], variants.Use.READ) if "config" in call.query else ""
+    tables, query = call.node.replica.machine.tables, call.query_as(GenerationQuery)
+    variant = query.config and variants.variant_of(tables, query.config, variants.Use.READ)
     try:
-        key, number, model = model_names.generation(tables, call.query["name"], variant)
+        key, number, model = model_names.generation(tables, query.name, variant)
     except model_names.UnknownModel as error:
         raise Problem("not_found", str(error)) from None
     return {"config": key, "generation": number, "model": model}
@@ -119,8 +121,7 @@ def routes() -> list[Route]:
                                    "decide which, and `others` names the rest.", RunSummaries)]),
         Route("GET", "/training/generation", generation, (Role.READER,), "Get the model of a generation", "training",
               problems=("not_found",), consistency=Consistency.LINEARIZABLE,
-              query={"name": Field(GENERATION, "A generation, as `GAME[:NAME]@N`.", required=True),
-                     "config": Field(NAME, "The game or variant, if only a run's name is given. Default: any.")},
+              query=GenerationQuery.schema(),
               answers=[Answer(200, "Its run, and the SHA-256 of its model.", NamedModel)],
               doc="Such a name also stands for the hash in requests that start, add or promote something."),
         Route("GET", "/training/progress", progress, (Role.READER,), "Get a variant's models, ratings and games",
@@ -136,8 +137,6 @@ def routes() -> list[Route]:
                   "models and fixed agents. `games` counts self-play, "
                   "and `stats` has the means of its results' `stats` for each generation that played. "
                   + AGE_DOC,
-              query={"config": Field(NAME, variants.WHAT, required=True),
-                     "span_s": Field(Integer(3600, SPAN_MAX_S),
-                                     f"Seconds of history in which games are counted. Default: {SPAN_S}.")},
+              query=ProgressQuery.schema(span_s=Integer(3600, SPAN_MAX_S)),
               answers=[Answer(200, "The progress; empty for an unknown variant.", Progress)]),
     ]  # fmt: skip

@@ -8,6 +8,7 @@ from ringraft.api.server.route import Call
 from ringraft.api.training.generations import check_files
 from ringraft.auth.problems import Problem
 from ringraft.problems.strength import generation_to_recover
+from ringraft.requests.loops import LoopRecovery
 from ringraft.state.commands import RecoverLoop
 from ringraft.state.model import Rejected
 from ringraft.state.records import StopCause
@@ -22,7 +23,7 @@ def recovery_of(call: Call, loop_id: str) -> tuple[RecoverLoop, list[str]]:
     loop = tables.loops.get(loop_id)
     if loop is None:
         raise Problem("not_found", f"there is no loop {loop_id} that can be changed")
-    number = call.body.get("to") or generation_to_recover(tables, loop)
+    number = call.body_as(LoopRecovery).to or generation_to_recover(tables, loop)
     if number is None:
         raise Problem("conflict", f"no model of {loop.key} is rated yet: name a generation as {loop.key}@N")
     op = recovery.plan(tables, loop, number, call.principal.name)

@@ -11,8 +11,11 @@ from ringraft.auth import problems as errors
 from ringraft.auth.principals import Role
 from ringraft.base.outcomes import failure_lines
 from ringraft.base.problem_kinds import Kind
-from ringraft.base.schema import NAME, Array, Field
+from ringraft.base.schema import NAME, Array
 from ringraft.problems.problem import ERROR, INFO, WARNING, Problem, Severity
+from ringraft.requests.runs import (
+    TroublesQuery,
+)
 from ringraft.responses.parts import Items
 from ringraft.responses.training import Loop, RunTrouble
 from ringraft.training.history.experiments import newest_loop
@@ -29,7 +32,7 @@ async def troubles(call: Call) -> Items[RunTrouble]:
         raise errors.Problem("conflict", "only the leader knows the problems; retry without consistency=stale")
     rows: list[RunTrouble] = []
     loops, problems = Loops(), call.service.problems.current()
-    for key in call.query["configs"]:
+    for key in call.query_as(TroublesQuery).configs:
         record = newest_loop(call.node.replica.machine.tables, key)
         own = [one for one in problems if one.subject in (key, record and record.loop_id)]
         found = [(one.severity, one.kind.replace("_", " ").capitalize(), one.text) for one in own]
@@ -67,7 +70,7 @@ def routes() -> list[Route]:
             "List what is wrong with runs",
             "training",
             doc="These are the problems of each run and of its newest loop, and what that loop's status adds to them.",
-            query={"configs": Field(Array(NAME, RUNS_MAX), "Runs, as in `config` of `/training/runs`.", required=True)},
+            query=TroublesQuery.schema(configs=Array(NAME, RUNS_MAX)),
             answers=[Answer(200, "For each run, the worst come first.", Items[RunTrouble])],
             problems=("conflict",),
             consistency=Consistency.LEADER,

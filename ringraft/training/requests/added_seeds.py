@@ -8,6 +8,9 @@ from typing import Any, Final
 from ringraft.base.request_error import RequestError
 from ringraft.base.schema import Field, shown
 from ringraft.games.loop_settings import LoopSettings
+from ringraft.requests.runs import (
+    RUN_NAME,
+)
 from ringraft.responses.parts import Json
 from ringraft.run_key import RunKey
 from ringraft.state.records import LoopRecord
@@ -17,13 +20,13 @@ from ringraft.state.training.changes import named_params
 from ringraft.training.history.experiments import differing, newest_loop
 from ringraft.training.history.loops import config_of, settings_of
 from ringraft.training.history.recipes import Recipe, deleted_sources, planned_recipe, recipe_of
-from ringraft.training.requests import continuation, game_catalog, variants
+from ringraft.training.requests import continuation, game_catalog
 from ringraft.training.requests.branches import fork_point
 
 SAME_AS: Final = "same_as"
 FIELDS: Final = {
     SAME_AS: Field(
-        variants.RUN_NAME,
+        RUN_NAME,
         "Take omitted settings from the run of this name, and refuse any that would put the new run in another group.",
         refers=True,
     )

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from ringraft.base.request_error import RequestError
-from ringraft.base.schema import Field, String
 from ringraft.run_key import RunKey
 from ringraft.state.model import LOOP_PREFIX
 from ringraft.state.records import LoopRecord
@@ -17,12 +14,6 @@ from ringraft.training.requests import game_catalog, variants
 PREFIX_DIGITS_MIN = 3
 """A shorter start of an id is likely a slip, and could cancel the wrong plan."""
 IDS_SHOWN = 5
-_WORD: Final = "[A-Za-z0-9][A-Za-z0-9._-]*"
-LOOP: Final = Field(
-    String(256, 1, f"^{_WORD}(?::(?:-|{_WORD}))?$", "a run as GAME[:NAME], or a loop's id"),
-    "A run as `GAME[:NAME]`, for its unfinished loop or else its newest. Or a loop's id, or the start of it.",
-    required=True,
-)
 
 
 def id_of(tables: Tables, given: str, *, is_exact: bool = False) -> str:

@@ -10,10 +10,11 @@ from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.outcomes import first_few
 from ringraft.base.request_error import RequestError
 from ringraft.base.run_name import group_hint, with_seed
-from ringraft.base.schema import ID_CHARS_MAX, String, shown
+from ringraft.base.schema import shown
 from ringraft.games.description import Description
 from ringraft.games.manifest import PLAYERS_MAX, PLAYERS_MIN
-from ringraft.run_key import UNNAMED, VARIANT, RunKey
+from ringraft.requests import runs
+from ringraft.run_key import VARIANT, RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.deletions import is_of_game
 from ringraft.state.training.games import STAGE_TYPES
@@ -22,10 +23,8 @@ from ringraft.state.training.runs import all_runs
 from ringraft.training.history.experiments import keys_of
 from ringraft.training.requests import game_catalog
 
+WHAT, RUN_NAME, RUN_NAMES_WHAT = runs.RUN_DOC, runs.RUN_NAME, runs.RUN_NAMES_DOC
 NAMES_SHOWN = 10
-WHAT = "A run, as `GAME[:NAME]`: `hex8`, `hex8_2p` or `hex8_2p:baseline`."
-RUN_NAME = String(ID_CHARS_MAX, 1, what="a run's name")
-RUN_NAMES_WHAT = f"Names of runs; `{UNNAMED}` is the run without a name."
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Mapping[str, object])
