@@ -158,16 +158,17 @@ async def test_a_match_between_runs_has_their_names_one_interval_and_no_sequenti
 
     await lab.train("fast", 700)
     await lab.train("slow", 500)
+    await lab.post("/models", config="toy:a-copy", model=lab.tables.best_model("toy_2p:slow").hex())
     match = (await lab.post("/training/match", config="toy", names=["fast", "slow"]))["id"]
     await lab.work()
     lab.api.node.archive = lab.api.node.real_archive
-    await page.go("#/training/toy_2p")
+    await page.go("#/training/toy_2p?names=fast,slow")
     await page.shows("#matches", "part of the answer above")
-    for text in (await page.text(".page"), await command("elo", "compare", "toy")):
+    for text in (await page.text(".page"), await command("elo", "compare", "toy:fast", "toy:slow")):
         assert text.count("It leads slow by") == 1
     await page.go(f"#/plan/gauntlet/{match}")
     for text in (await page.text(".page"), await command("gauntlet", "status", match)):
-        assert "fast is stronger" in text and "toy_2p:fast@" in text and "toy_2p:slow@" in text
+        assert "fast is stronger" in text and text.index("toy_2p:fast@") < text.index("toy_2p:slow@")
         assert not re.search(r"(?i)LLR|bounds|sequential|passed|better|\b[0-9a-f]{8,64}\b", text.replace(match, ""))
     async for _ in each_look(page, tmp_path / "match"):
         assert await page.column("h1 .badge") == ["fast is stronger"]

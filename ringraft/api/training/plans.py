@@ -306,8 +306,13 @@ class Plans:
         agents = [*agent_names.agents_in(first["config"]), *opponents]
         tables, variant = call.node.replica.machine.tables, self._variant(first["config"])
         names = agent_names.of_agents(tables, variant, agents)
-        if self._kind.name == "tournament" or matches.is_match(first, variant) or CHECK_ID.match(first["work_id"]):
+        if self._kind.name == "tournament" or CHECK_ID.match(first["work_id"]):
             names = agent_names.of_generations(tables, variant, agents) | names
+        elif matches.is_match(first, variant):
+            # Several runs may have the same file, so the names are those that the match was asked for.
+            match = matches.match_view(first, report)
+            sides = zip(agents, match["names"], match["generations"], strict=False)
+            names |= {agent: f"{RunKey.join(variant, name)}@{number}" for agent, name, number in sides if number}
         return {"agent_names": names} if names and self._kind.work_types[0] in MATCH_TYPES else {}
 
     async def _by_start_of_id(self, call: Call, given: str) -> Step:

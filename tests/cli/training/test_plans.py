@@ -346,7 +346,7 @@ def test_the_final_match_names_its_player_once_a_rollback_has_replaced_the_best(
 def test_counts_of_four_players_say_what_is_even_and_void_games_are_no_errors(ruined, run_at):
     report = ruined.answers["GET", "/loop/status"][1]
     report |= {"num_players": 4, "final": report["final"] | {"errors": 1}}
-    gauntlet = {"state": "done", "num_players": 4, "errors": 1, "first_error": "it hung", "void": {"w1": 1}}
+    gauntlet = {"id": "l", "state": "done", "num_players": 4, "errors": 1, "first_error": "it hung", "void": {"w1": 1}}
     ruined.answers["GET", "/gauntlet/status"] = (200, gauntlet)
     loop, gauntlet = (run_at(ruined.address, kind, "status", "l")[1] for kind in ("loop", "gauntlet"))
     for text in (loop, gauntlet, run_at(ruined.address, *START, "--wait")[2]):
