@@ -181,8 +181,11 @@ def why(tables: Tables, one: Item, unhealthy: UnhealthyWorkers, standing: Standi
         competitors = standing.ahead
         is_explained = any(code != "QuotaExceeded" for code, _ in reasons)
         of_gang = list(_gang_reasons(one, standing, is_explained=is_explained))
-        is_runnable = all(code != "Unsatisfiable" for code, _ in reasons)
-        of_turn = [*_turn_reasons(one, competitors), *of_gang, *(_order_reasons(position) if is_runnable else ())]
+        of_turn = of_gang
+        # If no worker can run the item, other items are not why it waits. Without any worker, their order is known.
+        obstacles = ("Unsatisfiable", "NoMatchingWorker") if rejections else ("Unsatisfiable",)
+        if all(code not in obstacles for code, _ in reasons):
+            of_turn = [*_turn_reasons(one, competitors), *of_gang, *_order_reasons(position)]
         if is_full and of_turn and not reasons and not of_gang:
             code, detail = of_turn[0]
             of_turn[0] = code, f"{detail}; {standing.why}"
