@@ -87,6 +87,7 @@ from ringraft.api.work import (
     schedules,
     search,
     secrets,
+    since_end,
 )
 from ringraft.api.work import routes as work
 from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
@@ -167,6 +168,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *metrics.routes(),
         *search.routes(),
         *retryable.routes(),
+        *since_end.routes(),
         *secrets.routes(),
         *machines.routes(),
         *pools.routes(),

@@ -6,13 +6,15 @@ Errors that differ only in numbers, hashes or the item's own ids have the same s
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 import sqlite3
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from ringraft.archive.reruns import Kind, archived_reruns, replaced_items
 from ringraft.archive.row import ArchiveRow, item_of
 from ringraft.archive.search import archived_item
 from ringraft.archive.store import backfill
@@ -25,6 +27,8 @@ CREATE INDEX IF NOT EXISTS failure_by_time ON failure (at_wall_ms);
 CREATE INDEX IF NOT EXISTS failure_by_signature ON failure (signature);
 """
 SIGNATURE_CHARS: Final = 12
+SIGNATURE_VERSION: Final = 2
+"""Raise it with a change of ``signature``, so that the stored ones are computed again."""
 NAMES_MAX: Final = 10
 """The maximum number of work types, nodes or groups that one row of a response lists."""
 ERROR_CHARS_MAX: Final = 2000
@@ -32,7 +36,8 @@ FAILURES_MAX: Final = 100_000
 """One query counts at most this many failures, the newest."""
 
 VARIABLE: Final = re.compile(
-    r"(?P<cause>(?:exit code|signal|status) \d+|\b(?:http ?(?:error|status)?|status[ _]code)[:= ]+\d{3}\b)"
+    r"(?P<cause>(?:exit code|signal|status) \d+"
+    r"|(?:\bhttp(?:/[\d.]+)?|error|status|code)[:= (]+[1-5]\d\d\b(?![.,]\d))"
     r"|/tmp/[^\s/'\"]+|0x[0-9a-f]+|\b(?=[a-f]*\d)[0-9a-f]{8,}\b"
     r"|(?:(?<!\w)-)?\d+(?:[.,]\d+)*(?:e[-+]?\d+)?(?: ?(?:[kmgt]i?b|bytes)\b)?"
 )
@@ -58,7 +63,7 @@ class FailureTable:
 
     def opened(self, connection: sqlite3.Connection) -> None:
         connection.executescript(SCHEMA)
-        backfill(connection, self, "failures_filled", "state = 'FAILED'")
+        backfill(connection, self, "failures_filled", "state = 'FAILED'", SIGNATURE_VERSION)
 
     def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
         for row in rows:
@@ -81,14 +86,16 @@ class FailureGroup:
     groups: Counter[str] = field(default_factory=Counter)
 
 
-def failure_groups(connection: sqlite3.Connection, since_wall_ms: int) -> list[FailureGroup]:
-    """The items that failed since that time and have not been retried. The largest group is first."""
+def failure_groups(
+    connection: sqlite3.Connection, since_wall_ms: int, without: Collection[str] = ()
+) -> list[FailureGroup]:
+    """The items that failed since that time and were not retried, ``without`` those keys. The largest comes first."""
     rows = connection.execute(
         # The key is selected from the row with the maximum of the only min() or max() in the statement.
         "SELECT signature, work_type, node_id, grp, COUNT(*), MAX(at_wall_ms), key FROM "
         "(SELECT * FROM failure WHERE at_wall_ms >= ? ORDER BY at_wall_ms DESC LIMIT ?) CROSS JOIN item USING (key) "
-        "WHERE state = 'FAILED' GROUP BY 1, 2, 3, 4 ORDER BY 6 DESC",
-        (since_wall_ms, FAILURES_MAX),
+        "WHERE state = 'FAILED' AND key NOT IN (SELECT value FROM json_each(?)) GROUP BY 1, 2, 3, 4 ORDER BY 6 DESC",
+        (since_wall_ms, FAILURES_MAX, json.dumps(list(without))),
     )
     groups: dict[str, FailureGroup] = {}
     for name, work_type, node_id, item_group, count, last_wall_ms, key in rows:
@@ -114,8 +121,14 @@ def keys_with_error(connection: sqlite3.Connection, signature: str, since_wall_m
 
 
 def failure_report(connection: sqlite3.Connection, since_wall_ms: int, limit: int) -> work.Failures:
-    """The largest groups, as the API shows them."""
-    groups = failure_groups(connection, since_wall_ms)
+    """The largest groups, as the API shows them. An item whose rerun has finished counts as retried."""
+    kinds = connection.execute(
+        "SELECT DISTINCT grp, work_type FROM "
+        "(SELECT key FROM failure WHERE at_wall_ms >= ? ORDER BY at_wall_ms DESC LIMIT ?) CROSS JOIN item USING (key)",
+        (since_wall_ms, FAILURES_MAX),
+    )
+    reruns = archived_reruns(connection, [Kind(*kind) for kind in kinds], since_wall_ms)
+    groups = failure_groups(connection, since_wall_ms, replaced_items(connection, reruns))
     rows: list[work.FailureGroup] = []
     for group in groups[:limit]:
         newest = archived_item(connection, group.newest_key)

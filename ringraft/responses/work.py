@@ -447,8 +447,12 @@ class FoundRow(TypedDict):
     summary: str
     description: NotRequired[str]
     """For a game's work: what the item does, or the run of one item of the group. Otherwise empty."""
+    replaced_by: NotRequired[str]
+    """The finished rerun that has replaced this failed or cancelled item."""
     work_types: NotRequired[list[str]]
     by_state: NotRequired[dict[str, int]]
+    replaced: NotRequired[dict[str, int]]
+    """The part of ``by_state`` that finished reruns have replaced."""
     updated_at: NotRequired[Time]
 
 
@@ -477,6 +481,13 @@ class Failures(TypedDict):
     errors: int
     failed: int
     retried: int
+
+
+class SinceEnd(TypedDict):
+    replaced_by: str | None
+    """The newest rerun of a failed or cancelled item."""
+    files_deleted_at: Time | None
+    """When a user deleted the item's files, alone or with its group."""
 
 
 class Retryable(TypedDict):

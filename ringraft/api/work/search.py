@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import sqlite3
 from collections import Counter
+from collections.abc import Mapping, Sequence
 
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
@@ -11,6 +13,7 @@ from ringraft.api.server.visibility.gate import viewer_of
 from ringraft.api.work.descriptions import describe_item, describe_run
 from ringraft.api.work.routes import FILTERS
 from ringraft.archive.failures import FAILURES_MAX, NAMES_MAX, SIGNATURE_CHARS, failure_report
+from ringraft.archive.reruns import STOPPED, Kind, Replaced, archived_reruns, replaced_items
 from ringraft.archive.search import FINISHED_MAX, Group, Query, Search
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -68,8 +71,9 @@ async def _search(call: Call) -> Found:
     page = await call.node.archive.read(lambda connection: search.page(connection, offset, limit))
     tables = replica.machine.tables
     rows = page.rows(tables)
+    replaced = await call.node.archive.read(lambda connection: _replaced_among(connection, rows))
     return {
-        "items": [_group_row(row) if isinstance(row, Group) else _item_row(tables, row) for row in rows],
+        "items": [_row(tables, row, replaced) for row in rows],
         "next_cursor": str(offset + limit) if offset + limit < page.total else None,
         "total": page.total,
         "by_state": _by_state(page.by_state),
@@ -84,6 +88,30 @@ def since_of(call: Call) -> int | None:
 
 def _by_state(counts: Counter[str]) -> dict[str, int]:
     return {state.value: counts[state] for state in WorkState if counts[state]}
+
+
+def _replaced_among(connection: sqlite3.Connection, rows: Sequence[Item | Group]) -> dict[str, Replaced]:
+    kinds = set()
+    for row in rows:
+        if isinstance(row, Group):
+            if any(row.by_state[state] for state in STOPPED):
+                kinds |= {Kind(row.name, work_type) for work_type in row.work_types}
+        elif row.state in STOPPED:
+            kinds.add(Kind(row.spec.new.group, row.spec.new.work_type))
+    return replaced_items(connection, archived_reruns(connection, kinds))
+
+
+def _row(tables: Tables, row: Item | Group, replaced: Mapping[str, Replaced]) -> FoundRow:
+    if isinstance(row, Group):
+        shown = _group_row(row)
+        counts = Counter[str](item.state for item, _ in replaced.values() if item.spec.new.group == row.name)
+        if counts := counts & row.by_state:
+            shown["replaced"] = _by_state(counts)
+        return shown
+    shown = _item_row(tables, row)
+    if row.spec.id in replaced:
+        shown["replaced_by"] = replaced[row.spec.id].by
+    return shown
 
 
 def _item_row(tables: Tables, item: Item) -> FoundRow:
@@ -173,7 +201,7 @@ def routes() -> list[Route]:
               doc="Errors that differ only in numbers, hashes or ids are one group; exit codes and HTTP statuses "
                   "are kept apart. `error` and `work_id` are those of the group's newest item. `errors` is the number "
                   f"of groups and `failed` the number of items, of which the newest {FAILURES_MAX:,} are counted. "
-                  "`retried` counts the items that failed in that time, and were retried.",
+                  "`retried` counts the items that failed in that time, and were retried or have a finished rerun.",
               answers=[Answer(200, "The largest groups.", Failures)],
               query={"span_s": SPAN, "limit": PAGING["limit"]}, problems=("rate_limited",),
               consistency=Consistency.STALE),

@@ -124,7 +124,7 @@ async def test_the_outputs_of_groups_are_shown_and_deleted_by_the_same_rule(vote
     voters.job("a2", "best", inputs=["a1"], group="a")
     one = voters.job("b1", group="b")
     voters.job("b2", "same", group="b")
-    voters.job("alone")
+    alone = voters.job("alone")
     voters.promote("trial", "best")
     await voters.settle()
     rows = [(row["group"], row["bytes"], row["freed_bytes"]) for row in (await voters.get("/data/usage"))["groups"]]
@@ -136,6 +136,8 @@ async def test_the_outputs_of_groups_are_shown_and_deleted_by_the_same_rule(vote
     ):
         assert (await voters.delete(**subject))["freed"]["bytes"] == sum(map(len, gone))
         assert await voters.collect() == gone
+    assert (await voters.get(f"/work/item/{one}/since_end"))["files_deleted_at"] is not None
+    assert (await voters.get(f"/work/item/{alone}/since_end"))["files_deleted_at"] is None
     assert (await voters.delete(groups=["a"]))["already_deleted"] == ["the group a"]
     voters.job("a3", group="a")
     voters.do(ops.Add(NewItem("job", b"\x80", "waits", group="a")))

@@ -136,7 +136,11 @@ async def test_failures_are_grouped_by_error_until_they_are_retried(api):
     assert [group["work_id"] for group in (await ok(api.get("/work/failures")))["items"]] == ["Old"]
 
 
-@pytest.mark.parametrize("error", ["HTTPError: HTTP {}", "HTTP Error {}", "ApiError(status_code={})"])
+@pytest.mark.parametrize("error", [
+    "HTTPError: HTTP {}", "HTTP Error {}", "ApiError(status_code={})",
+    "exit code 22: curl: (22) The requested URL returned error: {}", "ApiError({})", "HTTP/1.1 {}",
+    "wget: ERROR {}", "Error code: {}", "status: {}",
+])  # fmt: skip
 def test_an_http_status_tells_errors_apart(error):
     first, again, other = (
         signature(f"{error.format(status)} after {s} s") for status, s in ((404, 1), (404, 2), (503, 1))
@@ -164,6 +168,7 @@ async def test_the_failures_of_an_archive_from_an_older_version_are_found(api, t
         ("no file /tmp/tmpab_x/a.pt at 0x7f3a", "no file /tmp/tmpzz/a.pt at 0x7fbb", True),
         (f"cannot fetch {'a1' * 32}", f"cannot fetch {'7f' * 32}", True),
         ("gpu-east did not renew its lease", "gpu-west did not renew its lease", True),
+        ("mean error 120.5 is too large", "mean error 310.2 is too large", True),
         ("exit code 1", "exit code 137", False),
         ("was ended by signal 9", "was ended by signal 11", False),
         ("KeyError: 'lr'", "KeyError: 'batch'", False),
