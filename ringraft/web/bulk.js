@@ -12,12 +12,22 @@ const PAGE_ITEMS = 1000;
 const APPLIES_TO = { cancel: (state) => !isFinal(state), retry: (state) => ["FAILED", "CANCELLED"].includes(state) };
 const PAST = { cancel: "Cancelled", retry: "Retried" };
 
-const statesOf = (row) => (row.kind === "group" ? row.by_state : { [row.state]: 1 });
+/** Counts a row's items by state. Those that a rerun has replaced count as REPLACED. */
+export function statesOf(row) {
+  if (row.kind !== "group") return { [row.replaced_by ? "REPLACED" : row.state]: 1 };
+  const counts = { ...row.by_state };
+  for (const [state, items] of Object.entries(row.replaced ?? {})) {
+    counts[state] -= items;
+    counts.REPLACED = (counts.REPLACED ?? 0) + items;
+  }
+  return counts;
+}
 
 /** The number of the rows' items that `verb` can change. */
 export function affected(verb, rows) {
-  const counts = rows.flatMap((row) => Object.entries(statesOf(row)));
-  return sum(counts.filter(([state]) => APPLIES_TO[verb](state)).map(([, items]) => items));
+  const isShown = (row, state) => verb === "cancel" || [undefined, state].includes(row.filters?.state);
+  const counts = rows.flatMap((row) => Object.entries(statesOf(row)).filter(([state]) => isShown(row, state)));
+  return sum(counts.filter(([state]) => state !== "REPLACED" && APPLIES_TO[verb](state)).map(([, items]) => items));
 }
 
 /** Reads the unfinished items of the rows, also those of a group that the filters hide. Throws ApiError. */
@@ -57,10 +67,34 @@ async function confirmCancel(rows) {
   return rows.map((row) => (row.kind === "group" ? { group: row.group } : { work_id: row.work_id }));
 }
 
-/** A row is an item, a group, or { kind: "error", query }. The server says which items the last two stand for. */
+/** The ids of a group's failed and cancelled items that match the filters of its page. */
+async function matchingIds({ group, filters }) {
+  const ids = new Set();
+  for (const state of filters.state ? [filters.state] : ["FAILED", "CANCELLED"]) {
+    let cursor = null;
+    do {
+      const page = await get("work/search", { ...filters, group, state, limit: PAGE_ITEMS, cursor });
+      for (const item of page.items) ids.add(item.work_id);
+      cursor = page.next_cursor;
+    } while (cursor);
+  }
+  return ids;
+}
+
+/**
+ * A row is an item, a group with the `filters` of its page, or { kind: "error", query }. The server says which items
+ * the last two stand for.
+ */
 async function retryableIn(row) {
-  if (row.kind === "item") return { work_ids: [row.work_id], replaced: 0, unlisted: 0 };
-  return get("work/retryable", row.query ?? { group: row.group });
+  if (row.kind === "item") {
+    const rerun = (await get(`work/item/${encodeURIComponent(row.work_id)}/since_end`)).replaced_by;
+    return { work_ids: rerun ? [] : [row.work_id], replaced: rerun ? 1 : 0, unlisted: 0, hidden: 0 };
+  }
+  const found = await get("work/retryable", row.query ?? { group: row.group });
+  if (!Object.values(row.filters ?? {}).some(Boolean)) return { ...found, hidden: 0 };
+  const matching = await matchingIds(row);
+  const ids = found.work_ids.filter((id) => matching.has(id));
+  return { ...found, work_ids: ids, hidden: found.work_ids.length - ids.length };
 }
 
 /** Names the items, and asks. Resolves to the writes that retry exactly those, or null. */
@@ -68,9 +102,11 @@ async function confirmRetry(rows) {
   const found = [];
   for (const row of rows) found.push(await retryableIn(row));
   const ids = found.flatMap((one) => one.work_ids);
-  const [replaced, unlisted] = ["replaced", "unlisted"].map((name) => sum(found.map((one) => one[name])));
+  const total = (name) => sum(found.map((one) => one[name]));
+  const [replaced, unlisted, hidden] = ["replaced", "unlisted", "hidden"].map(total);
   const notes = [
     replaced > 0 && `Left out: ${plural(replaced, "item")} that a rerun has replaced.`,
+    hidden > 0 && `Left out: ${plural(hidden, "item")} that the filters hide.`,
     unlisted > 0 && `Retry again for the other ${count(unlisted)}.`,
   ].filter(Boolean);
   if (ids.length === 0) throw new Error(["No item is left to retry.", ...notes].join(" "));
@@ -81,7 +117,7 @@ async function confirmRetry(rows) {
   for (const [index, row] of rows.entries()) {
     const { work_ids: confirmed } = found[index];
     const now = row.kind === "group" && (await retryableIn(row));
-    const isWhole = now && now.replaced + now.unlisted === 0 && now.work_ids.join() === confirmed.join();
+    const isWhole = now && now.replaced + now.unlisted + now.hidden === 0 && now.work_ids.join() === confirmed.join();
     writes.push(...(isWhole ? [{ group: row.group }] : confirmed.map((id) => ({ work_id: id }))));
   }
   return writes;

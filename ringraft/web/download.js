@@ -39,7 +39,19 @@ async function download(sha256, name) {
   }
 }
 
-export function downloadButton(sha256, name, text = "Download") {
-  const fileName = name.split("/").at(-1);
-  return h("button", { "aria-label": `${text} ${name}`, onclick: () => download(sha256, fileName) }, text);
+/**
+ * The name under which a file of a page's `files` is saved. It is the last part of its path. If another file has that
+ * too, it is the whole path, and then with the start of its hash.
+ */
+export function savedName({ name, sha256 }, files) {
+  const base = (path) => path.split("/").at(-1);
+  const flat = (path) => path.replaceAll("/", "_");
+  const others = files.filter((other) => other.sha256 !== sha256 && base(other.name) === base(name));
+  if (others.length === 0) return base(name);
+  return others.some((other) => other.name === name) ? `${sha256.slice(0, 8)}_${flat(name)}` : flat(name);
+}
+
+export function downloadButton(sha256, name, text = "Download", files = []) {
+  const save = () => download(sha256, savedName({ name, sha256 }, files));
+  return h("button", { "aria-label": `${text} ${name}`, onclick: save }, text);
 }

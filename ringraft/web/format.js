@@ -113,8 +113,31 @@ export function ago(time) {
   return seconds < 0 ? `in ${duration(-seconds)}` : `${duration(seconds)} ago`;
 }
 
-/** A sentence of the server, with its times in the browser's time zone. */
-export const localTimes = (text) => text.replace(/\b\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => dateTime(time));
+/** The workers that fail each requirement of an item, as in base/rejections.py. */
+export const MISMATCHES = new Map([
+  ["work_type", "without an executor for this work type"],
+  ["game", "without this game"],
+  ["allow_code", "without worker.allow_code or with other worker.work_types"],
+  ["release", "of a release that is too old for this game"],
+  ["outlier", "whose match results are set aside"],
+  ["secret", "without a required secret"],
+  ["gpu", "with too few suitable GPUs"],
+  ["cpus", "with too few CPUs"],
+  ["memory_gb", "with too little memory"],
+  ["labels", "without the required labels"],
+  ["target_node", "other than the item's target node"],
+  ["excluded_nodes", "excluded by the item"],
+]);
+
+/** Spells out "(refused 2 by memory_gb)". The cluster stores such texts, and so cannot change them. */
+export const workerCounts = (text) =>
+  text.replace(/(?<=can run it \()refused (\d+ by \w+(?:, \d+ by \w+)*)(?=\))/g, (_, counts) =>
+    counts.replace(/by (\w+)/g, (_, code) => MISMATCHES.get(code) ?? `not meeting ${code}`),
+  );
+
+/** A sentence of the server, with its times in the browser's time zone, and its counts of workers in words. */
+export const localTimes = (text) =>
+  workerCounts(text).replace(/\b\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => dateTime(time));
 
 /** Formats a time in the browser's time zone. Today's times have no date. */
 export function dateTime(time) {

@@ -21,6 +21,8 @@ export const isFinal = (state) => ["COMPLETED", "FAILED", "CANCELLED"].includes(
 
 export const badge = (text, color = "gray") => h("span.badge", { class: color }, text);
 export const stateBadge = (state) => badge(words(state), STATE_COLORS[state]);
+/** An item's state, unless a rerun has replaced the item. */
+export const itemBadge = (item) => (item.replaced_by ? badge("Replaced") : stateBadge(item.state));
 export const muted = (...content) => h("span.muted", content);
 export const itemLink = (id, params) => h("a.id", { href: href(["item", id], params) }, id);
 export const groupLink = (group) => h("a.id", { href: href("work", { group }) }, group);
@@ -187,7 +189,7 @@ export function bar(parts, label, total = sum(parts.map(([size]) => size))) {
 export const meter = (value, color, text) => h("span.meter", bar([[value, color]], text, 100), h("span", text));
 
 export function describeStates(counts) {
-  return Object.keys(STATE_COLORS)
+  return [...Object.keys(STATE_COLORS), "REPLACED"]
     .filter((state) => counts[state] > 0)
     .map((state) => `${count(counts[state])} ${state.toLowerCase()}`)
     .join(", ");

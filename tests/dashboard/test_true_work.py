@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 
 from ringraft.auth.principals import ADMIN
+from ringraft.base.rejections import MISMATCHES
 from ringraft.games.template import nim
 from ringraft.membership.base import Member, MemberState
 from ringraft.state.commands import Add
@@ -60,6 +61,78 @@ async def test_a_retry_takes_the_confirmed_items_and_none_that_a_rerun_has_repla
     await page.click("#dialog-yes")
     await page.shows("#toast", "Retried 2 items.")
     assert states(api, "a0", "a1", "a2", "a3", "late") == ["FAILED", "FAILED", "PENDING", "PENDING", "FAILED"]
+
+
+async def test_an_item_that_a_rerun_has_fixed_is_marked_and_offers_no_retry(page, api):
+    job = {"work_type": "job", "group": "g"}
+    await finish(api, job | {"work_id": "a"}, error="no memory")
+    await finish(api, job | {"work_id": "a.2", "rerun_of": {"work_id": "a"}}, result={})
+    await page.go("#/item/a")
+    await page.shows("#replaced", "a.2")
+    assert await page.column("h1 .badge") == ["Replaced"] and await page.column("[data-verb=retry], .notice.red") == []
+    await page.go("#/work")
+    await page.shows("#items", "1 completed, 1 replaced")
+    await page.go("#/work?flat=1")
+    await page.shows("#items", "Replaced by a.2")
+    await page.go("#/overview")
+    await page.shows("#failed", "No failures left")
+
+
+@pytest.mark.parametrize("query", ["state=FAILED", "q=broken"])
+async def test_the_retry_of_a_group_takes_only_what_the_filters_show(page, api, query):
+    job = {"work_type": "job", "group": "g"}
+    for work_id in ("broken1", "broken2"):
+        await finish(api, job | {"work_id": work_id}, error="no memory")
+    await ok(api.post("/work/add", job | {"work_id": "unwanted"}))
+    await ok(api.post("/work/cancel", {"work_id": "unwanted"}))
+    await archive(api.node)
+    await page.go(f"#/work?{query}")
+    await page.click("[aria-label='Select group g']")
+    await page.shows("#selection", "Retry 2")
+    await confirm(page, "#selection [data-verb=retry]", "Retried 2 items.")
+    assert states(api, "broken1", "broken2", "unwanted") == ["PENDING", "PENDING", "CANCELLED"]
+
+
+async def test_a_wait_names_the_requirement_in_words_and_nothing_ahead(page, api):
+    await ok(api.post("/nodes/register", {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "slots": 1}))
+    for work_id in ("a", "b"):
+        await ok(api.post("/work/add", {"work_type": "job", "work_id": work_id, "requirements": {"memory_gb": 999}}))
+    await page.go("#/item/b")
+    text = await page.text("#why")
+    assert "(1 with too little memory)" in text and "Ahead" not in text
+    assert await from_module(page, "format.js", "Object.fromEntries(module.MISMATCHES)") == MISMATCHES
+
+
+async def test_two_files_of_one_name_are_saved_apart(page, api):
+    paths = ["a/model.pt", "b/model.pt", "b/model.pt", "logs/train.log"]
+    files = json.dumps([{"name": path, "sha256": str(number) * 64} for number, path in enumerate(paths)])
+    names = await from_module(page, "download.js", f"{files}.map((file, _, files) => module.savedName(file, files))")
+    assert names == ["a_model.pt", "11111111_b_model.pt", "22222222_b_model.pt", "train.log"]
+
+
+async def test_an_earlier_attempt_is_shown_with_its_own_metrics(page, api):
+    await finish(api, {"work_type": "job", "work_id": "a"}, error="no memory")
+    await page.evaluate("performance.clearResourceTimings()")
+    await page.go("#/item/a?attempt=1")
+    urls = await page.evaluate("performance.getEntriesByType('resource').map((entry) => entry.name)")
+    assert {"attempt=1" in url for url in urls if "/a/metrics" in url} == {True}
+
+
+async def from_module(page, name, expression):
+    url = f"new URL('{name}', document.querySelector('script[type=module]').src)"
+    return await page.evaluate(f"import({url}).then((module) => {expression})")
+
+
+async def test_a_job_that_lacks_a_secret_has_no_other_reason(page, api):
+    worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "allow_code": True}
+    await ok(api.post("/nodes/register", worker | {"games": {"ringraft.run": []}}))
+    job = {"work_type": "ringraft.run", "config": {"command": ["true"]}}
+    for work_id in ("a", "b"):
+        await ok(api.post("/work/add", job | {"work_id": work_id, "requirements": {"memory_gb": 999}}))
+    await ok(api.post("/work/add", job | {"work_id": "c", "config": {"command": ["true"], "secrets": ["KEY"]}}))
+    await page.go("#/item/c")
+    text = await page.text("#why")
+    assert "KEY" in text and "first" not in text and "Ahead" not in text
 
 
 async def test_a_retry_does_not_make_the_failures_unhappen(page, api):

@@ -4,7 +4,7 @@ import { actionButton } from "../actions.js";
 import { href } from "../address.js";
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { count, gameName, hundredths, record, words } from "../format.js";
+import { count, gameName, hundredths, localTimes, record, words } from "../format.js";
 import { testGauge } from "../plans.js";
 import { workTabs } from "../tabs.js";
 import { badge, bar, card, command, empty, heading, muted, pageOf, pager, table } from "../widgets.js";
@@ -100,7 +100,7 @@ function notes({ state, why, error, training, stop: { sprt }, games }) {
     `${count(training.new_games)} new games; the next training needs ${count(training.min_games)}`;
   return [
     sprt && h("small", testGauge(sprt.llr, sprt.bounds), ` LLR ${hundredths(sprt.llr)}, W / D / L ${record(games)}`),
-    Boolean(why || error || next) && h("small", why || error || next),
+    Boolean(why || error || next) && h("small", localTimes(why || error || next)),
   ];
 }
 

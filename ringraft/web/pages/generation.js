@@ -210,7 +210,7 @@ function recordsCard(files, name) {
     ["Games", sourceOf, "wide"],
     ["Worker", (file) => nodeLink(file.node), "wide"],
     ["Size", (file) => bytes(file.bytes), "number wide"],
-    ["", (file) => downloadButton(file.sha256, file.name), "number"],
+    ["", (file) => downloadButton(file.sha256, file.name, "Download", files), "number"],
   ];
   return card(
     "Records",

@@ -33,6 +33,7 @@ import {
   facts,
   groupLink,
   isFinal,
+  itemBadge,
   itemLink,
   json,
   muted,
@@ -60,11 +61,13 @@ export async function load({ path: [, id], params }) {
   const item = await readItem(id).catch((error) => ([404, 422].includes(error.status) ? null : Promise.reject(error)));
   if (item === null) return null;
   const isUnfinished = ["PENDING", "BLOCKED", "ASSIGNED", "RUNNING"].includes(item.state);
-  const [why, attempts, metrics, resources, dependencies] = await Promise.all([
+  const chosen = { timeout_s: 2, attempt: params.attempt, rank: params.rank };
+  const [sinceEnd, why, attempts, metrics, resources, dependencies] = await Promise.all([
+    isUnfinished ? null : optional(get(`${itemPath(id)}/since_end`)),
     isUnfinished ? optional(get(`work/why/${encodeURIComponent(id)}`)) : null,
     optional(get(`${itemPath(id)}/attempts`, { timeout_s: 2 })),
-    optional(get(`${itemPath(id)}/metrics`, { timeout_s: 2 })),
-    optional(get(`${itemPath(id)}/resources`, { timeout_s: 2, attempt: params.attempt, rank: params.rank })),
+    optional(get(`${itemPath(id)}/metrics`, chosen)),
+    optional(get(`${itemPath(id)}/resources`, chosen)),
     Promise.all(
       item.depends_on.map(async (other, index) => ({
         id: other,
@@ -73,7 +76,7 @@ export async function load({ path: [, id], params }) {
     ),
   ]);
   const invocation = await loadInvocation(item, attempts?.items ?? []);
-  return { item, why, attempts: attempts?.items ?? [], metrics, resources, dependencies, invocation };
+  return { item: { ...item, ...sinceEnd }, why, attempts: attempts?.items ?? [], metrics, resources, dependencies, invocation };
 }
 
 export function view(data, { path: [, id], params }) {
@@ -90,6 +93,7 @@ export function view(data, { path: [, id], params }) {
     header(item),
     session.health.leader_id === null &&
       notice("amber", "There is no leader. This is the item as this node last saw it."),
+    item.replaced_by && h("div", { id: "replaced" }, notice("gray", "The rerun ", itemLink(item.replaced_by), " has replaced it.")),
     item.error && item.state !== "COMPLETED" && errorNotice(item),
     item.waiting && h("div", { id: "waiting" }, notice("amber", `Its worker is ${item.waiting}`)),
     typeof item.result?.warning === "string" && notice("amber", `Warning: ${item.result.warning}`),
@@ -99,15 +103,15 @@ export function view(data, { path: [, id], params }) {
         "div.stack",
         why?.reasons.some(({ code }) => code !== "WorkerWait") && whyCard(why),
         outputCard(item, attempts, params),
-        plots && card("Metrics", { id: "metrics", aside: scaleControls(params) }, plots),
+        plots && card(metricsTitle(attempts, params), { id: "metrics", aside: scaleControls(params) }, plots),
         resourcesCard(resources),
         attempts.length > 0 && attemptsCard(attempts),
       ),
       h(
         "div.stack",
         detailsCard(item, attempts, invocation),
-        Array.isArray(item.artifacts) && item.artifacts.length > 0 && artifactsCard(item),
-        Array.isArray(item.partial_artifacts) && artifactsCard({ ...item, artifacts: item.partial_artifacts }, "Files of failed attempts"),
+        Array.isArray(item.artifacts) && item.artifacts.length > 0 && artifactsCard(item, item.artifacts, "Artifacts"),
+        Array.isArray(item.partial_artifacts) && artifactsCard(item, item.partial_artifacts, "Files of failed attempts"),
         dependencies.length > 0 && dependenciesCard(item, dependencies),
         [
           ["Result", item.result],
@@ -118,6 +122,11 @@ export function view(data, { path: [, id], params }) {
       ),
     ),
   ];
+}
+
+function metricsTitle(attempts, { attempt }) {
+  if (attempts.length < 2) return "Metrics";
+  return attempt ? `Metrics of attempt ${attempt}` : "Metrics of all attempts";
 }
 
 function header(item) {
@@ -135,14 +144,14 @@ function header(item) {
     ),
     h(
       "div.heading",
-      h("h1", h("span.id", item.work_id), stateBadge(item.state)),
+      h("h1", h("span.id", item.work_id), itemBadge(item)),
       h("div.actions", button("retry"), button("cancel")),
     ),
   );
 }
 
-function errorNotice({ state, error }) {
-  const [color, text] = { FAILED: ["red", "Failed: "], CANCELLED: ["gray", "Cancelled: "] }[state] ?? [
+function errorNotice({ state, error, replaced_by: rerun }) {
+  const [color, text] = { FAILED: [rerun ? "gray" : "red", "Failed: "], CANCELLED: ["gray", "Cancelled: "] }[state] ?? [
     "amber",
     "The last attempt failed: ",
   ];
@@ -150,6 +159,7 @@ function errorNotice({ state, error }) {
 }
 
 function whyCard({ reasons, rejections, rejection_texts: texts = {}, position }) {
+  const canRun = !reasons.some(({ code }) => ["Unsatisfiable", "NoMatchingWorker"].includes(code));
   const byCause = Map.groupBy(Object.entries(rejections ?? {}), ([, code]) => code);
   return card(
     "Why it waits",
@@ -161,7 +171,7 @@ function whyCard({ reasons, rejections, rejection_texts: texts = {}, position })
       ),
     ),
     facts(
-      ["Ahead of it", position > 0 && plural(position, "item")],
+      ["Ahead of it", canRun && position > 0 && plural(position, "item")],
       ...[...byCause].map(([code, nodes]) => [`Not on ${someOf(nodes.map(([id]) => id))}`, texts[code] ?? code]),
     ),
   );
@@ -225,6 +235,7 @@ function detailsCard(item, attempts, invocation) {
   const time = (at) => at && dateTime(at);
   const line = Array.isArray(item.config.command) ? commandLine(item.config) : invocation.command;
   const git = item.workdir_git;
+  const size = (saved) => saved && `${bytes(saved.bytes)}${item.files_deleted_at ? ", deleted" : ""}`;
   const canReproduce = item.state === "FAILED" && (item.game || item.runs_code) && !item.gang && !item.withheld;
   return card(
     "Details",
@@ -249,8 +260,8 @@ function detailsCard(item, attempts, invocation) {
       ["Started", time(item.started_at)],
       ["Finished", time(item.finished_at)],
       ["Not before", item.state === "PENDING" && time(item.not_before)],
-      ["Checkpoint", item.checkpoint && bytes(item.checkpoint.bytes)],
-      ["Saved output", item.checkpoint?.output && bytes(item.checkpoint.output.bytes)],
+      ["Checkpoint", size(item.checkpoint)],
+      ["Saved output", size(item.checkpoint?.output)],
       ["Game", item.game && `${item.game.name}, version ${item.game.version}`],
       ["Campaign", item.campaign && h("a", { href: href("campaigns") }, item.campaign)],
       ["Author", item.author],
@@ -284,14 +295,20 @@ function engineFacts(result) {
 }
 
 /** Programs list their own artifacts, so an entry may have any form. */
-function artifactsCard({ artifacts, work_id: id }, title = "Artifacts") {
+function artifactsCard(item, artifacts, title) {
+  const { work_id: id, files_deleted_at: deletedAt } = item;
   const nameOf = (one) =>
     [one?.name, one?.path, one?.sha256].find((name) => typeof name === "string") ?? JSON.stringify(one);
   const isStored = (one) => /^[0-9a-f]{64}$/.test(one?.sha256);
   const viewLink = (one) =>
     nameOf(one).split("/").at(-1) === "games.viewer.jsonl" &&
     h("a", { href: href(["games", one.sha256], { item: id }) }, "View");
-  const actions = (one) => h("div.actions", viewLink(one), downloadButton(one.sha256, nameOf(one)));
+  const files = [item.artifacts, item.partial_artifacts]
+    .flat()
+    .filter(isStored)
+    .map((one) => ({ name: nameOf(one), sha256: one.sha256 }));
+  const actions = (one) =>
+    deletedAt ? muted("Deleted") : h("div.actions", viewLink(one), downloadButton(one.sha256, nameOf(one), "Download", files));
   return card(
     title,
     { id: "artifacts", flush: true },
@@ -304,7 +321,8 @@ function artifactsCard({ artifacts, work_id: id }, title = "Artifacts") {
       ],
       artifacts,
     ),
-    artifacts.length > 1 && h("div.footer", command(`ringraft work download ${id} --to DIR`)),
+    deletedAt && h("div.footer", muted(`These files were deleted at ${dateTime(deletedAt)}.`)),
+    !deletedAt && artifacts.length > 1 && h("div.footer", command(`ringraft work download ${id} --to DIR`)),
   );
 }
 

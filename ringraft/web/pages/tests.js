@@ -2,7 +2,7 @@
 
 import { get } from "../api.js";
 import { h } from "../dom.js";
-import { count, hundredths, NONE, number, shortHash } from "../format.js";
+import { count, hundredths, localTimes, NONE, number, shortHash } from "../format.js";
 import { closestOf, eloCell, paramsText, pentanomial, planBadge, planLink, withGivenNames } from "../plans.js";
 import { card, empty, heading, muted, table, timeAgo } from "../widgets.js";
 
@@ -54,7 +54,7 @@ function about(kind, plan) {
     planLink({ kind, id: plan.id }),
     plan.candidate && h("div", h("b", nameOf(plan.candidate)), opponents && ` against ${opponents}`),
     below([plan.board_type, paramsText(plan)].filter(Boolean).join(", ")),
-    trouble && h("div", trouble),
+    trouble && h("div", localTimes(trouble)),
   ];
 }
 

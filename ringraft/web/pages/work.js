@@ -4,7 +4,7 @@
 import { roleButton } from "../actions.js";
 import { href, hrefWith, pageNumber, setParams } from "../address.js";
 import { get } from "../api.js";
-import { affected, applyToRows } from "../bulk.js";
+import { affected, applyToRows, statesOf } from "../bulk.js";
 import { bestLine, comparisonView, loadComparison } from "../comparison.js";
 import { h } from "../dom.js";
 import {
@@ -33,6 +33,7 @@ import {
   groupLink,
   heading,
   isFinal,
+  itemBadge,
   itemLink,
   muted,
   nodeLink,
@@ -41,7 +42,6 @@ import {
   selectParam,
   SPANS_S,
   STATE_COLORS,
-  stateBadge,
   stateBar,
   table,
   timeAgo,
@@ -56,6 +56,12 @@ let selectedIn = null;
 
 const keyOf = (row) => (row.kind === "group" ? `group ${row.group}` : `item ${row.work_id}`);
 
+/** The query of /work/search for the page's filters, but for the group. */
+const filtersOf = (params) => ({
+  ...Object.fromEntries(FILTERS.filter((name) => name !== "group").map((name) => [name, params[name] || undefined])),
+  span_s: SPANS_S[params.span],
+});
+
 export const title = ({ params }) => params.group ?? "Work";
 
 /** A loop's items are of several kinds, and the results have no search. */
@@ -69,10 +75,9 @@ export async function load({ params }) {
   const compared = isLoopId(params.group) ? { work_type: "training", ...params } : params;
   const comparison = wantsResults(params) && (await loadComparison(compared));
   if (comparison && (params.view || comparison.table.columns.length > 0)) return { comparison };
-  const filters = Object.fromEntries(FILTERS.map((name) => [name, params[name]]));
   const search = {
-    ...filters,
-    span_s: SPANS_S[params.span],
+    ...filtersOf(params),
+    group: params.group,
     fold: !(params.flat || params.group || params.error),
     limit: PAGE_SIZE,
     cursor: (pageNumber(params) - 1) * PAGE_SIZE,
@@ -110,7 +115,7 @@ export function view({ comparison, found, types, plans }, { params }) {
     cut && h("p.muted", cut),
     found.folded_until &&
       h("p.muted", `Loops' games that finished until ${dateTime(found.folded_until)} are folded into totals, and not listed.`),
-    selection.size > 0 && selectionBar(),
+    selection.size > 0 && selectionBar(params),
   ];
 }
 
@@ -123,8 +128,9 @@ function resultsView(comparison, params) {
   ];
 }
 
-function groupHeading({ group }, byState, current) {
-  const rows = [{ kind: "group", group, by_state: byState }];
+function groupHeading(params, byState, current) {
+  const { group } = params;
+  const rows = [{ kind: "group", group, by_state: byState, filters: filtersOf(params) }];
   const buttons = [verbButton("retry", rows, "Retry group"), verbButton("cancel", rows, "Cancel group")];
   const name = (view) => (view === "results" && isLoopId(group) ? "Trainings" : words(view));
   const tab = (view) => [name(view), href("work", { group, view }), view === current];
@@ -186,8 +192,8 @@ function verbButton(verb, rows, text) {
   return roleButton("submitter", text, run, { disabled: affected(verb, rows) === 0, "data-verb": verb });
 }
 
-function selectionBar() {
-  const rows = [...selection.values()];
+function selectionBar(params) {
+  const rows = [...selection.values()].map((row) => ({ ...row, filters: filtersOf(params) }));
   const button = (verb) => verbButton(verb, rows, `${words(verb)} ${count(affected(verb, rows))}`);
   return h(
     "div.selection",
@@ -237,7 +243,7 @@ function rowsTable(rows, params, plans) {
   const itemName = (item) => [
     itemLink(item.work_id),
     item.group && !params.group && item.group !== item.work_id && h("small", "in ", groupLink(item.group)),
-    item.state === "FAILED" && h("small.narrow.error", cause(item.error)),
+    item.state === "FAILED" && !item.replaced_by && h("small.narrow.error", cause(item.error)),
   ];
   const groupName = (row) => [
     h("a.id.group", { href: hrefWith({ group: row.group }) }, row.group),
@@ -254,14 +260,14 @@ function rowsTable(rows, params, plans) {
       [
         "State",
         either(
-          (item) => stateBadge(item.state),
-          (row) => stateBar(row.by_state),
+          itemBadge,
+          (row) => stateBar(statesOf(row)),
         ),
         "state",
       ],
       [
         "Details",
-        either(details, (row) => [describeStates(row.by_state), h("small", aboutGroup(row, plans))]),
+        either(details, (row) => [describeStates(statesOf(row)), h("small", aboutGroup(row, plans))]),
         "grow wide",
       ],
       [
@@ -296,7 +302,8 @@ function details(item) {
   return news ? [news, h("small", about(item))] : muted(about(item));
 }
 
-function status({ state, error, progress, attempt, max_attempts: maxAttempts }) {
+function status({ state, error, progress, attempt, max_attempts: maxAttempts, replaced_by: rerun }) {
+  if (rerun) return muted("Replaced by ", itemLink(rerun));
   if (state === "COMPLETED") return null;
   if (isFinal(state)) return h("span", { class: state === "FAILED" ? "error" : "muted", title: error }, cause(error));
   const retry = attempt > 0 && `Attempt ${attempt + 1} of ${maxAttempts}`;
