@@ -8,13 +8,26 @@ from typing import TYPE_CHECKING, TypeVar
 from ringraft.base.outcomes import elo_text, mean_text
 from ringraft.cli.support.output import wants_csv
 from ringraft.cli.support.request import Columns
+from ringraft.cli.training.agents import rating_text
 
 if TYPE_CHECKING:
-    from ringraft.responses.ratings import Interval, MatchPoints
+    from ringraft.responses.generations import RatedGeneration
+    from ringraft.responses.ratings import Interval, MatchPoints, TrainedModel
 
 T = TypeVar("T")
 Whole = TypeVar("Whole")
 Part = TypeVar("Part")
+
+
+def rating_columns(heading: str, rating_of: Callable[[T], RatedGeneration | TrainedModel | None]) -> Columns[T]:
+    """The column of a model's rating."""
+    if not wants_csv():
+        return {heading: part_of(rating_of, rating_text)}
+    return {
+        heading: part_of(rating_of, lambda rating: rating["elo"]),
+        "ERROR#": part_of(rating_of, lambda rating: rating["error"]),
+        "PROVISIONAL": part_of(rating_of, lambda rating: rating["is_provisional"]),
+    }
 
 
 def interval_columns(

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
@@ -27,19 +27,12 @@ from ringraft.cli.support.output import (
     wants_csv,
 )
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Cell, Rows
+from ringraft.cli.support.request import Columns, print_rows
 from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import plans
-from ringraft.cli.training.agents import (
-    BOUNDS,
-    interval_columns,
-    pairs_text,
-    rating_columns,
-    short_agent,
-    with_columns,
-    with_lead,
-)
+from ringraft.cli.training.agents import pairs_text, short_agent
+from ringraft.cli.training.columns import interval_columns, lead_in, rating_columns, with_columns, with_lead
 from ringraft.cli.training.loops import HOW_TO_PRICE
 from ringraft.client import ApiError
 from ringraft.client.ratings import Ratings
@@ -48,8 +41,19 @@ from ringraft.run_key import FORM, UNNAMED, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.generations import GenerationsCompared, RatedGeneration
+    from ringraft.responses.parts import Json
+    from ringraft.responses.ratings import (
+        CurvePoint,
+        Experiment,
+        Experiments,
+        ExperimentsVerdict,
+        GroupVerdict,
+        Interval,
+        Match,
+        RunGroup,
+    )
 
-Body = Mapping[str, Any]
 PARAMS_PREFIX = "params."
 
 
@@ -150,122 +154,131 @@ async def _compare_generations(client: Client, runs: list[RunKey]) -> None:
     render(await Ratings(client).difference(first, second, config=config), _print_difference)
 
 
-def _print_difference(found: Body) -> None:
+class _Side(NamedTuple):
+    """One of two compared generations. Only the second has the lead over the other."""
+
+    rating: RatedGeneration
+    elo_lead: Interval | None = None
+    points_lead: Interval | None = None
+
+
+def _print_difference(compared: GenerationsCompared) -> None:
     if output_options().has_headings:
-        echo(f"{found['answer']}. {found['detail']}")
-    first, second = [
-        {"name": f"{row['config']}@{row['generation']}", "model": short_agent(row["model"]), "rating": row}
-        | dict.fromkeys(BOUNDS)
-        for row in found["generations"]
-    ]
-    columns: dict[str, Cell] = {"GENERATION": "name", "MODEL": "model", **rating_columns("!ELO#", "rating")}
-    columns |= {"+LEAD#": "value", "+LOW#": "low", "+HIGH#": "high"}
-    second |= found.get("measured") or found["difference"] or {}
-    if lead := found.get("points_lead"):
-        second["points"] = {"lead": lead}
-    Rows("", with_lead(columns, [second], before="!ELO#"))([first, second])
-
-
-def _print_curves(comparison: Body) -> None:
-    """Print a row for each point of each run's curve."""
-    differs_by_run = {run["name"]: _differing_values(run, comparison) for run in comparison["experiments"]}
-    rows = [
-        {"config": run["config"], "group": run.get("group"), "seed": run.get("seed"), "mean_score": None, **point}
-        | {"differs": differs_by_run[run["name"]]}
-        for run in comparison["experiments"]
-        for point in run["curve"]
-    ]
-    columns: dict[str, Cell] = {
-        "RUN": "config",
-        "GROUP": "group",
-        "?SEED#": "seed",
-        "!GENERATION#": "generation",
-        "GAMES#": "games",
-        "HOURS#": "hours",
-        "DOLLARS#": "dollars",
-        "!ELO#": "elo",
-        "ERROR#": "error",
+        echo(f"{compared['answer']}. {compared['detail']}")
+    first, second = compared["generations"]
+    sides = [_Side(first), _Side(second, compared["measured"] or compared["difference"], compared["points_lead"])]
+    columns: Columns[_Side] = {
+        "GENERATION": lambda side: f"{side.rating['config']}@{side.rating['generation']}",
+        "MODEL": lambda side: short_agent(side.rating["model"]),
+        **rating_columns("!ELO#", lambda side: side.rating),
+        "+LEAD#": lambda side: side.elo_lead and side.elo_lead["value"],
+        "+LOW#": lambda side: side.elo_lead and side.elo_lead["low"],
+        "+HIGH#": lambda side: side.elo_lead and side.elo_lead["high"],
     }
-    if any(row["mean_score"] is not None for row in rows):
-        columns["!MEAN SCORE#"] = "mean_score"
+    print_rows(sides, with_lead(columns, sides, lambda side: side.points_lead, before="!ELO#"))
+
+
+class _CurveRow(NamedTuple):
+    run: Experiment
+    point: CurvePoint
+    differs: Json
+
+
+def _print_curves(comparison: Experiments) -> None:
+    """Print a row for each point of each run's curve."""
+    runs = comparison["experiments"]
+    differs_by_run = {run["name"]: _differing_values(run, comparison) for run in runs}
+    rows = [_CurveRow(run, point, differs_by_run[run["name"]]) for run in runs for point in run["curve"]]
+    columns: Columns[_CurveRow] = {
+        "RUN": lambda row: row.run["config"],
+        "GROUP": lambda row: row.run["group"],
+        "?SEED#": lambda row: row.run["seed"],
+        "!GENERATION#": lambda row: row.point["generation"],
+        "GAMES#": lambda row: row.point["games"],
+        "HOURS#": lambda row: row.point["hours"],
+        "DOLLARS#": lambda row: row.point["dollars"],
+        "!ELO#": lambda row: row.point["elo"],
+        "ERROR#": lambda row: row.point["error"],
+    }
+    if any(row.point["mean_score"] is not None for row in rows):
+        columns["!MEAN SCORE#"] = lambda row: row.point["mean_score"]
     for name in dict.fromkeys(name for differs in differs_by_run.values() for name in differs):
         columns[name] = partial(_differing_cell, name)
-    columns = with_lead(columns, rows, before="!ELO#")
-    Rows("", columns, f"no run of {comparison['config']} has a model with rating games yet")(rows)
+    columns = with_lead(columns, rows, lambda row: lead_in(row.point.get("points")), before="!ELO#")
+    print_rows(rows, columns, f"no run of {comparison['config']} has a model with rating games yet")
     if comparison["others"]:
         echo_err(_others_line(comparison))
 
 
-def _differing_cell(name: str, row: Body) -> object:
-    return row["differs"].get(name)
+def _differing_cell(name: str, row: _CurveRow) -> object:
+    return row.differs.get(name)
 
 
-def _others_line(comparison: Body) -> str:
+def _others_line(comparison: Experiments) -> str:
     runs = ", ".join(RunKey.join(comparison["config"], name) for name in comparison["others"])
     return f"Other runs, which are compared only if you name them: {runs}"
 
 
-def _print_comparison(found: Body) -> None:
+def _print_comparison(comparison: Experiments) -> None:
     ranked = sorted(
-        found["experiments"], key=lambda one: (not one["is_anchored"], one["elo"] is None, -(one["elo"] or 0))
+        comparison["experiments"], key=lambda row: (not row["is_anchored"], row["elo"] is None, -(row["elo"] or 0))
     )
-    if has_points := [row for row in ranked if row.get("points")]:
-        by_lead = sorted(has_points, key=lambda row: -row["points"]["lead"]["value"])
-        ranked = [*by_lead, *(row for row in ranked if not row.get("points"))]
-        ranked.sort(key=lambda row: row["name"] != found["verdict"]["top"])
-    columns: dict[str, Cell] = {
-        "NAME": "name",
+    if any(row["points"] for row in ranked):
+        ranked.sort(key=lambda row: -row["points"]["lead"]["value"] if row["points"] else math.inf)
+        ranked.sort(key=lambda row: row["name"] != comparison["verdict"]["top"])
+    columns: Columns[Experiment] = {
+        "NAME": lambda row: row["name"],
         "!ELO#": lambda row: None if row["elo"] is None else round(row["elo"]),
-        "!±#": lambda row: None if row["elo"] is None else round(row["error"]),
-        "?GEN#": lambda row: row.get("rated_generation") or row["generations"],
-        "?GAMES#": "games",
+        "!±#": lambda row: None if row["error"] is None else round(row["error"]),
+        "?GEN#": lambda row: row["rated_generation"] or row["generations"],
+        "?GAMES#": lambda row: row["games"],
         "HOURS#": lambda row: _hours(row["hours"]),
         "COST#": lambda row: (
             row["dollars"] if row["dollars"] is None or wants_csv() else format_dollars(row["dollars"])
         ),
-        **interval_columns("+BEHIND#", "difference", is_signed=True),
-        "+LOOP": "loop",
-        "!DIFFERS~": lambda row: _differs(row, found),
-        "+GROUP": lambda row: row.get("group"),
-        "+SEED#": lambda row: row.get("seed"),
+        **interval_columns("+BEHIND#", lambda row: row["difference"], is_signed=True),
+        "+LOOP": lambda row: row["loop"],
+        "!DIFFERS~": lambda row: _differs(row, comparison),
+        "+GROUP": lambda row: row["group"],
+        "+SEED#": lambda row: row["seed"],
     }
-    columns = with_lead(columns, ranked, before="!ELO#")
-    if any(row.get("points_generation") not in (None, row.get("rated_generation")) for row in ranked):
-        columns = with_columns(columns, {"!AT GEN#": lambda row: row.get("points_generation")}, before="!ELO#")
-    Rows("", columns, f"{found['config']} has no runs; start one with `ringraft loop start`")(ranked)
+    columns = with_lead(columns, ranked, lambda row: lead_in(row["points"]), before="!ELO#")
+    if any(row["points_generation"] not in (None, row["rated_generation"]) for row in ranked):
+        columns = with_columns(columns, {"!AT GEN#": lambda row: row["points_generation"]}, before="!ELO#")
+    print_rows(ranked, columns, f"{comparison['config']} has no runs; start one with `ringraft loop start`")
     if ranked and output_options().has_headings:
-        if found.get("group_verdict") and output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):
+        if comparison["group_verdict"] and output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):
             echo()
-            _print_groups(found["groups"])
+            _print_groups(comparison["groups"])
         echo()
-        for line in _notes(found):
+        for line in _notes(comparison):
             echo(line)
 
 
-def _print_groups(groups: list[Body]) -> None:
+def _print_groups(groups: list[RunGroup]) -> None:
     is_score = groups[0]["unit"] == "score"
     heading = "POINTS AHEAD" if "agent" in groups[0] else f"MEAN {groups[0]['unit'].upper()}"
 
-    def interval(name: str) -> Cell:
-        return lambda group: group[name] and (mean_text(group[name]) if is_score else elo_text(group[name], "", "-"))
+    def interval_text(interval: Interval | None) -> str | None:
+        return interval and (mean_text(interval) if is_score else elo_text(interval, "", "-"))
 
-    def results(group: Body) -> str | None:
+    def results(group: RunGroup) -> str | None:
         values = (result["value"] for result in group["results"])
         return " ".join(f"{value:.4g}" if is_score else str(round(value)) for value in values) or None
 
-    columns: dict[str, Cell] = {
-        "GROUP": "name",
+    columns: Columns[RunGroup] = {
+        "GROUP": lambda group: group["name"],
         "RUNS#": lambda group: len(group["results"]),
-        "UP TO GEN#": "generation",
-        f"!{heading}#": interval("mean"),
-        "BEHIND#": interval("difference"),
+        "UP TO GEN#": lambda group: group["generation"],
+        f"!{heading}#": lambda group: interval_text(group["mean"]),
+        "BEHIND#": lambda group: interval_text(group["difference"]),
         "?RESULTS": results,
         "!DIFFERS~": lambda group: pairs_text(group["differs"]) or None,
     }
-    Rows("", columns)(groups)
+    print_rows(groups, columns)
 
 
-def _differing_values(run: Body, comparison: Body) -> dict[str, Any]:
+def _differing_values(run: Experiment, comparison: Experiments) -> Json:
     """Return those of a run's values that not all runs share. A parameter is named like ``params.visits``."""
     names = comparison["differences"]
     values = {f"{PARAMS_PREFIX}{name}": run["params"][name] for name in names["params"] if name in run["params"]}
@@ -275,11 +288,11 @@ def _differing_values(run: Body, comparison: Body) -> dict[str, Any]:
     return values
 
 
-def _code_of(run: Body) -> str:
+def _code_of(run: Experiment) -> str:
     return ",".join(map(str, run["code"]))
 
 
-def _differs(run: Body, comparison: Body) -> str | None:
+def _differs(run: Experiment, comparison: Experiments) -> str | None:
     values = _differing_values(run, comparison)
     return " ".join(f"{name.removeprefix(PARAMS_PREFIX)}={as_text(value)}" for name, value in values.items()) or None
 
@@ -289,7 +302,7 @@ def _hours(hours: float) -> str:
     return f"{max(hours, 0.0001):.4f}" if 0 < hours < 0.1 else f"{hours:.2f}"
 
 
-def _rival(verdict: Body, rows: list[Body]) -> str:
+def _rival(verdict: ExperimentsVerdict, rows: list[Experiment]) -> str:
     """Return the name of the run whose match against the top one the verdict lacks."""
     top = next(row for row in rows if row["name"] == verdict["top"])
     rivals = [row for row in rows if row is not top and row["elo"] is not None]
@@ -300,44 +313,44 @@ def _rival(verdict: Body, rows: list[Body]) -> str:
     else:  # The detail ends with the rival, which it describes in words if that has no name.
         wanted = [row["name"] for row in rivals if verdict["detail"].endswith(f" of {row['name']}.")]
         wanted += [row["name"] for row in rivals if row["name"] == UNNAMED]
-    return str(wanted[0] if wanted else rivals[0]["name"])
+    return wanted[0] if wanted else rivals[0]["name"]
 
 
-def _notes(found: Body) -> list[str]:
+def _notes(comparison: Experiments) -> list[str]:
     """A verdict on groups replaces that on the best models, which are the luckiest of their groups."""
-    verdict, on_groups, rows = found["verdict"], found.get("group_verdict"), found["experiments"]
+    verdict, on_groups, rows = comparison["verdict"], comparison["group_verdict"], comparison["experiments"]
     is_on_models = on_groups is None or on_groups["state"] == "too_few"
     lines = _verdict_lines(on_groups) if on_groups else []
     if is_on_models:
         lines += _verdict_lines(verdict)
     if on_groups is None and verdict["state"] == "clear":
         lines.append("One run each cannot tell a better setting from a lucky seed; loop start --seeds 3 starts more.")
-    for played in found["matches"]:
+    for played in comparison["matches"]:
         if set(played["names"]) <= {row["name"] for row in rows}:
             told = _match_lines(played)
             if played.get("is_in_verdict"):
                 told[1] = "  Its games are part of the answer above."
             lines += told
     if is_on_models and verdict["state"] in ("unlinked", "different_params", "unclear"):
-        names = [one["name"] for one in rows] if len(rows) == 2 else [verdict["top"], _rival(verdict, rows)]
-        runs = " ".join(RunKey.join(found["config"], name) for name in names)
+        names = [row["name"] for row in rows] if len(rows) == 2 else [verdict["top"] or UNNAMED, _rival(verdict, rows)]
+        runs = " ".join(RunKey.join(comparison["config"], name) for name in names)
         lines.append(f"To play their best models: ringraft elo match {runs} --wait")
-    if any(row.get("points") for row in rows):
-        lines.append(f"POINTS AHEAD is the lead over {found['anchor']}, in points a game.")
-    if all(one["dollars"] is None for one in rows):
+    if any(row["points"] for row in rows):
+        lines.append(f"POINTS AHEAD is the lead over {comparison['anchor']}, in points a game.")
+    if all(row["dollars"] is None for row in rows):
         lines.append(HOW_TO_PRICE)
-    elif unpriced := [one["name"] for one in rows if one["unpriced_share"]]:
+    elif unpriced := [row["name"] for row in rows if row["unpriced_share"]]:
         lines.append(f"The cost of {', '.join(unpriced)} leaves out the machines that have no price.")
-    if found["others"]:
-        lines.append(_others_line(found))
+    if comparison["others"]:
+        lines.append(_others_line(comparison))
     return lines
 
 
-def _verdict_lines(verdict: Body) -> list[str]:
+def _verdict_lines(verdict: ExperimentsVerdict | GroupVerdict) -> list[str]:
     return [f"{verdict['answer']}. {verdict['detail']}", *filter(None, [verdict["warning"]])]
 
 
-def _match_lines(played: Body) -> list[str]:
+def _match_lines(played: Match) -> list[str]:
     first, *rest = match_lines(played)
     return [first, *(f"  {line}" for line in rest)]
 
@@ -384,7 +397,7 @@ async def match(
     report = await plans.follow(target.client, kind, started["id"], wait_s)
     runs = list(dict.fromkeys(names))
     matches = (await Ratings(target.client).compare(game, runs, consistency="linearizable"))["matches"]
-    own = next((one for one in matches if one["id"] == started["id"]), None)
+    own = next((row for row in matches if row["id"] == started["id"]), None)
     told = _match_lines(own) if own else [f"It is {report['state']}: ringraft gauntlet status {started['id']}"]
     render(own or report, *map(printed, told))
     return ExitCode.OK if report["state"] == "done" else ExitCode.WORK_FAILED

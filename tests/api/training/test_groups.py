@@ -165,7 +165,7 @@ async def test_mean_scores_of_one_player_need_no_match(tmp_path):
 
 
 async def test_the_default_runs_come_with_their_other_seeds(lab, monkeypatch):
-    monkeypatch.setattr("ringraft.api.training.experiments.RECENT", 1)
+    monkeypatch.setattr("ringraft.api.training.experiments.RECENT_RUNS", 1)
     for name in ("a-seed1", "b", "a-seed2"):
         await lab.train(name)
     assert await members(lab) == [["a-seed1", "a-seed2"]]

@@ -88,7 +88,7 @@ async def test_groups_get_the_verdict_and_one_table_has_every_curve(run_at, tmp_
         assert "fast is rated higher" in stdout and "Not confirmed" not in stdout
         assert len((await run("toy", "-o", "csv"))[1].splitlines()) == 1 + 7, "only the table of runs"
 
-        monkeypatch.setattr("ringraft.api.training.experiments.RECENT", 1)
+        monkeypatch.setattr("ringraft.api.training.experiments.RECENT_RUNS", 1)
         points = list(csv.DictReader((await run("toy", "--curves", "-o", "csv"))[1].splitlines()))
         assert len(points) == 8 and len({point["SEED"] for point in points}) == 7
         [point] = [point for point in points if point["GENERATION"] == "2"]
