@@ -18,13 +18,13 @@ import msgpack
 from rich.console import Console
 from rich.progress import track
 
+from ringraft.bounds import WINDOW_FILES_MAX
 from ringraft.duties.file_references import referenced
 from ringraft.state import commands as ops
 from ringraft.state.encoding.codec import encode_command
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Command, Done, Entry, Epoch, Limits, NewItem
 from ringraft.state.records import Selection
-from ringraft.state.training.datasets import WINDOW_FILES_MAX
 
 VARIANT = "hex8_2p"
 GAMES = 20

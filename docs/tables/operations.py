@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from docs.tables.render import fields, limits, size, table
-from ringraft.api.server.bodies import item_object
+from ringraft.api.server.bodies import item_schema
 from ringraft.api.work import compare
 from ringraft.base import bundle, credentials, exec_session, packed_directory, rows, run_config, secret_values
 from ringraft.base.item_fields import REQUIREMENTS
@@ -18,6 +18,7 @@ from ringraft.config import load_settings
 from ringraft.data import catalog, output
 from ringraft.data.comparison import table as comparison
 from ringraft.pools.document import POOL
+from ringraft.requests.search import COMPARED_IDS_MAX, COMPARED_ROWS_MAX
 from ringraft.settings.tree import NodeEntry
 from ringraft.state.cluster.decide import credential, enrolment, secret
 from ringraft.state.pools import decide as pools
@@ -44,7 +45,7 @@ def _host_rows() -> Iterator[tuple[str, str]]:
 
 
 FIELDS = [
-    fields("An item", item_object(load_settings({}, env={}).limits(), is_open=True).fields),
+    fields("An item", item_schema(load_settings({}, env={}).limits()).fields),
     fields("An item's requirements", REQUIREMENTS.fields),
     fields("A command's config", run_config.CONFIG.fields),
     fields("pool.yaml", POOL.fields),
@@ -78,7 +79,7 @@ _JOBS = {
         f"{tensorboard.SEARCH_ENTRIES_MAX:,}, and {tensorboard.DIRECTORY_ENTRIES_MAX:,} in one directory"
     ),
     "Items of a comparison": (
-        f"the newest {compare.ROWS_MAX:,} of a group, {compare.LOOP_ROWS_MAX:,} of a loop, or {compare.IDS_MAX} by id"
+        f"the newest {COMPARED_ROWS_MAX:,} of a group, {compare.LOOP_ROWS_MAX:,} of a loop, or {COMPARED_IDS_MAX} by id"
     ),
     "A comparison's parameters, results or metrics": (
         f"{comparison.COLUMNS_MAX} columns and {comparison.CELLS_MAX:,} cells"

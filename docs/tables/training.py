@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from docs.tables.render import fields, limits, size
+from ringraft import bounds
 from ringraft.api.training import file_names, loops, plans
 from ringraft.archive import search
 from ringraft.base import bundle, pgn, rows, run_name, strict_yaml
@@ -102,8 +103,8 @@ RUNS = {
 }
 DATASETS = {
     "Datasets": f"{dataset.DATASETS_MAX:,}; the games of a further one are not listed until you delete another",
-    "Files of a window": f"{datasets.WINDOW_FILES_MAX:,}",
-    "Files that a fork starts with": f"the newest {datasets.WINDOW_FILES_MAX:,}, or as far back as its window reaches",
+    "Files of a window": f"{bounds.WINDOW_FILES_MAX:,}",
+    "Files that a fork starts with": f"the newest {bounds.WINDOW_FILES_MAX:,}, or as far back as its window reaches",
     "Files in a training's `config.files`": f"the newest {datasets.CONFIG_FILES_MAX}",
     "Exclusions of a dataset": f"{exclusion.RULES_MAX:,}",
     "Exclusions by generation or version alone": f"{exclusion.BROAD_RULES_MAX}",

@@ -14,6 +14,7 @@ from dataclasses import dataclass, fields
 from typing import Any, Final, NamedTuple
 
 from ringraft.base.payload import storable
+from ringraft.requests.output import OutputUpdate
 
 HEAD_BYTES: Final = 256 << 10
 TAIL_BYTES: Final = 768 << 10
@@ -89,15 +90,19 @@ class Update:
 
     @classmethod
     def from_json(cls, body: Mapping[str, Any]) -> Update:
-        """Decode a body whose field types have been checked. Raises ValueError."""
-        start, end = Position(**body["start"]), Position(**body["end"])
-        data = base64.b64decode(body["data"], validate=True)
+        """Decode what ``as_json`` has made. Raises ValueError."""
+        return cls.from_request(OutputUpdate.of(body))
+
+    @classmethod
+    def from_request(cls, sent: OutputUpdate) -> Update:
+        """Raises ValueError."""
+        start, end = (Position(at.size, at.points, at.is_closed) for at in (sent.start, sent.end))
+        data = base64.b64decode(sent.data, validate=True)
         expected = sum(last - first for first, last in kept_ranges(start.size, end.size))
         if len(data) != expected:
             raise ValueError(f"the output has {len(data)} bytes, but its start and end imply {expected}")
-        points = [_point(line, len(body["strides"]), end.points) for line in body["points"].split("\n") if line]
-        strides = tuple(body["strides"])
-        return cls(body["work_id"], body["token"], body["node_id"], body["rank"], start, end, data, points, strides)
+        points = [_point(line, len(sent.strides), end.points) for line in sent.points.split("\n") if line]
+        return cls(sent.work_id, sent.token, sent.node_id, sent.rank, start, end, data, points, tuple(sent.strides))
 
 
 def _point(line: str, series_count: int, total: int) -> Point:

@@ -13,6 +13,7 @@ from statistics import fmean
 from typing import Final
 
 from ringraft.archive.store import ArchiveBusy
+from ringraft.bounds import WEIGHT_DEFAULT, WEIGHTS_MAX
 from ringraft.duties import weights as factors
 from ringraft.duties.duty import Duty, DutyContext
 from ringraft.duties.gpu_throughput import vram_gb
@@ -20,8 +21,7 @@ from ringraft.games import repeats
 from ringraft.run_key import RunKey
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state.commands import EndCampaign, HoldCampaigns, SetFactors
-from ringraft.state.queue.decide.control import WEIGHTS_MAX
-from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, worker_refused_because
+from ringraft.state.queue.scheduling.policy import worker_refused_because
 from ringraft.state.records import ACTIVE, CampaignRecord, ShapeKey
 from ringraft.state.tables import Tables
 from ringraft.state.training import generations

@@ -9,19 +9,12 @@ from typing import Final
 from ringraft.base.outcomes import failures_text
 from ringraft.base.problem_kinds import Kind
 from ringraft.base.topics import page_of
+from ringraft.bounds import WINDOW_FILES_MAX
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, Severity
 from ringraft.state.records import ACTIVE, CANCELLED, FAILED, Health, LeagueMember, LoopRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import game_of_variant, registered_name
-from ringraft.state.training.datasets import (
-    WINDOW_FILES_MAX,
-    default_size,
-    games_of,
-    key_of,
-    listed,
-    source_of,
-    window_of,
-)
+from ringraft.state.training.datasets import default_size, games_of, key_of, listed, source_of, window_of
 from ringraft.state.training.exclusions import filter_of, rules_of
 from ringraft.state.training.failed_items import failures_view
 from ringraft.state.training.health import GamesUse, health_of

@@ -21,7 +21,7 @@ from typing import Annotated, Any, ClassVar, NamedTuple, Self, Union, get_args, 
 
 import msgspec
 
-from ringraft.base.schema import Anything, Field, Integer, Object, Schema, String
+from ringraft.base.schema import NAME, Anything, Field, Integer, Object, Schema, String
 
 AT_RUN_TIME = Anything()
 """Stands for a type that the route passes to ``Request.schema``, such as one with a limit of the cluster."""
@@ -58,6 +58,8 @@ class Request(msgspec.Struct):
     @classmethod
     def of(cls, body: Mapping[str, Any]) -> Self:
         """Read a body or query that the schema has accepted. No number is converted, so 3 does not become 3.0."""
+        if body.keys() <= _plain_fields(cls) and None not in body.values():
+            return cls(**body)  # Most adds, claims and completions.
         attributes = _attributes(cls)
         values = {}
         for name, value in body.items():
@@ -95,6 +97,13 @@ def _attributes(request: type[Request]) -> dict[str, _Attribute]:
     return attributes
 
 
+@cache
+def _plain_fields(request: type[Request]) -> frozenset[str]:
+    """The fields whose values become attributes of the same name, as they are."""
+    attributes = _attributes(request).items()
+    return frozenset(name for name, attribute in attributes if attribute.name == name and attribute.read is None)
+
+
 def _reader(hint: Any) -> Callable[[Any], Any] | None:
     """The function that makes the nested requests in a value of the type ``hint``; None if the type has none.
 
@@ -129,3 +138,7 @@ class Paging(Request):
 
     limit: PageSize = PAGE_DEFAULT
     cursor: Cursor = None
+
+
+class PagingByName(Paging):
+    cursor: Annotated[str | None, Field(NAME, CURSOR_DOC, refers=True)] = None

@@ -4,7 +4,7 @@ from typing import Annotated, get_args
 
 from ringraft.base.schema import ID, NAME, Choice, Field, Nullable, Number, String
 from ringraft.bounds import EVERY_MIN_MS, SPAN_MAX_MS
-from ringraft.requests.base import AT_RUN_TIME, CURSOR_DOC, Paging, Request
+from ringraft.requests.base import AT_RUN_TIME, Request
 from ringraft.responses.parts import Json
 from ringraft.responses.scheduling import Overlap
 
@@ -37,7 +37,3 @@ class NewSchedule(Request, kw_only=True):
         Field(Nullable(Number(0, SPAN_MAX_S)), "Seconds for which a missed item may still start. Default: {default}."),
     ] = 0
     item: Annotated[Json, Field(AT_RUN_TIME, "The item to add.")]
-
-
-class PagingByName(Paging):
-    cursor: Annotated[str | None, Field(NAME, CURSOR_DOC, refers=True)] = None

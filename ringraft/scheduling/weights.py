@@ -7,8 +7,9 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from statistics import fmean
 
+from ringraft.bounds import WEIGHT_DEFAULT
 from ringraft.scheduling.work import KIND, SOURCE, SUBMITTER, Party
-from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, share_of, weight_of
+from ringraft.state.queue.scheduling.policy import share_of, weight_of
 from ringraft.state.records import CAMPAIGN_SOURCE
 from ringraft.state.tables import Tables
 

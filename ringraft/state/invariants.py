@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+from ringraft.bounds import WEIGHT_DEFAULT, WEIGHT_MAX, WEIGHTS_MAX
 from ringraft.state.cluster.decide.audit import AUDIT_MAX
 from ringraft.state.cluster.decide.credential import TOKENS_MAX, kind_of
 from ringraft.state.cluster.decide.drain import DRAINED_MAX
@@ -16,7 +17,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import FINAL, LEASED, TOKENS_PER_ENTRY, WorkState
 from ringraft.state.notices.decide import NOTICES_MAX
 from ringraft.state.pools import machines as pools
-from ringraft.state.queue.decide.control import PAUSED_TYPES_MAX, WEIGHT_MAX, WEIGHTS_MAX
+from ringraft.state.queue.decide.control import PAUSED_TYPES_MAX
 from ringraft.state.queue.decide.copies import COPIES_SINCE
 from ringraft.state.queue.decide.failing_workers import ITEMS_MAX, WORKER_FAULTS_MAX
 from ringraft.state.queue.decide.item import unblocked_state
@@ -24,7 +25,7 @@ from ringraft.state.queue.decide.node_limit import NODE_LIMITS_MAX
 from ringraft.state.queue.decide.quarantine import FAULTS_MAX
 from ringraft.state.queue.decide.retries import FAILURES_MAX, GIVEN_BACK_MAX, RETRIES_SINCE
 from ringraft.state.queue.records import is_of_loop
-from ringraft.state.queue.scheduling.policy import SHARES_SINCE, WEIGHT_DEFAULT
+from ringraft.state.queue.scheduling.policy import SHARES_SINCE
 from ringraft.state.queue.storage.indexes import Indexes, substate_of
 from ringraft.state.records import ClassKey, Item, class_of_shape
 from ringraft.state.tables import Tables, reindex

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from ringraft.bounds import MODELS_CHARS_MAX as MODELS_CHARS_MAX
 from ringraft.state.gpu_names import fold_gpu_name, is_named
 from ringraft.state.model import COMMAND_VERSION
 
@@ -142,7 +143,6 @@ def fits_gpu(wanted: str | Mapping[str, Any], gpu: Mapping[str, Any], version: i
 
 MODELS_SEPARATOR = ";"
 """If an item's GPUs differ, its worker reports the name of each, with this between them."""
-MODELS_CHARS_MAX = 256
 AMOUNT_MAX = 1 << 40
 """Larger amounts of CPUs or GiB are clamped to this."""
 

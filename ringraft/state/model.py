@@ -15,6 +15,9 @@ from typing import Annotated, Any, ClassVar, Final, NamedTuple, Self, TypeVar, d
 
 from msgspec import Struct, structs
 
+from ringraft.bounds import AVOIDED_NODES_MAX as AVOIDED_NODES_MAX
+from ringraft.bounds import HELD_ITEMS_MAX as HELD_ITEMS_MAX
+from ringraft.bounds import WAITING_CHARS_MAX as WAITING_CHARS_MAX
 from ringraft.responses.work import ItemState
 
 T = TypeVar("T")
@@ -202,19 +205,12 @@ TOKENS_PER_ENTRY = 4096
 
 ATTEMPTS_DEFAULT = 3
 
-HELD_ITEMS_MAX = 256
-"""The most items that a claim names as still running on its node."""
-
-WAITING_CHARS_MAX = 500
-"""The longest reason why a worker cannot go on with an item."""
 
 LOOP_PREFIX = "loop-"
 """The start of the id of a training loop, and so of the ids of its items."""
 RUN_TYPE = "ringraft.run"
 """The work type of ``ringraft run``. It repeats ``base.run_config``, because this package imports no other."""
 
-GANG_SIZE_MAX = 256
-"""The most workers in a gang. Each takes a token in the entry that grants the item."""
 
 EVENTS_PER_ENTRY = 1 << 20
 """An event's sequence number is ``index * EVENTS_PER_ENTRY + position``; below 2**53 up to index 2**33."""
@@ -260,8 +256,6 @@ class HistoryEntry(Compact, frozen=True):
     reason: str | None
     at_wall_ms: int
 
-
-AVOIDED_NODES_MAX = 16
 
 WindowSize = tuple[int, int, int]
 """The (games, items, files) that a window holds at least."""

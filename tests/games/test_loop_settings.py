@@ -5,13 +5,14 @@ from typing import Literal, get_args, get_origin, get_type_hints
 
 import pytest
 
+from ringraft import bounds
 from ringraft.base.schema import Boolean, Checker, Field
 from ringraft.games import loop_settings
 from ringraft.games.description import OPTIONS
 from ringraft.games.loop_settings import LEARNING, SETTINGS, LoopSettings, fields_where
 from ringraft.games.loop_traits import GameDefault, Traits, declared_in, setting
 from ringraft.state.model import COMMAND_VERSION
-from ringraft.state.training import changes, datasets
+from ringraft.state.training import changes
 
 FACTS = {"planner", "source", "baselines", "first_generation", "promoted"}
 """The fields that ringraft adds to a loop's config."""
@@ -24,8 +25,8 @@ def test_the_state_machine_records_the_changes_of_every_setting_that_can_change(
 
 
 def test_the_bounds_are_those_of_the_state_machine():
-    assert loop_settings.COUNT_MAX == datasets.COUNT_MAX
-    assert loop_settings.WINDOW_FILES_MAX == datasets.WINDOW_FILES_MAX
+    assert loop_settings.COUNT_MAX == bounds.COUNT_MAX
+    assert loop_settings.WINDOW_FILES_MAX == bounds.WINDOW_FILES_MAX
 
 
 def test_a_game_s_options_have_their_defaults_under_params():

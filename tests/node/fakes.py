@@ -7,9 +7,9 @@ import json
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
-from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.archive.row import ArchiveRow
 from ringraft.base.clock import ManualClock
+from ringraft.base.rfc3339 import wall_ms
 from ringraft.consensus.base import (
     Indeterminate,
     Leadership,

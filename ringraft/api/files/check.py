@@ -18,12 +18,12 @@ from ringraft.api.server.service import Service
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.base.schema import Array, Boolean, Field, Integer, Object
+from ringraft.bounds import WINDOW_FILES_MAX
 from ringraft.consensus.base import ProposalError
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.duties.copying.peers import PeerError
 from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, OwnedFiles, Undecided, find_missing, on_no_voter
 from ringraft.responses.files import DataCheck, Lacking, MissingReference
-from ringraft.state.training.datasets import WINDOW_FILES_MAX
 
 log = logging.getLogger(__name__)
 

@@ -13,13 +13,13 @@ import msgspec
 
 import ringraft
 from ringraft.api.server import strictjson
-from ringraft.api.server.bodies import CAPABILITIES
 from ringraft.api.server.query import PAGING
 from ringraft.api.server.route import JSON_TYPE, Consistency, Route, consistency_field
 from ringraft.auth.problems import KINDS, PROBLEM_TYPE
 from ringraft.base.clock import Clock
 from ringraft.base.schema import NAME, VALUE_REF, Array, Field, Number
 from ringraft.base.timeslice import in_slices
+from ringraft.requests.leases import Capabilities
 from ringraft.responses import errors
 
 Doc = dict[str, Any]
@@ -154,7 +154,7 @@ def _fill(result: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterato
     """Write the document into ``result``, yielding after each route or path."""
     paths: Doc = {}
     shared: Doc = {}
-    schemas: Doc = {"Value": VALUE, "Capabilities": CAPABILITIES.json_schema()}
+    schemas: Doc = {"Value": VALUE, "Capabilities": Capabilities.schema().json_schema()}
     _schema(errors.Problem, schemas)
     schemas["Problem"]["properties"]["code"] = {"type": "string", "enum": list(KINDS)}
     sockets: list[Doc] = []

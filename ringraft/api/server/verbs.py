@@ -12,18 +12,44 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol, cast
 
+from msgspec import UNSET
+
 from ringraft.api.server import run_items, strictjson
-from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, bodies, window_size
-from ringraft.api.server.rfc3339 import wall_ms
+from ringraft.api.server.bodies import bodies
 from ringraft.api.server.trust import registered_with_trust, vouched
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import problem_from_faults
 from ringraft.base.git_commit import stored_commit
 from ringraft.base.item_fields import WORK_TYPE_ALIASES, canonical_amount, packed_requirements
+from ringraft.base.rfc3339 import wall_ms
 from ringraft.base.run_config import RUN_TYPE
-from ringraft.base.schema import Checker, Fault, nearest
+from ringraft.base.schema import Anything, Checker, Fault, nearest
 from ringraft.games.releases import is_unsupported_worker
-from ringraft.gpu_models import with_memory
+from ringraft.gpu_models import memory_gb
+from ringraft.requests.leases import (
+    ByToken,
+    Capabilities,
+    Cause,
+    CheckpointRequest,
+    CheckpointSave,
+    ClaimRequest,
+    CompleteBatchRequest,
+    CompleteRequest,
+    FailRequest,
+    OfferedGpu,
+    ReclaimRequest,
+    RenewRequest,
+)
+from ringraft.requests.work import (
+    SET_BY_CLUSTER,
+    GameDataset,
+    ItemSelection,
+    NewPriority,
+    NewWorkItem,
+    NewWorkItems,
+    RefusedOfflineAdd,
+    window_size,
+)
 from ringraft.responses.parts import Items
 from ringraft.responses.work import Added, Claimed, Failed, Renewal, Renewed, WorkItem
 from ringraft.run_key import RunKey
@@ -61,10 +87,15 @@ TYPO_SIMILARITY_MIN = 0.8
 """The similarity to an item field, from 0 to 1, above which an unknown key is reported as a probable typo."""
 
 _COMMON_FIELDS = frozenset({"work_type", "config", "work_id", "priority", "group"})
-"""Most items have only these fields, and are built without looking up the others."""
+"""Most items have only these fields, and are built without converting the others."""
 
 Body = dict[str, Any]
 """A validated request body, or an object in it."""
+
+
+_UNCHECKED = Checker(Anything())
+_NO_DATASET = GameDataset()
+_NO_SAVE = CheckpointSave(0, (), 0)
 
 
 class Machine(Protocol):
@@ -87,13 +118,14 @@ class Verb:
 
     ``build`` makes the command's operation from a validated body, and may raise Problem. ``answer`` makes the response
     from the value of a ``Done`` outcome. Bodies have sorted keys (``strictjson``), so equal bodies have equal bytes.
+    ``checker`` is for bodies that do not come through their route, such as those of ``/work/stream``.
     """
 
     name: str
     role: Role
     is_keyed: bool
     is_batch: bool
-    checker: Checker
+    checker: Checker = _UNCHECKED
     build: Callable[[Body, Principal], Op] = _built_by_handler
     answer: Callable[[Any, Machine, Body], Mapping[str, object]] = _as_is
 
@@ -157,72 +189,71 @@ class Submission:
 
     def _add_batch(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
-        items = tuple([self._item(item, principal, f"/items/{i}", faults) for i, item in enumerate(body["items"])])
+        asked = NewWorkItems.of(body).items
+        items = tuple([self._item(item, principal, f"/items/{i}", faults) for i, item in enumerate(asked)])
         if faults:
             raise problem_from_faults(faults)
         return AddBatch(items, principal.account, traced_request())
 
     def _claim(self, body: Body, principal: Principal) -> Op:
-        find = body.get
-        principal.check_node(body["node_id"])
-        types = find("work_types")
-        tables = self.tables()
-        node = None if tables is None else tables.nodes.get(body["node_id"].lower())
+        claim = ClaimRequest.of(body)
+        principal.check_node(claim.node_id)
+        types, offered, games, tables = claim.work_types, claim.capabilities, claim.games, self.tables()
+        node = None if tables is None else tables.nodes.get(claim.node_id.lower())
         if node is not None and is_unsupported_worker(node):
             types = []
-        lease_s = find("lease_s")
-        offered, games = find("capabilities"), find("games")
         if principal.role is Role.WORKER:
-            offered = registered_with_trust(tables, body["node_id"]) if offered is None else offered
+            offered = registered_with_trust(tables, claim.node_id) if offered is None else offered
             offered = None if offered is None else vouched(tables, principal, offered)
         return Claim(
-            node_id=body["node_id"],
+            node_id=claim.node_id,
             work_types=None if types is None else tuple(dict.fromkeys(WORK_TYPE_ALIASES.get(t, t) for t in types)),
-            max_items=find("max_items") or 1,
-            lease_ms=None if lease_s is None else round(lease_s * 1000),
+            max_items=claim.max_items,
+            lease_ms=None if claim.lease_s is None else round(claim.lease_s * 1000),
             capabilities=None if offered is None else capabilities(offered),
-            paces=_paces(unit_s) if (unit_s := find("unit_s")) else (),
+            paces=_paces(claim.unit_s) if claim.unit_s else (),
             games=None if games is None else games_offer({name: list(games) for name in STAGE_TYPES}),
-            held=tuple(find("held") or ()),
+            held=tuple(claim.held),
         )
 
     def _renew(self, body: Body, principal: Principal) -> Op:
-        principal.check_node(body["node_id"])
+        asked = RenewRequest.of(body)
+        principal.check_node(asked.node_id)
         faults: list[Fault] = []
         leases = tuple(
             LeaseRef(
-                lease["work_id"],
-                lease["token"],
-                self._payload(lease.get("progress"), f"/leases/{i}/progress", faults),
-                bool(lease.get("has_exited")),
-                lease.get("waiting"),
-                lease.get("gpu_name") or "",
+                lease.work_id,
+                lease.token,
+                self._payload(lease.progress, f"/leases/{i}/progress", faults),
+                lease.has_exited,
+                lease.waiting,
+                lease.gpu_name,
             )
-            for i, lease in enumerate(body["leases"])
+            for i, lease in enumerate(asked.leases)
         )
         if faults:
             raise problem_from_faults(faults)
-        return Renew(body["node_id"], leases)
+        return Renew(asked.node_id, leases)
 
     def _checkpoint(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
-        progress, saved, hold_s = body.get("progress"), body.get("checkpoint") or {}, body.get("hold_s")
-        output = body.get("output") or {}
+        asked = CheckpointRequest.of(body)
+        saved, output = asked.checkpoint or _NO_SAVE, asked.output or _NO_SAVE
         op = SaveCheckpoint(
-            body["work_id"],
-            body["token"],
-            serial=(saved or output).get("serial", 0),
-            files=tuple(map(bytes.fromhex, saved.get("files", ()))),
-            size_bytes=saved.get("bytes", 0),
-            progress=self._payload(progress, "/progress", faults),
-            hold_ms=None if hold_s is None else round(hold_s * 1000),
+            asked.work_id,
+            asked.token,
+            serial=saved.serial or output.serial,
+            files=tuple(map(bytes.fromhex, saved.files)),
+            size_bytes=saved.bytes,
+            progress=self._payload(asked.progress, "/progress", faults),
+            hold_ms=None if asked.hold_s is None else round(asked.hold_s * 1000),
             holder=principal.node_id,
-            replaces_newest=bool(saved.get("replaces_newest")),
-            written_ms=saved.get("written_ms") or 0,
-            is_last=bool(saved.get("is_last")),
-            partial_artifacts=self._payload(body.get("partial_artifacts"), "/partial_artifacts", faults),
-            output_files=tuple(map(bytes.fromhex, output.get("files", ()))),
-            output_bytes=output.get("bytes", 0),
+            replaces_newest=saved.replaces_newest,
+            written_ms=saved.written_ms,
+            is_last=saved.is_last,
+            partial_artifacts=self._payload(asked.partial_artifacts, "/partial_artifacts", faults),
+            output_files=tuple(map(bytes.fromhex, output.files)),
+            output_bytes=output.bytes,
         )
         if faults:
             raise problem_from_faults(faults)
@@ -230,26 +261,24 @@ class Submission:
 
     def _complete(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
-        op = self._completion(body, principal, "", faults)
+        op = self._completion(CompleteRequest.of(body), principal, "", faults)
         if faults:
             raise problem_from_faults(faults)
         return op
 
     def _complete_batch(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
-        asked = enumerate(body["items"])
+        asked = enumerate(CompleteBatchRequest.of(body).items)
         items = [self._completion(item, principal, f"/items/{i}", faults) for i, item in asked]
         if faults:
             raise problem_from_faults(faults)
         return CompleteBatch(tuple(items))
 
-    def _completion(self, body: Body, principal: Principal, pointer: str, faults: list[Fault]) -> Complete:
-        find = body.get
-        result, artifacts, spawn, then = find("result"), find("artifacts"), find("spawn"), find("then")
-        state = find("trainer_state")
+    def _completion(self, asked: CompleteRequest, principal: Principal, pointer: str, faults: list[Fault]) -> Complete:
+        result, artifacts, spawn, state = asked.result, asked.artifacts, asked.spawn, asked.trainer_state
         return Complete(
-            work_id=body["work_id"],
-            token=body["token"],
+            work_id=asked.work_id,
+            token=asked.token,
             result=None if result is None else self._payload(result, f"{pointer}/result", faults),
             artifacts=None if artifacts is None else self._payload(artifacts, f"{pointer}/artifacts", faults),
             spawn=tuple(
@@ -257,9 +286,9 @@ class Submission:
             )
             if spawn
             else (),
-            then=None if then is None else self._follow_up(then, principal, f"{pointer}/then", faults),
+            then=None if asked.then is None else self._follow_up(asked.then, principal, f"{pointer}/then", faults),
             holder=principal.node_id,
-            trainer_state=state and (tuple(map(bytes.fromhex, state["files"])), state["bytes"]),
+            trainer_state=None if state is None else (tuple(map(bytes.fromhex, state.files)), state.bytes),
         )
 
     def _follow_up(self, body: Body, principal: Principal, pointer: str, faults: list[Fault]) -> NewItem:
@@ -270,114 +299,108 @@ class Submission:
         self, body: Body, principal: Principal, pointer: str, faults: list[Fault], *,
         fold: bool = False, later: bool = False, is_follow_up: bool = False, stored: NewItem | None = None,
     ) -> NewItem:  # fmt: skip
-        find, work_type = body.get, body["work_type"]
-        config = find("config") or {}
-        if fold and (not body.keys() <= self._item_fields or "config" not in body):
-            config = self._merged_config(body, config)
-        config, key = variants.of_item(self.tables(), config, work_type)
-        if key and not is_follow_up and (repeated := self._repeated_config(body, config, key, stored)):
-            config = repeated
-        else:
-            config = self.with_models(body, config, key, pointer, faults)
-            if WORK_TYPE_ALIASES.get(work_type, work_type) in match_conditions.WORK_TYPES and not is_follow_up:
-                config = self.with_run_params(body, config, key)
-            if find("strict"):
-                found = self._warning_faults(body, config, later=later)
-                faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
-        priority = find("priority")
+        item = NewWorkItem.of(body)
+        work_type, config = WORK_TYPE_ALIASES.get(item.work_type, item.work_type), item.given_config
+        if fold and (not body.keys() <= self._item_fields or item.config is UNSET):
+            config = self._merged_config(body, item)
+        config, key = variants.of_item(self.tables(), config, item.work_type)
+        is_strict = item.strict
+        if key:
+            run = _run_of(body, item, key)
+            if not is_follow_up and (repeated := self._repeated_config(item.work_id, config, run, stored)):
+                config, is_strict = repeated, False
+            else:
+                config = self.with_models(work_type, config, run, pointer, faults)
+                if work_type in match_conditions.WORK_TYPES and not is_follow_up:
+                    config = self.with_run_params(work_type, config, run)
+        if is_strict:
+            warnings = self._warning_faults(item, config, later=later)
+            faults += [fault._replace(pointer=pointer + fault.pointer) for fault in warnings]
         if body.keys() <= _COMMON_FIELDS and work_type != RUN_TYPE:
-            return NewItem(
-                WORK_TYPE_ALIASES.get(work_type, work_type),
-                self._payload(config, f"{pointer}/config", faults) or b"\x80",
-                find("work_id"),
-                50 if priority is None else priority,
-                group=find("group"),
-                class_key=key,
-            )
-        timeout_s = find("timeout_s")
-        not_before = find("not_before")
-        needs = find("requirements")
-        gang = find("gang")
-        dataset = find("game_dataset")
-        window = window_size(dataset) if dataset else None
-        if dataset and (not key or (window is not None and work_type != "training")):
+            packed = self.packed(config, f"{pointer}/config", faults)
+            return NewItem(work_type, packed, item.work_id, item.priority, group=item.group, class_key=key)
+        gang, earlier, dataset = item.gang, item.rerun_of, item.game_dataset or _NO_DATASET
+        window = window_size(dataset.window_games, dataset.window)
+        if dataset != _NO_DATASET and (not key or (window is not None and work_type != "training")):
             message = "needs a board_type in the config, and only a training has a window; leave it out"
             faults.append(Fault(f"{pointer}/game_dataset", message))
-        earlier = _rerun_of(body, pointer, faults, is_allowed=not (later or is_follow_up or key))
-        packed_needs = b"" if needs is None else packed_requirements(needs)
+        if earlier is not None and (later or is_follow_up or key):
+            message = "is not possible in a follow-up, a schedule or an item of a game; leave it out"
+            faults.append(Fault(f"{pointer}/rerun_of", message))
+        packed_needs = b"" if item.requirements is None else packed_requirements(item.requirements)
         if work_type == RUN_TYPE:
-            packed_needs = run_items.admit(config, find("work_id"), packed_needs, principal, self.approved_dir, pointer)
+            packed_needs = run_items.admit(config, item.work_id, packed_needs, principal, self.approved_dir, pointer)
         return NewItem(
-            work_type=WORK_TYPE_ALIASES.get(work_type, work_type),
-            config=self._payload(config, f"{pointer}/config", faults) or b"\x80",
-            work_id=find("work_id"),
-            priority=50 if priority is None else priority,
-            max_attempts=find("max_attempts") or 3,
-            timeout_ms=None if timeout_s is None else max(1, round(timeout_s * 1000)),
-            depends_on=tuple(dict.fromkeys(find("depends_on") or ())),
-            on_dependency_failure=find("on_dependency_failure") or "cancel",
-            not_before_wall_ms=None if not_before is None else wall_ms(not_before),
+            work_type=work_type,
+            config=self.packed(config, f"{pointer}/config", faults),
+            work_id=item.work_id,
+            priority=item.priority,
+            max_attempts=item.max_attempts,
+            timeout_ms=None if item.timeout_s is None else max(1, round(item.timeout_s * 1000)),
+            depends_on=tuple(dict.fromkeys(item.depends_on)),
+            on_dependency_failure=item.on_dependency_failure,
+            not_before_wall_ms=None if item.not_before is None else wall_ms(item.not_before),
             requirements=packed_needs,
-            target_node=find("target_node"),
-            excluded_nodes=tuple(sorted(set(find("excluded_nodes") or ()))),
-            unique_key=find("unique_key"),
-            group=find("group"),
+            target_node=item.target_node,
+            excluded_nodes=tuple(sorted(set(item.excluded_nodes))),
+            unique_key=item.unique_key,
+            group=item.group,
             class_key=key,
-            gang_size=0 if gang is None else gang["size"],
-            gang_timeout_ms=0 if gang is None else round((gang.get("timeout_s") or GANG_TIMEOUT_S) * 1000),
-            strict=find("strict") or False,
-            grace_ms=None if (grace_s := find("grace_s")) is None else round(grace_s * 1000),
-            experiment=(dataset.get("name") or "") if dataset else "",
+            gang_size=0 if gang is None else gang.size,
+            gang_timeout_ms=0 if gang is None else round(gang.timeout_s * 1000),
+            strict=item.strict,
+            grace_ms=None if item.grace_s is None else round(item.grace_s * 1000),
+            experiment=dataset.experiment,
             window=window,
-            avoided_nodes=tuple(sorted({name.lower() for name in find("avoided_nodes") or ()})),
-            rerun_of=earlier.get("work_id", ""),
-            resumes=bool(earlier.get("resume")),
-            git=stored_commit(find("workdir_git")),
+            avoided_nodes=tuple(sorted({name.lower() for name in item.avoided_nodes})),
+            rerun_of="" if earlier is None else earlier.work_id,
+            resumes=earlier is not None and earlier.resume,
+            git=stored_commit(item.workdir_git),
         )
 
-    def _repeated_config(self, body: Body, config: Body, variant: str, stored: NewItem | None) -> Body | None:
+    def _repeated_config(self, work_id: str | None, config: Body, run: str, stored: NewItem | None) -> Body | None:
         """Return the config of ``stored``, by default the item of the same id, if the request repeats it."""
-        if (stored is None and not body.get("work_id")) or (tables := self.tables()) is None:
+        if (tables := self.tables()) is None:
             return None
-        if stored is None and (item := tables.items.get(body["work_id"].lower())) is not None:
+        if stored is None and work_id and (item := tables.items.get(work_id.lower())) is not None:
             stored = item.spec.new
         if stored is None or stored.work_type not in STAGE_TYPES:
             return None
-        own = repeats.config_of_item(stored, config)
-        return own if repeats.is_repeat(tables, _run_of(body, variant), config, own) else None
+        stored_config = repeats.config_of_item(stored, config)
+        return stored_config if repeats.is_repeat(tables, run, config, stored_config) else None
 
-    def with_models(self, body: Body, config: Body, variant: str, pointer: str, faults: list[Fault]) -> Body:
-        """The config of a game's item, with hashes in place of the names of models."""
-        is_stage = variant and WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]) in STAGE_TYPES
-        if not (is_stage and model_names.has_names(config)) or (tables := self.tables()) is None:
+    def with_models(self, work_type: str, config: Body, run: str, pointer: str, faults: list[Fault]) -> Body:
+        """The config of a game's item, with hashes in place of the names of models. ``work_type`` is no alias."""
+        if not (work_type in STAGE_TYPES and model_names.has_names(config)) or (tables := self.tables()) is None:
             return config
-        return model_names.resolved(tables, config, _run_of(body, variant), faults, f"{pointer}/config", is_open=True)
+        return model_names.resolved(tables, config, run, faults, f"{pointer}/config", is_open=True)
 
-    def with_run_params(self, body: Body, config: Body, variant: str, *, is_campaign: bool = False) -> Body:
-        """The config of a game's item, with the parameters that its run's matches have."""
-        work_type, tables = WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]), self.tables()
-        if tables is None or not variant:
+    def with_run_params(self, work_type: str, config: Body, run: str, *, is_campaign: bool = False) -> Body:
+        """The config of a game's item, with the parameters that its run's matches have. ``work_type`` is no alias."""
+        if (tables := self.tables()) is None:
             return config
-        return match_conditions.for_item(tables, _run_of(body, variant), work_type, config, is_campaign=is_campaign)
+        return match_conditions.for_item(tables, run, work_type, config, is_campaign=is_campaign)
 
-    def _warning_faults(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:
+    def _warning_faults(self, item: NewWorkItem, config: Body, *, later: bool = False) -> list[Fault]:
         tables = self.tables()
-        waits = later or bool(body.get("depends_on") or body.get("not_before"))
-        return [] if tables is None else item_warnings.find_warnings(tables, body["work_type"], config, waits=waits)
+        waits = later or bool(item.depends_on or item.not_before)
+        return [] if tables is None else item_warnings.find_warnings(tables, item.work_type, config, waits=waits)
 
-    def _warnings(self, body: Body) -> list[str]:
+    def _warnings(self, added: Added, body: Body, item: NewWorkItem) -> list[str]:
         """The warnings about one added item."""
-        config = body.get("config") or {}
-        config = config if body.keys() <= self._item_fields else self._merged_config(body, config)
+        work_type = WORK_TYPE_ALIASES.get(item.work_type, item.work_type)
+        config = item.given_config if body.keys() <= self._item_fields else self._merged_config(body, item)
         if model_names.has_names(config):
-            _, variant = variants.of_item(self.tables(), config, body["work_type"])
-            config = self.with_models(body, config, variant, "", [])
-        faults = self._warning_faults(body, config)
-        return [*map(item_warnings.as_text, faults)] if faults else []
+            _, variant = variants.of_item(self.tables(), config, item.work_type)
+            if variant:
+                config = self.with_models(work_type, config, _run_of(body, item, variant), "", [])
+        warnings = [*map(item_warnings.as_text, self._warning_faults(item, config))]
+        if work_type in match_conditions.WORK_TYPES:
+            warnings += self._lineage_warnings(added)
+        return warnings
 
-    def _lineage_warnings(self, added: Added, body: Body) -> list[str]:
-        work_type = WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"])
-        if work_type not in match_conditions.WORK_TYPES or (tables := self.tables()) is None:
+    def _lineage_warnings(self, added: Added) -> list[str]:
+        if (tables := self.tables()) is None:
             return []
         item = tables.item(added["work_id"])
         unequal = [] if item is None else match_conditions.item_warnings(tables, item.spec.new)
@@ -386,10 +409,11 @@ class Submission:
     def _added(self, value: Added, machine: Machine, body: Body) -> Added:
         if value["status"] != "added":
             return value
-        warnings = self._warnings(body) + self._lineage_warnings(value, body)
+        item = NewWorkItem.of(body)
+        warnings = self._warnings(value, body, item)
         if not warnings and "warnings" in value and body.keys() <= self._item_fields:
             return value
-        warnings += (*value.get("warnings", ()), *_typo_warnings(body), *_clash_warnings(body))
+        warnings += (*value.get("warnings", ()), *_typo_warnings(body), *_clash_warnings(body, item.given_config))
         return {**value, "warnings": warnings}
 
     def _added_batch(self, value: Items[Added], machine: Machine, body: Body) -> Items[Added]:
@@ -397,17 +421,12 @@ class Submission:
         # A batch usually repeats one kind of item, and computing warnings costs more than an add.
         like: tuple[Any, ...] | None = None
         warnings: list[str] = []
-        for answer, item in zip(value["items"], body["items"], strict=True):
+        for answer, item_body in zip(value["items"], NewWorkItems.of(body).items, strict=True):
             if answer["status"] == "added":
-                own = (
-                    item["work_type"],
-                    item.get("config"),
-                    item.get("depends_on"),
-                    item.get("not_before"),
-                    item.get("game_dataset"),
-                )
-                if own != like:
-                    like, warnings = own, self._warnings(item) + self._lineage_warnings(answer, item)
+                item = NewWorkItem.of(item_body)
+                kind = (item.work_type, item.config, item.depends_on, item.not_before, item.game_dataset)
+                if kind != like:
+                    like, warnings = kind, self._warnings(answer, item_body, item)
                 answer = {**answer, "warnings": [*warnings, *answer.get("warnings", ())]} if warnings else answer
             answers.append(answer)
         return {**value, "items": answers}
@@ -425,9 +444,9 @@ class Submission:
         """Encode a config as the log stores it."""
         return self._payload(value, pointer, faults) or b"\x80"
 
-    def _merged_config(self, body: Body, config: Body) -> Body:
+    def _merged_config(self, body: Body, item: NewWorkItem) -> Body:
         # A key inside config takes precedence; ``_clash_warnings`` reports the conflict.
-        folded = {name: value for name, value in body.items() if name not in self._item_fields} | config
+        folded = {name: value for name, value in body.items() if name not in self._item_fields} | item.given_config
         if "grace_s" in body and "config" not in body:
             folded["grace_s"] = body["grace_s"]  # In release 0.1.0 it was a config key, which a program may read.
         return dict(sorted(folded.items()))
@@ -448,7 +467,7 @@ class Submission:
         return packed
 
 
-def _paces(unit_s: Body) -> tuple[tuple[str, str, int], ...]:
+def _paces(unit_s: Mapping[str, float]) -> tuple[tuple[str, str, int], ...]:
     """Convert a worker's time per unit of work from ``{"TYPE/CONFIG": seconds}`` to (type, variant, microseconds)."""
     named = ((*name.partition("/")[::2], seconds) for name, seconds in unit_s.items())
     return tuple((WORK_TYPE_ALIASES.get(kind, kind), config, max(1, round(s * 1e6))) for kind, config, s in named)
@@ -457,19 +476,21 @@ def _paces(unit_s: Body) -> tuple[tuple[str, str, int], ...]:
 def capabilities(offered: Body) -> bytes:
     """Encode capabilities canonically: no nulls, and each GPU with its memory if its name implies it.
 
-    The keys of ``offered`` must be sorted.
+    The labels of ``offered`` must be sorted.
     """
-    out: Body = {
-        name: canonical_amount(offered[name]) for name in ("cpus", "memory_gb") if offered.get(name) is not None
+    resources = Capabilities.of(offered)
+    stored = {
+        "cpus": canonical_amount(resources.cpus),
+        "gpus": [_stored_gpu(gpu) for gpu in resources.gpus] or None,
+        "labels": resources.labels or None,
+        "memory_gb": canonical_amount(resources.memory_gb),
     }
-    if offered.get("gpus"):
-        out["gpus"] = [
-            {name: canonical_amount(value) for name, value in with_memory(gpu).items() if value is not None}
-            for gpu in offered["gpus"]
-        ]
-    if offered.get("labels"):
-        out["labels"] = offered["labels"]
-    return strictjson.pack(dict(sorted(out.items())))
+    return strictjson.pack({name: value for name, value in stored.items() if value is not None})
+
+
+def _stored_gpu(gpu: OfferedGpu) -> dict[str, object]:
+    vram_gb = memory_gb(gpu.name) if gpu.vram_gb is None else gpu.vram_gb
+    return {"name": gpu.name} if vram_gb is None else {"name": gpu.name, "vram_gb": canonical_amount(vram_gb)}
 
 
 def games_offer(
@@ -489,60 +510,55 @@ def games_offer(
     return strictjson.pack({"code": allow_code, **names, "types": dict(sorted(types.items()))})
 
 
-def _run_of(body: Body, variant: str) -> str:
-    return RunKey.join(variant, (body.get("game_dataset") or {}).get("name") or body.get("experiment") or "")
+def _run_of(body: Body, item: NewWorkItem, variant: str) -> str:
+    """An add may also name its run with an unknown field, which goes into its config."""
+    return RunKey.join(variant, (item.game_dataset or _NO_DATASET).experiment or body.get("experiment") or "")
 
 
 def _start(body: Body, principal: Principal) -> Op:
-    return Start(body["work_id"], body["token"], principal.node_id)
+    lease = ByToken.of(body)
+    return Start(lease.work_id, lease.token, principal.node_id)
 
 
 def _fail(body: Body, principal: Principal) -> Op:
-    return Fail(
-        body["work_id"],
-        body["token"],
-        body["error"],
-        body.get("retryable") is not False,
-        principal.node_id,
-        _cause(body["cause"]) if "cause" in body else None,
-    )
+    failure = FailRequest.of(body)
+    cause = None if failure.cause is None else _cause(failure.cause)
+    return Fail(failure.work_id, failure.token, failure.error, failure.retryable, principal.node_id, cause)
 
 
-def _cause(cause: Body) -> FailureCause:
-    file = cause.get("file")
-    return FailureCause(cause.get("diverged"), file and (file["name"], bytes.fromhex(file["sha256"])))
+def _cause(cause: Cause) -> FailureCause:
+    file = cause.file
+    return FailureCause(cause.diverged, None if file is None else (file.name, bytes.fromhex(file.sha256)))
 
 
 def _reclaim(body: Body, principal: Principal) -> Op:
-    return Reclaim(body["work_id"], body["token"], principal.node_id, bool(body.get("has_exited")))
+    lease = ReclaimRequest.of(body)
+    return Reclaim(lease.work_id, lease.token, principal.node_id, lease.has_exited)
 
 
 def _release(body: Body, principal: Principal) -> Op:
-    return Release(body["work_id"], body["token"], principal.node_id)
+    lease = ByToken.of(body)
+    return Release(lease.work_id, lease.token, principal.node_id)
 
 
 def _cancel(body: Body, principal: Principal) -> Op:
-    return Cancel(body.get("work_id"), body.get("group"))
+    selection = ItemSelection.of(body)
+    return Cancel(selection.work_id, selection.group)
 
 
 def _retry(body: Body, principal: Principal) -> Op:
-    return Retry(body.get("work_id"), body.get("group"))
+    selection = ItemSelection.of(body)
+    return Retry(selection.work_id, selection.group)
 
 
 def _priority(body: Body, principal: Principal) -> Op:
-    return SetPriority(body["priority"], body.get("work_id"), body.get("group"))
+    change = NewPriority.of(body)
+    return SetPriority(change.priority, change.work_id, change.group)
 
 
 def _local_refused(body: Body, principal: Principal) -> Op:
-    return LocalRefused(body["node_id"], body["verb"], body["key"], body["code"], body["detail"])
-
-
-def _rerun_of(body: Body, pointer: str, faults: list[Fault], *, is_allowed: bool) -> Body:
-    earlier: Body = body.get("rerun_of") or {}
-    if earlier and not is_allowed:
-        message = "is not possible in a follow-up, a schedule or an item of a game; leave it out"
-        faults.append(Fault(f"{pointer}/rerun_of", message))
-    return earlier
+    refusal = RefusedOfflineAdd.of(body)
+    return LocalRefused(refusal.node_id, refusal.verb, refusal.key, refusal.code, refusal.detail)
 
 
 def _typo_warnings(body: Body) -> list[str]:
@@ -557,8 +573,7 @@ def _typo_warnings(body: Body) -> list[str]:
     ]
 
 
-def _clash_warnings(body: Body) -> list[str]:
-    config = body.get("config") or {}
+def _clash_warnings(body: Body, config: Body) -> list[str]:
     return [
         f"{name!r} is set both at the top level and in config; the value in config is used"
         for name in body
@@ -591,4 +606,4 @@ def _renewal(lease: Mapping[str, Any]) -> Renewal:
     return cast(Renewal, renewal)
 
 
-_SUBMITTABLE = frozenset(bodies(Limits())["add"].fields) | SET_BY_CLUSTER.keys()
+_SUBMITTABLE = frozenset(bodies(Limits())["add"].fields) | frozenset(SET_BY_CLUSTER)

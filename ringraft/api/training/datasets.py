@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import Any, cast
 
 from ringraft.api.files.check import FILE_CHECK
-from ringraft.api.server.bodies import TRAINER_STATE, WINDOW_FIELDS, window_size
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Route
 from ringraft.api.server.verbs import Body
@@ -17,7 +16,10 @@ from ringraft.api.training.dataset_names import NAMED, dataset_of, key_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Nullable, Object, String
+from ringraft.bounds import COUNT_MAX
 from ringraft.duties.missing_files import Undecided
+from ringraft.requests.leases import PackedState
+from ringraft.requests.work import WindowQuery, window_size
 from ringraft.responses.parts import Items
 from ringraft.responses.training import (
     Dataset,
@@ -36,7 +38,6 @@ from ringraft.state.records import DatasetRecord, VolumeRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.boards import share_boards
-from ringraft.state.training.datasets import COUNT_MAX
 from ringraft.state.training.decide.dataset import GENERATION_MAX, IMPORT_FILES_MAX, IMPORT_MODELS_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.exclusions import Filter, filter_of, rules_of
 from ringraft.state.training.health import use_view
@@ -86,7 +87,7 @@ IMPORT = Object(
             "The numbers of the first `models`. A model gets the run's next number if that is higher.",
         ),
         "model": Field(Nullable(SHA256), "The new best model."),
-        "state": Field(Nullable(TRAINER_STATE), "The trainer's state, as a packed directory."),
+        "state": Field(Nullable(PackedState.schema()), "The trainer's state, as a packed directory."),
     }
 )
 
@@ -148,7 +149,9 @@ async def show(call: Call) -> Dataset:
     tables = call.node.replica.machine.tables
     games = datasets.games_of(tables, dataset_of(call).key)
     (excluded,), uncounted = await exclusions.count(call, games, filter_of(tables, games), wait_s=older_games.SHOW_S)
-    return _view(call.node.replica.machine.tables, dataset_of(call), window_size(call.query), excluded, uncounted)
+    query = call.query_as(WindowQuery)
+    size = window_size(query.window_games, query.window)
+    return _view(call.node.replica.machine.tables, dataset_of(call), size, excluded, uncounted)
 
 
 async def states(call: Call) -> StatesInUse:
@@ -307,7 +310,8 @@ def routes() -> list[Route]:
               consistency=Consistency.STALE),
         Route("GET", "/datasets/{dataset}", show, (Role.READER,), "Get a dataset", "training",
               answers=[Answer(200, "Its totals, window, models and trainer's state.", Dataset)],
-              problems=("not_found",), path_fields=NAMED, query=WINDOW_FIELDS, consistency=Consistency.LINEARIZABLE,
+              problems=("not_found",), path_fields=NAMED, query=WindowQuery.schema(),
+              consistency=Consistency.LINEARIZABLE,
               doc="By default the window has the size that the newest training asked for. `unlisted` sums the items "
                   "that are too old to be listed, and `excluded` those that `exclusions` keep out of windows. Both "
                   "count in the totals. `use` has the games that left the window without being trained on, "

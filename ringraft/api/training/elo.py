@@ -27,6 +27,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import player_name
 from ringraft.base.request_error import RequestError
 from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Number, Object, String
+from ringraft.bounds import RESULT_GAMES_MAX, RESULT_KEY_CHARS_MAX, RESULT_POINTS_MAX
 from ringraft.duties.copying.results import PAGE_RESULTS, ResultSync
 from ringraft.games.arguments import SIMULATIONS, SIMULATIONS_MAX
 from ringraft.games.description import Description
@@ -46,17 +47,7 @@ from ringraft.training.history.result_table import digest_of
 from ringraft.training.history.results import Results
 from ringraft.training.ratings import imports
 from ringraft.training.ratings.answers import uneven_text
-from ringraft.training.ratings.results import (
-    BUCKETS,
-    GAMES_MAX,
-    KEY_CHARS_MAX,
-    PLAYERS_MAX,
-    POINTS_MAX,
-    RECORDED,
-    GameResult,
-    identity,
-    model_of,
-)
+from ringraft.training.ratings.results import BUCKETS, PLAYERS_MAX, RECORDED, GameResult, identity, model_of
 from ringraft.training.requests import agent_names, game_catalog, model_names, variants
 
 CONFIGS_AT_ONCE: Final = 16
@@ -77,7 +68,7 @@ RANKED: Final = Field(CONFIG.type, f"{variants.WHAT} Default: all.", refers=True
 PAIR: Final = ("candidate", "opponent")
 COUNTS: Final = ("wins", "draws", "losses")
 SEAT_FIELDS: Final = ("seats", "points")
-COUNTED: Final = Integer(0, GAMES_MAX)
+COUNTED: Final = Integer(0, RESULT_GAMES_MAX)
 BODY: Final = Object(
     {
         "board_type": Field(
@@ -98,7 +89,7 @@ BODY: Final = Object(
             refers=True,
         ),
         "points": Field(
-            Array(Number(-POINTS_MAX, POINTS_MAX), PLAYERS_MAX, 2),
+            Array(Number(-RESULT_POINTS_MAX, RESULT_POINTS_MAX), PLAYERS_MAX, 2),
             "The score of each seat; higher is better.",
             refers=True,
         ),
@@ -480,6 +471,6 @@ def routes() -> list[Route]:
               answers=[Answer(200, "Results, sorted by key.", Items[Json])],
               problems=("rate_limited", "starting"),
               query={"bucket": Field(Integer(0, BUCKETS - 1), "The bucket's number.", required=True),
-                     "after": Field(String(KEY_CHARS_MAX, 1), "The last key already read.", refers=True),
+                     "after": Field(String(RESULT_KEY_CHARS_MAX, 1), "The last key already read.", refers=True),
                      "limit": Field(Integer(1, PAGE_RESULTS), "Page size.")}),
     ]  # fmt: skip

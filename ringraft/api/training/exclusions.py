@@ -18,6 +18,7 @@ from ringraft.api.training.dataset_names import NAMED, dataset_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Boolean, Checker, Field, Integer, Object, String
+from ringraft.bounds import COUNT_MAX
 from ringraft.responses import training as shown
 from ringraft.state.commands import ExcludeGames, IncludeGames
 from ringraft.state.model import Rejected
@@ -26,7 +27,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training import exclusions
 from ringraft.state.training.decide.exclusion import WHY_CHARS_MAX, with_rules
 from ringraft.state.training.exclusions import Filter, rules_of
-from ringraft.state.training.pages import COUNT_MAX, items_of
+from ringraft.state.training.pages import items_of
 from ringraft.state.training.totals import Totals
 from ringraft.state.training.volumes import concerning, volumes_of
 from ringraft.state.view import rfc3339, totals_view

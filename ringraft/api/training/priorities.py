@@ -9,11 +9,11 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.schema import NAME, Checker, Field, Map, Nullable, Number, Object
+from ringraft.bounds import WEIGHT_DEFAULT, WEIGHTS_MAX
 from ringraft.duties.weights import POINTS
 from ringraft.responses.scheduling import Priorities, Priority, Set
 from ringraft.state.commands import Op, SetCurriculum
-from ringraft.state.queue.decide.control import WEIGHTS_MAX
-from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT, weight_of
+from ringraft.state.queue.scheduling.policy import weight_of
 from ringraft.state.training.decide.factor import CURRICULUM_MAX
 from ringraft.training.requests import variants
 

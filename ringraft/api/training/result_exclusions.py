@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from ringraft.api.server import rfc3339 as times
-from ringraft.api.server.bodies import TIME
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training.elo import AGENT, CONFIG, results_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
+from ringraft.base import rfc3339 as times
+from ringraft.base.rfc3339 import TIME
 from ringraft.base.schema import NODE_ID, Boolean, Checker, Either, Fault, Field, Object, String
 from ringraft.games.arguments import NAMED_AGENT
 from ringraft.responses import result_exclusions as shown

@@ -15,6 +15,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.run_name import players_of
 from ringraft.base.schema import Array, Boolean, Checker, Fault, Field, Integer, Map, Object, String, shown
+from ringraft.bounds import RESULT_GAMES_MAX, RESULT_KEY_CHARS_MAX
 from ringraft.responses.parts import Json
 from ringraft.responses.players import ResultsImported
 from ringraft.run_key import RunKey
@@ -24,7 +25,7 @@ from ringraft.state.tables import Tables
 from ringraft.state.training.match_counts import read_shared
 from ringraft.state.training.result_exclusions import excluded_results
 from ringraft.training.ratings import imports
-from ringraft.training.ratings.results import GAMES_MAX, KEY_CHARS_MAX, PLAYERS_MAX, RECORDED
+from ringraft.training.ratings.results import PLAYERS_MAX, RECORDED
 from ringraft.training.requests import agent_names, game_catalog, model_names, variants
 
 DETAILS: Final = ("shared", "void", "distinct")
@@ -32,17 +33,19 @@ GAME_FIELDS: Final = (*elo.PAIR, *elo.COUNTS, *elo.SEAT_FIELDS)
 RESULT: Final = Object(
     {
         "key": Field(
-            String(KEY_CHARS_MAX, 1), "What identifies these games in the variant. Each key counts once.", required=True
+            String(RESULT_KEY_CHARS_MAX, 1),
+            "What identifies these games in the variant. Each key counts once.",
+            required=True,
         ),
         "exported_key": Field(
-            String(KEY_CHARS_MAX, 1), "Their `key` in `/elo/history`. If this cluster has it, they are known."
+            String(RESULT_KEY_CHARS_MAX, 1), "Their `key` in `/elo/history`. If this cluster has it, they are known."
         ),
         **{name: elo.BODY.fields[name] for name in GAME_FIELDS},
         "shared": Field(
             Map(elo.COUNTED, PLAYERS_MAX), "Of the draws, those that fewer than all seats share, by that number."
         ),
         "void": Field(elo.COUNTED, "The games without a result."),
-        "distinct": Field(Integer(1, GAMES_MAX), "How many of the games were different, if some were repeats."),
+        "distinct": Field(Integer(1, RESULT_GAMES_MAX), "How many of the games were different, if some were repeats."),
     }
 )
 BODY: Final = Object(

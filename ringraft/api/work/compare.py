@@ -15,38 +15,31 @@ from typing import Final, cast
 
 import msgspec
 
-from ringraft.api.server.query import PAGE_DEFAULT
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.visibility.gate import viewer_of
 from ringraft.api.server.visibility.responses import without_content
 from ringraft.api.server.visibility.viewer import WHY
 from ringraft.api.work.output_sync import OUTPUT_SYNC
-from ringraft.api.work.routes import FILTERS, no_item
+from ringraft.api.work.routes import canonical_type, no_item
 from ringraft.archive.folding import folded
 from ringraft.archive.retired import bodies, newest_keys
 from ringraft.archive.row import item_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base import dotted
-from ringraft.base.item_fields import WORK_TYPE_ALIASES
-from ringraft.base.schema import ID, NAME, Array, Boolean, Field, Integer, String
 from ringraft.base.timeslice import in_slices
 from ringraft.data.comparison.extremes import TABLE_POINTS_MAX, Extremes, Key, metric_of
 from ringraft.data.comparison.fields import Cell
 from ringraft.data.comparison.order import UnknownColumn, default_order, order_of, rank, unsigned
 from ringraft.data.comparison.rows import Series, add_items
 from ringraft.data.comparison.table import FIXED, Builder, Table
+from ringraft.requests.search import COMPARED_ROWS_MAX, ComparisonQuery
 from ringraft.responses.parts import Json
 from ringraft.responses.work import Comparison
 from ringraft.state.model import FINAL, LOOP_PREFIX, RUN_TYPE, WorkState
 from ringraft.state.records import Item
 
-ROWS_MAX: Final = 50_000
-"""The most items in a table. Of a larger group the newest are compared."""
 LOOP_ROWS_MAX: Final = 5000
-"""The same for a loop, whose table changes all the time. It has room for the trainings of a month."""
-IDS_MAX: Final = 100
-"""So many ids fit in a URL."""
+"""The most items in a loop's table, which changes all the time. It has room for the trainings of a month."""
 PAGE_BYTES_MAX: Final = 16 << 20
 BATCH_ITEMS: Final = 250
 BATCH_BYTES_MAX: Final = 64 << 20
@@ -82,9 +75,10 @@ class Comparisons:
         self._extremes = Extremes()
 
     async def __call__(self, call: Call) -> Reply:
-        if "group" in call.query and "ids" in call.query:
+        query = call.query_as(ComparisonQuery)
+        if query.group and query.ids:
             raise Problem("conflict", "group and ids both choose the items; give only one of them")
-        if "group" not in call.query and "ids" not in call.query:
+        if not query.group and not query.ids:
             raise Problem("not_found", "there are no items to compare; give group or ids")
         if self._waiting > WAITING_MAX:
             raise Problem("rate_limited", f"{WAITING_MAX} comparisons are waiting on this node; try again shortly")
@@ -92,13 +86,13 @@ class Comparisons:
         try:
             await asyncio.gather(call.node.replica.wait_archived(), call.request.app[OUTPUT_SYNC].refresh())
             async with self._turn:
-                return await _page(call, *await self._current(call))
+                return await _page(call, query, *await self._current(call, query))
         finally:
             self._waiting -= 1
 
-    async def _current(self, call: Call) -> tuple[Table, list[str]]:
-        keys, version = await _keys(call)
-        sync, sort = call.request.app[OUTPUT_SYNC], unsigned(call.query.get("sort", ""))
+    async def _current(self, call: Call, query: ComparisonQuery) -> tuple[Table, list[str]]:
+        keys, version = await _keys(call, query)
+        sync, sort = call.request.app[OUTPUT_SYNC], unsigned(query.sort)
         try:
             cursor = await sync.on_disk(sync.store.cursor)
             if (kept := self._kept) is not None and kept.version == version and kept.output_cursor[0] == cursor[0]:
@@ -109,7 +103,7 @@ class Comparisons:
                     return kept.table, []
         except Problem:
             version = None
-        table, notes = await _table(call, keys, self._extremes)
+        table, notes = await _table(call, query, keys, self._extremes)
         if version is not None and not notes:
             self._kept = _CachedTable(table, version, cursor, sort)
             if self._expiry is not None:
@@ -118,18 +112,18 @@ class Comparisons:
         return table, notes
 
 
-async def _keys(call: Call) -> tuple[list[str], object]:
+async def _keys(call: Call, query: ComparisonQuery) -> tuple[list[str], object]:
     """The ids to compare, in lower case and oldest first, with one too many if some are left out.
 
     Also a value that changes when one of the items does. It is None until all of them have finished.
     """
-    if "ids" in call.query:
-        return list(dict.fromkeys(work_id.lower() for work_id in call.query["ids"])), None
-    group, indexes = call.query["group"], call.node.replica.machine.tables.indexes
+    if query.group is None:
+        return list(dict.fromkeys(work_id.lower() for work_id in query.ids)), None
+    group, indexes = query.group, call.node.replica.machine.tables.indexes
     # The state is read first, so that an item that is retired meanwhile is found in the archive.
     recent, counts = indexes.groups.get(group, {}).copy(), indexes.group_counts.by_name.get(group)
     by_state = {} if counts is None else dict(counts.by_state)
-    work_type, limit, own = _work_type(call), _rows_max(call) + 1, list[str]()
+    work_type, limit, own = canonical_type(query.work_type), _rows_max(call, query.group) + 1, list[str]()
 
     def select() -> Iterator[None]:
         items = call.node.replica.machine.tables.items
@@ -146,34 +140,29 @@ async def _keys(call: Call) -> tuple[list[str], object]:
     return keys, version if by_state.keys() <= FINAL else None
 
 
-def _work_type(call: Call) -> str | None:
-    asked: str | None = call.query.get("work_type")
-    return WORK_TYPE_ALIASES.get(asked or "", asked)
+def _rows_max(call: Call, group: str | None) -> int:
+    is_loop = group is not None and group.startswith(LOOP_PREFIX) and group in call.node.replica.machine.tables.loops
+    return LOOP_ROWS_MAX if is_loop else COMPARED_ROWS_MAX
 
 
-def _rows_max(call: Call) -> int:
-    is_loop = call.query.get("group", "").startswith(LOOP_PREFIX)
-    return LOOP_ROWS_MAX if is_loop and call.query["group"] in call.node.replica.machine.tables.loops else ROWS_MAX
-
-
-async def _table(call: Call, keys: list[str], extremes: Extremes) -> tuple[Table, list[str]]:
+async def _table(call: Call, query: ComparisonQuery, keys: list[str], extremes: Extremes) -> tuple[Table, list[str]]:
     """The table, and a sentence for each way in which its rows are incomplete."""
     notes = []
-    if len(keys) > (rows_max := _rows_max(call)):
+    if len(keys) > (rows_max := _rows_max(call, query.group)):
         del keys[0]
         notes.append(f"only the newest {rows_max:,} items of the group are compared")
-    elif "group" in call.query:
-        totals = await call.node.archive.read(partial(folded, group=call.query["group"]))
-        if count := sum(one.count for one in totals if _work_type(call) in (None, one.work_type)):
+    elif query.group:
+        totals = await call.node.archive.read(partial(folded, group=query.group))
+        if count := sum(one.count for one in totals if canonical_type(query.work_type) in (None, one.work_type)):
             notes.append(f"{count:,} older items were folded into totals (archive.fold_after_s), and have no rows")
-    sort, sync = unsigned(call.query.get("sort", "")), call.request.app[OUTPUT_SYNC]
+    sort, sync = unsigned(query.sort), call.request.app[OUTPUT_SYNC]
     builder, metric = Builder(len(keys), sort), metric_of(sort)
-    series_by_id: dict[str, Series] | None = {} if "group" in call.query else None
+    series_by_id: dict[str, Series] | None = {} if query.group else None
     if metric:
         extremes.begin(metric)
     for start in range(0, len(keys), BATCH_ITEMS):
         batch = keys[start : start + BATCH_ITEMS]
-        items = await _items(call, batch)
+        items = await _items(call, query, batch)
         if viewer_of(call) is not None and any(item.spec.new.work_type == RUN_TYPE for item in items):
             # The table is sorted by its cells, so they cannot be taken out of the response afterwards.
             items = list(map(without_content, items))
@@ -193,16 +182,16 @@ async def _table(call: Call, keys: list[str], extremes: Extremes) -> tuple[Table
             "so repeat it to read on"
         )
     if not builder.table.work_ids:
-        of_type = f" of the type {call.query['work_type']}" if "work_type" in call.query else ""
-        where = f" in group {call.query['group']}" if "group" in call.query else " among these ids"
+        of_type = f" of the type {query.work_type}" if query.work_type else ""
+        where = f" in group {query.group}" if query.group else " among these ids"
         raise Problem("not_found", "; ".join([f"there are no items{of_type}{where}", *notes[:1]]))
     await in_slices(builder.finish(), call.node.clock, SLICE_MS)
     return builder.table, list(dict.fromkeys(notes))
 
 
-async def _items(call: Call, keys: Sequence[str]) -> list[Item]:
+async def _items(call: Call, query: ComparisonQuery, keys: Sequence[str]) -> list[Item]:
     """The items that match the query, from the state or else from the archive."""
-    query, recent = call.query, call.node.replica.machine.tables.items
+    recent = call.node.replica.machine.tables.items
     found = {key: item for key in keys if (item := recent.get(key)) is not None}
 
     def unpack(packed: list[bytes]) -> Iterator[None]:
@@ -216,29 +205,29 @@ async def _items(call: Call, keys: Sequence[str]) -> list[Item]:
         packed, count = await call.node.archive.read(read)
         await in_slices(unpack(packed), call.node.clock, SLICE_MS)
         missing = missing[count:]
-    if unknown := [work_id for work_id in query.get("ids", ()) if work_id.lower() not in found]:
+    if unknown := [work_id for work_id in query.ids if work_id.lower() not in found]:
         raise await no_item(call, unknown[0])
-    group, work_type = query.get("group"), _work_type(call)
+    group, work_type = query.group, canonical_type(query.work_type)
     items = (found[key] for key in keys if key in found)
     return [one for one in items if group in (None, one.spec.new.group) and work_type in (None, one.spec.new.work_type)]
 
 
-async def _page(call: Call, table: Table, notes: list[str]) -> Reply:
-    query, offset = call.query, int(call.query.get("cursor", 0))
+async def _page(call: Call, query: ComparisonQuery, table: Table, notes: list[str]) -> Reply:
+    offset = int(query.cursor)
     try:
-        order = order_of(table, query["sort"]) if "sort" in query else default_order(table)
+        order = order_of(table, query.sort) if query.sort else default_order(table)
     except UnknownColumn as error:
         raise Problem("invalid_field", f"sort: {error}") from None
-    rows = [row for row, state in enumerate(table.states) if query.get("state", state) == state]
-    if "diverged" in query:
-        rows = [row for row in rows if (row in table.diverged) == query["diverged"]]
+    rows = [row for row, state in enumerate(table.states) if query.state in (None, state)]
+    if query.diverged is not None:
+        rows = [row for row in rows if (row in table.diverged) == query.diverged]
     if order is not None:
         await in_slices(rank(table, order, rows), call.node.clock, SLICE_MS)
     encoded: list[msgspec.Raw] = []
 
     def encode() -> Iterator[None]:
         size = 0
-        for row in rows[offset : offset + query.get("limit", PAGE_DEFAULT)]:
+        for row in rows[offset : offset + query.limit]:
             encoded.append(msgspec.Raw(msgspec.json.encode(table.row(row))))
             if (size := size + len(encoded[-1])) > PAGE_BYTES_MAX:
                 return
@@ -269,25 +258,11 @@ async def _page(call: Call, table: Table, notes: list[str]) -> Reply:
 
 
 def routes() -> list[Route]:
-    query = {
-        "group": Field(NAME, "Compare the items of this group."),
-        "ids": Field(Array(ID, IDS_MAX, 1), "Compare these items instead."),
-        "work_type": FILTERS["work_type"],
-        "state": FILTERS["state"],
-        "diverged": Field(Boolean(), "true: only the rows that diverged; false: only the others."),
-        "sort": Field(
-            String(2 * dotted.NAME_CHARS_MAX, 1),
-            "A column for lowest first, or `-` and a column for highest first. Default: the best row first. "
-            "`min.NAME` or `max.NAME` adds these two columns, with the lowest and the highest value of a metric.",
-        ),
-        "limit": Field(Integer(1, ROWS_MAX), f"The page size. Default: {PAGE_DEFAULT}."),
-        "cursor": Field(String(9, 1, "^[0-9]+$", what="a number of rows"), "`next_cursor` from the previous page."),
-    }
     return [
         Route(
             "GET", "/work/compare", Comparisons(), (Role.READER,), "Compare items' parameters and results", "work",
-            answers=[Answer(200, "A page of the table.", Comparison)], query=query, consistency=Consistency.STALE,
-            problems=("not_found", "conflict", "rate_limited"),
+            answers=[Answer(200, "A page of the table.", Comparison)], query=ComparisonQuery.schema(),
+            consistency=Consistency.STALE, problems=("not_found", "conflict", "rate_limited"),
             doc=f"A row has the fields {', '.join(f'`{name}`' for name in FIXED)}, and one for each of the `columns`: "
                 "the parameters that vary, the numbers in the results, and the last value of each metric. "
                 "NaN and the infinities are strings, and sort after all numbers in both directions. "

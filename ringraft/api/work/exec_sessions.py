@@ -19,58 +19,48 @@ from ringraft.auth import effects
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import approval
-from ringraft.base.exec_session import ABANDONED_S, CHUNK_BYTES, POLL_S, SESSIONS_MAX, approval_digest
-from ringraft.base.run_config import ARGUMENTS_MAX, TEXT
-from ringraft.base.schema import Array, Boolean, Fault, Field, Integer, Number, Object, String
+from ringraft.base.exec_session import ABANDONED_S, SESSIONS_MAX, approval_digest
+from ringraft.base.schema import Fault
+from ringraft.requests.exec_sessions import (
+    ExecTerminal,
+    NewSession,
+    OfSession,
+    SessionInput,
+    SessionPiece,
+    SessionQuery,
+)
 from ringraft.responses.work import ExecChanged, ExecInput, ExecOutput
 from ringraft.worker.attempt.driver import Attempt
 from ringraft.worker.process.exec_session import ExecSession, Terminal
 
 SESSIONS: Final[web.AppKey[dict[str, ExecSession]]] = web.AppKey("exec_sessions", dict)
 
-SESSION: Final = Field(String(32, 32, r"^[0-9a-f]{32}$", "32 hex digits"), "Random, from the client.", required=True)
-NUMBER: Final = Field(Integer(0), "The piece's number, from 0. The last one can be repeated.", required=True)
-WAIT: Final = Field(Number(0, POLL_S), "Seconds to wait for the command.")
-CELLS: Final = Field(Integer(0, 10_000), required=True)
-TERMINAL: Final = Field(
-    Object({"type": Field(String(64, 1, r"^[!-~]+$"), "For `TERM`.", required=True), "rows": CELLS, "columns": CELLS}),
-    "The command's terminal, if it has one.",
-)
-START: Final = Object(
-    {"session": SESSION, "command": Field(Array(TEXT, ARGUMENTS_MAX), "Default: a shell."), "terminal": TERMINAL}
-)
-INPUT: Final = Object(
-    {
-        "session": SESSION,
-        "number": NUMBER,
-        "data": Field(String(CHUNK_BYTES * 4 // 3 + 3), "In base64.", required=True),
-        "is_last": Field(Boolean(), "Close the command's input after it."),
-        "terminal": TERMINAL,
-    }
-)
-OUTPUT: Final = Object({"session": SESSION, "number": NUMBER})
-
 
 async def start(call: Call) -> ExecChanged:
-    sessions, name, command = call.request.app[SESSIONS], call.body["session"], call.body.get("command") or ()
+    asked = call.body_as(NewSession)
+    sessions, name = call.request.app[SESSIONS], asked.session
     _check_node(call)
     if name in sessions:
         _session_of(call)
         return {"status": "started"}
-    attempt = _permitted_attempt(call)
+    attempt = _permitted_attempt(call, asked)
     if len(sessions) >= SESSIONS_MAX:
         message = f"{call.service.node_id} has {SESSIONS_MAX} sessions of work exec, which is the limit; end one first"
         raise Problem("conflict", message)
-    terminal = Terminal(**call.body["terminal"]) if call.body.get("terminal") else None
+    terminal = None if asked.terminal is None else _terminal(asked.terminal)
     session = sessions[name] = ExecSession(call.principal.name, partial(sessions.pop, name, None))
     try:
-        await attempt.run_beside(session, command, terminal)
+        await attempt.run_beside(session, asked.command, terminal)
     except BaseException as error:
         session.close()
         if isinstance(error, OSError):
             raise Problem("conflict", f"{call.service.node_id} cannot start the command: {error}") from None
         raise
     return {"status": "started"}
+
+
+def _terminal(asked: ExecTerminal) -> Terminal:
+    return Terminal(asked.type, asked.rows, asked.columns)
 
 
 def _check_node(call: Call) -> None:
@@ -85,11 +75,11 @@ def _check_node(call: Call) -> None:
         raise Problem("forbidden", f"the owner of {node_id} has turned work exec off, with worker.allow_exec")
 
 
-def _permitted_attempt(call: Call) -> Attempt:
+def _permitted_attempt(call: Call, asked: NewSession) -> Attempt:
     work_id, node_id = call.params["id"], call.service.node_id
     if call.service.credentials.is_open:
         directory = call.node.settings.auth.approved_bundles_dir
-        digest = approval_digest(work_id, call.body["session"], call.body.get("command") or ())
+        digest = approval_digest(work_id, asked.session, asked.command)
         if directory is None or approval.refusal(directory, digest):
             raise Problem("forbidden", "this cluster has no secret, so only the user who started it can use work exec")
     attempt: Attempt | None = call.node.worker.attempt_of(work_id)
@@ -107,7 +97,7 @@ def _permitted_attempt(call: Call) -> Attempt:
 
 
 def _session_of(call: Call) -> ExecSession:
-    session = call.request.app[SESSIONS].get(call.body["session"])
+    session = call.request.app[SESSIONS].get(call.body_as(OfSession).session)
     if session is None or session.owner != call.principal.name or not call.is_forwarded:
         why = f"it ends with its worker, and after {ABANDONED_S:g} s without a request"
         raise Problem("not_found", f"you have no such session on {call.service.node_id}: {why}; start another")
@@ -115,19 +105,19 @@ def _session_of(call: Call) -> ExecSession:
 
 
 async def write(call: Call) -> ExecInput:
-    session, body = _session_of(call), call.body
+    session, piece = _session_of(call), call.body_as(SessionInput)
     try:
-        data = base64.b64decode(body["data"], validate=True)
+        data = base64.b64decode(piece.data, validate=True)
     except ValueError:
         raise problem_from_faults([Fault("/data", "is not base64")]) from None
-    if body.get("terminal"):
-        session.resize(Terminal(**body["terminal"]))
-    return {"is_taken": await session.write(body["number"], data, call.wait_s, is_last=bool(body.get("is_last")))}
+    if piece.terminal is not None:
+        session.resize(_terminal(piece.terminal))
+    return {"is_taken": await session.write(piece.number, data, call.wait_s, is_last=piece.is_last)}
 
 
 async def read(call: Call) -> ExecOutput:
     session = _session_of(call)
-    piece = await session.read(call.body["number"], call.wait_s)
+    piece = await session.read(call.body_as(SessionPiece).number, call.wait_s)
     return {
         "stdout": base64.b64encode(piece.stdout).decode(),
         "stderr": base64.b64encode(piece.stderr).decode(),
@@ -158,7 +148,7 @@ def routes() -> list[Route]:
             "Run a command beside an item",
             "work",
             answers=[Answer(200, "The session has begun.", ExecChanged)],
-            body=START,
+            body=NewSession.schema(),
             path_fields=ITEM_ID,
             body_example={**example, "command": ["nvidia-smi"]},
             is_local=True,
@@ -170,8 +160,8 @@ def routes() -> list[Route]:
             "/work/exec/input",
             write,
             summary="Send input to your session",
-            body=INPUT,
-            query={"wait_s": WAIT},
+            body=SessionInput.schema(),
+            query=SessionQuery.schema(),
             answers=[Answer(200, "Whether it was taken.", ExecInput)],
             body_example={**example, "number": 0, "data": "bHMK"},
         ),
@@ -179,8 +169,8 @@ def routes() -> list[Route]:
             "/work/exec/output",
             read,
             summary="Read the output of your session",
-            body=OUTPUT,
-            query={"wait_s": WAIT},
+            body=SessionPiece.schema(),
+            query=SessionQuery.schema(),
             answers=[Answer(200, "The next piece, which may be empty.", ExecOutput)],
             body_example={**example, "number": 0},
         ),
@@ -188,7 +178,7 @@ def routes() -> list[Route]:
             "/work/exec/close",
             close,
             summary="End your session",
-            body=Object({"session": SESSION}),
+            body=OfSession.schema(),
             answers=[Answer(200, "The command is killed if it still ran.", ExecChanged)],
             body_example=example,
         ),

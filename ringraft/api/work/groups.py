@@ -10,37 +10,36 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.archive.retired import retired_group
 from ringraft.auth.principals import Role
 from ringraft.base.run_config import RUN_TYPE
-from ringraft.base.schema import NAME, Boolean, Field, Integer, String
+from ringraft.requests.search import GroupsQuery
 from ringraft.responses.parts import Page
 from ringraft.responses.work import GroupRow
 from ringraft.state.model import WorkState
 from ringraft.state.queue.storage.groups import ARRAY_ITEMS_MIN, is_array
 from ringraft.state.view import PAGE_SCAN_MAX, rfc3339
 
-PAGE_DEFAULT, PAGE_MAX = 100, 1000
 START = -(2**63)
 """The initial cursor position, which sorts before every group."""
 
 
 async def groups(call: Call) -> Page[GroupRow]:
     """Return a page of groups. Only a bounded number is scanned, so a short page may still have a next page."""
-    counts, query = call.node.replica.machine.tables.indexes.group_counts, call.query
-    names: list[str] = [query["group"]] if "group" in query else []
+    counts, query = call.node.replica.machine.tables.indexes.group_counts, call.query_as(GroupsQuery)
+    names = [] if query.group is None else [query.group]
     cursor = None
     if not names:
-        following = counts.after(-int(query["cursor"]) if "cursor" in query else START)
+        following = counts.after(START if query.cursor is None else -int(query.cursor))
         for group in islice(following, PAGE_SCAN_MAX):
             cursor = str(-group.position)
-            if query.get("arrays", group.is_array) == group.is_array:
+            if query.arrays in (None, group.is_array):
                 names.append(group.name)
-                if len(names) == query.get("limit", PAGE_DEFAULT):
+                if len(names) == query.limit:
                     break
         cursor = None if next(following, None) is None else cursor
-    found = [row for name in names if (row := await _view(call, name)) is not None]
+    found = [row for name in names if (row := await _view(call, name, query.arrays)) is not None]
     return {"items": found, "next_cursor": cursor}
 
 
-async def _view(call: Call, name: str) -> GroupRow | None:
+async def _view(call: Call, name: str, arrays: bool | None) -> GroupRow | None:
     """A group with the counts of its items in the state and in the archive; None if it has none."""
     indexes = call.node.replica.machine.tables.indexes
     group, recent = indexes.group_counts.by_name.get(name), frozenset(indexes.groups.get(name, ()))
@@ -58,23 +57,17 @@ async def _view(call: Call, name: str) -> GroupRow | None:
         "work_type": work_type,
         "total": by_state.total(),
         "by_state": {str(state): by_state[state] for state in WorkState if state in by_state},
-        "is_array": call.query.get("arrays", is_array(work_type, by_state.total())),
+        "is_array": is_array(work_type, by_state.total()) if arrays is None else arrays,
         "created_at": rfc3339(created_wall_ms),
     }
 
 
 def routes() -> list[Route]:
-    query = {
-        "group": Field(NAME, "Only this group."),
-        "arrays": Field(Boolean(), "true: only job arrays; false: only the other groups."),
-        "limit": Field(Integer(1, PAGE_MAX), f"The page size. Default: {PAGE_DEFAULT}."),
-        "cursor": Field(String(18, 1, r"^[0-9]+$", "a next_cursor"), "The previous page's cursor.", refers=True),
-    }
     return [
         Route(
             "GET", "/work/groups", groups, (Role.READER,), "List groups with their counts by state", "work",
             answers=[Answer(200, "A page, newest first.", Page[GroupRow])],
-            query=query, consistency=Consistency.STALE, problems=("rate_limited",),
+            query=GroupsQuery.schema(), consistency=Consistency.STALE, problems=("rate_limited",),
             doc="Archived and folded items are counted. A group with no other items is found only by `group`. "
                 "`work_type` is that of the group's first item. `is_array` is true for a group of two or more "
                 f"`{RUN_TYPE}` items, and for a group of {ARRAY_ITEMS_MIN} or more items of another type. "

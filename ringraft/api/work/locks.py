@@ -5,30 +5,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from ringraft.api.server.bodies import TOKEN
 from ringraft.api.server.context import LeaderLease
 from ringraft.api.server.leader import commit_verb
-from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import NAME, Checker, Field, Number, Object
+from ringraft.base.schema import Checker, Number
 from ringraft.consensus.base import Unavailable
+from ringraft.requests.base import Paging, RequestSchema
+from ringraft.requests.locks import LEADER, HeldLock, LockAcquisition, LockQuery, LockRenewal, NamedLock
 from ringraft.responses.parts import Page
 from ringraft.responses.scheduling import Lock, LockGrant, LockReleased
 from ringraft.state.commands import LockRelease, LockRenew, LockRequest, Op
 from ringraft.state.model import Limits
 from ringraft.state.records import LockRecord
-
-LEADER = "leader"
-"""The name of the leader lease. No lock can have this name, in any letter case."""
-
-
-def is_leader(call: Call) -> bool:
-    """Whether the call concerns the leader lease instead of a lock."""
-    name = call.body.get("name") if call.body is not None else call.query.get("name")
-    return name is None or name.lower() == LEADER
 
 
 def leader_lease(call: Call) -> LeaderLease:
@@ -55,7 +46,9 @@ async def ask_leader_lease(call: Call, verb: str) -> Mapping[str, Any]:
 async def _serve_leader(call: Call, verb: str) -> LockGrant | LockReleased:
     response = await ask_leader_lease(call, verb)
     if response.get("granted") is False:
-        is_over = verb != "request" and (response["holder"] is None or response["epoch"] != call.body["token"])
+        is_over = verb != "request" and (
+            response["holder"] is None or response["epoch"] != call.body_as(HeldLock).token
+        )
         message = (
             f"this voter has granted the leader lease to {response['holder'] or 'nobody'}, and its newest epoch is "
             f"{response['epoch']}"
@@ -69,20 +62,10 @@ class Locks:
 
     def __init__(self, limits: Limits) -> None:
         ttl_s = Number(limits.lock_ttl_min_ms / 1000, limits.lock_ttl_max_ms / 1000)
-        name = {"name": Field(NAME, "The lock's name. `leader`, the default, is the leader lease.")}
-        holder = Field(NAME, "The holder. A worker token must use its own node id.", required=True)
-        lease_id = Field(
-            NAME, "An id that the caller picks for this acquisition. A retry with it gets the same token.", refers=True
-        )
-        token = Field(TOKEN, "The token returned with the lock.", required=True, missing_code="token_required")
-        own = {**name, "token": token, "holder": Field(NAME, "If given, it must be the current holder.", refers=True)}
-        own["lease_id"] = Field(NAME, "If given, it must be the id that the lock was acquired with.", refers=True)
-        self.bodies: Mapping[str, Object] = {
-            "request": Object({**name, "holder": holder, "ttl_s": Field(ttl_s, required=True), "lease_id": lease_id}),
-            "renew": Object(
-                {**own, "ttl_s": Field(ttl_s, "The new duration, from now. Default: the duration first requested.")}
-            ),
-            "release": Object(own),
+        self.bodies: Mapping[str, RequestSchema] = {
+            "request": LockAcquisition.schema(ttl_s=ttl_s),
+            "renew": LockRenewal.schema(ttl_s=ttl_s),
+            "release": HeldLock.schema(),
         }
         builds = {"request": _request, "renew": _renew, "release": _release}
         self.verbs = {
@@ -94,28 +77,30 @@ class Locks:
         """Request, renew or release a lock."""
         assert call.route is not None
         name = call.route.path.rpartition("/")[2]
-        if is_leader(call):
+        if call.body_as(NamedLock).name.lower() == LEADER:
             return await _serve_leader(call, name)
         return cast("LockGrant | LockReleased", await commit_verb(call, self.verbs[name]))
 
 
 def _request(body: Body, principal: Principal) -> Op:
-    principal.check_node(body["holder"])
-    return LockRequest(body["name"], body["holder"], round(body["ttl_s"] * 1000), body.get("lease_id"))
+    lock = LockAcquisition.of(body)
+    principal.check_node(lock.holder)
+    return LockRequest(lock.name, lock.holder, round(lock.ttl_s * 1000), lock.lease_id)
 
 
 def _renew(body: Body, principal: Principal) -> Op:
-    ttl_s = body.get("ttl_s")
-    ttl_ms = None if ttl_s is None else round(ttl_s * 1000)
-    return LockRenew(body["name"], body["token"], _holder(body, principal), body.get("lease_id"), ttl_ms)
+    lock = LockRenewal.of(body)
+    ttl_ms = None if lock.ttl_s is None else round(lock.ttl_s * 1000)
+    return LockRenew(lock.name, lock.token, _holder(lock, principal), lock.lease_id, ttl_ms)
 
 
 def _release(body: Body, principal: Principal) -> Op:
-    return LockRelease(body["name"], body["token"], _holder(body, principal), body.get("lease_id"))
+    lock = HeldLock.of(body)
+    return LockRelease(lock.name, lock.token, _holder(lock, principal), lock.lease_id)
 
 
-def _holder(body: Body, principal: Principal) -> str | None:
-    holder: str | None = body.get("holder", principal.node_id)
+def _holder(lock: HeldLock, principal: Principal) -> str | None:
+    holder = lock.holder or principal.node_id
     if holder is not None:
         principal.check_node(holder)
     return holder
@@ -129,9 +114,9 @@ def _answer(value: Mapping[str, Any], _items: object, _body: Body) -> Mapping[st
 
 async def lease_status(call: Call) -> Lock:
     """Return the holder of a lock or of the leader lease, and the time left."""
-    if is_leader(call):
+    name = call.query_as(LockQuery).name
+    if name.lower() == LEADER:
         return _leader_view(call)
-    name = call.query["name"]
     lock = call.node.replica.machine.lock(name)
     if lock is None:
         return {"name": name, "holder": None, "token": None, "expires_in_s": 0.0}
@@ -156,8 +141,8 @@ def _leader_view(call: Call) -> Lock:
 
 async def locks(call: Call) -> Page[Lock]:
     """Return a page of the held locks, sorted by name."""
-    cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
-    held, next_cursor = call.node.replica.machine.locks(cursor=cursor, limit=limit)
+    query = call.query_as(Paging)
+    held, next_cursor = call.node.replica.machine.locks(cursor=query.cursor, limit=query.limit)
     return {"items": [_view(call, lock) for lock in held], "next_cursor": next_cursor}
 
 
@@ -184,8 +169,8 @@ def routes(limits: Limits) -> list[Route]:
              "stale_token", "idempotency_mismatch"),
         read("/lease/status", lease_status, "Get the holder of a lock or of the leader lease",
              Answer(200, "The holder, or null if there is none.", Lock),
-             query={"name": Field(NAME, "A lock's name. Default: `leader`.")}, consistency=Consistency.LINEARIZABLE),
+             query=LockQuery.schema(), consistency=Consistency.LINEARIZABLE),
         read("/lease/locks", locks, "List held locks",
              Answer(200, "A page, sorted by name.", Page[Lock]),
-             query=PAGING, consistency=Consistency.STALE),
+             query=Paging.schema(), consistency=Consistency.STALE),
     ]  # fmt: skip

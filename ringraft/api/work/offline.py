@@ -17,7 +17,6 @@ from ringraft.api.server import strictjson
 from ringraft.api.server.leader import submit_verb
 from ringraft.api.server.partition import is_cut_off
 from ringraft.api.server.permissions import gate
-from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Body, Verb
@@ -25,8 +24,9 @@ from ringraft.api.work.dispatch import Dispatcher, StreamCall
 from ringraft.auth.principals import ADMIN, Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.request_error import RequestError
-from ringraft.base.schema import Boolean, Field, Integer, String
+from ringraft.client.fields import fields_of
 from ringraft.replica.offline_adds import KeyTaken, LocalAdd, LocalAdds, LocalFull, LocalState
+from ringraft.requests.work import NewWorkItem, NewWorkItems, OfflineAddsQuery, RefusedOfflineAdd
 from ringraft.responses.parts import Page
 from ringraft.responses.work import HeldOffline, OfflineAdd
 from ringraft.state.commands import Op
@@ -35,13 +35,6 @@ from ringraft.state.view import rfc3339
 
 log = logging.getLogger(__name__)
 
-LOCAL = {
-    "local": Field(
-        Boolean(),
-        "Store the request on this node if there is no quorum. Requires an idempotency key or a work_id.",
-        refers=True,
-    )
-}
 STORE_AFTER_ERRORS = frozenset({"no_leader", "no_quorum", "commit_unknown"})
 """Error codes after which an add is stored on this node: it was not applied, or its key makes a retry safe."""
 SUBMIT_S = 5.0
@@ -65,7 +58,7 @@ class OfflineAdds:
     async def ask(self, call: Call, verb: Verb, op: Op) -> Reply:
         """Submit a request to add items. Without a quorum, store it on this node and return 202. Raises Problem."""
         service = self._service
-        call.key = call.key or _key_by_ids(call.body)
+        call.key = call.key or _key_by_ids(verb.name, call.body)
         if call.key is None:
             message = (
                 "local=1 needs an Idempotency-Key, or a work_id in each item; otherwise items could be added twice"
@@ -110,14 +103,14 @@ class OfflineAdds:
         return int(limits.retention_ms)
 
     def _view(self, add: LocalAdd) -> OfflineAdd:
-        items = add.body["items"] if "items" in add.body else [add.body]
+        items = _items_of(add.verb, add.body)
         return {
             "key": add.key,
             "node_id": self._service.node_id,
             "verb": "add_batch" if add.verb == "add_batch" else "add",
             "state": add.state.value,
             "count": len(items),
-            "work_ids": [item["work_id"] for item in items if item.get("work_id")],
+            "work_ids": [item.work_id for item in items if item.work_id],
             "taken_at": rfc3339(add.taken_wall_ms),
             "hand_in_by": rfc3339(add.taken_wall_ms + self._retention_ms() // 2),
             "code": add.code or None,
@@ -201,13 +194,9 @@ class OfflineAdds:
 
     async def _report_end(self, add: LocalAdd) -> None:
         """Publish an event for a stored request to add items that was rejected or has expired."""
-        body = {
-            "code": add.code,
-            "detail": add.detail,
-            "key": add.key,
-            "node_id": self._service.node_id,
-            "verb": add.verb,
-        }
+        body = fields_of(lambda: RefusedOfflineAdd)(
+            code=add.code, detail=add.detail, key=add.key, node_id=self._service.node_id, verb=add.verb
+        )
         verb = self._service.submission.verbs["local_refused"]
         status, _ = await self._send(verb, body, verb.build(body, ADMIN), ADMIN, None)
         if status in BUSY_STATUS:
@@ -242,20 +231,23 @@ class _Answer:
             self.arrived.set_result((status, body))
 
 
-def _key_by_ids(body: Body) -> str | None:
+def _items_of(verb: str, body: Body) -> list[NewWorkItem]:
+    return [NewWorkItem.of(item) for item in (NewWorkItems.of(body).items if verb == "add_batch" else [body])]
+
+
+def _key_by_ids(verb: str, body: Body) -> str | None:
     """An idempotency key derived from the body; None unless every item has an id."""
-    items = body["items"] if "items" in body else [body]
-    if not all(item.get("work_id") for item in items):
+    if not all(item.work_id for item in _items_of(verb, body)):
         return None
     return f"local-{hashlib.sha256(strictjson.canonical(body).encode()).hexdigest()[:32]}"
 
 
 async def local(call: Call) -> Page[OfflineAdd]:
     """Return a page of the requests to add items that this node stored while it had no quorum."""
-    adds, cursor = call.request.app.get(OFFLINE_ADDS), call.query.get("cursor", "0")
+    adds, query = call.request.app.get(OFFLINE_ADDS), call.query_as(OfflineAddsQuery)
     if adds is None:
         return {"items": [], "next_cursor": None}
-    return adds.page(int(cursor), call.query.get("limit", PAGE_DEFAULT))
+    return adds.page(int(query.cursor or 0), query.limit)
 
 
 QUEUED = Answer(
@@ -270,8 +262,5 @@ def routes() -> list[Route]:
         Route("GET", "/work/local", local, (Role.READER,),
               "List the add requests stored on this node while it had no quorum", "work",
               answers=[Answer(200, "A page, oldest first.", Page[OfflineAdd])],
-              query={"limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
-                     "cursor": Field(String(16, 1, r"^[0-9]+$", "a cursor"), "`next_cursor` from the previous page.",
-                                     refers=True)},
-              consistency=Consistency.STALE),
+              query=OfflineAddsQuery.schema(), consistency=Consistency.STALE),
     ]  # fmt: skip

@@ -26,18 +26,18 @@ from ringraft.api.work.worker_log import FOLLOW_S_MAX, TEXT_TYPE, local_log, wor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.clock import wall_s
-from ringraft.base.schema import Boolean, Field, Integer, Number, String
+from ringraft.base.schema import String
 from ringraft.data import curve, resource_use
 from ringraft.data.output import POINT_BYTES_MAX, Position, with_gap_marked
 from ringraft.data.output_store import Stream
+from ringraft.requests.output import AttemptQuery, LogQuery, MetricsQuery, OutputQuery
 from ringraft.responses import work
 from ringraft.responses.parts import Items
 from ringraft.responses.work import AttemptRow, Metrics, Output, ResourceAmounts, Resources, WorkItem
 from ringraft.state.matching import gpu_count
-from ringraft.state.model import GANG_SIZE_MAX, TOKENS_PER_ENTRY
+from ringraft.state.model import TOKENS_PER_ENTRY
 
 POLL_S: Final = 0.2
-WAIT_S_MAX: Final = 60
 LATE_OUTPUT_S: Final = 15.0
 """The time without new output after which a stopped attempt's output counts as complete.
 
@@ -92,21 +92,20 @@ async def _attempts(call: Call) -> tuple[WorkItem, list[Attempt]]:
     return item, found
 
 
-async def _fresh_attempts(call: Call) -> tuple[WorkItem, list[Attempt]]:
+async def _fresh_attempts(call: Call, rank: int) -> tuple[WorkItem, list[Attempt]]:
     """Return the item and its attempts, after fetching from the other voters any output that may be missing here."""
     item, found = await _attempts(call)
-    rank = call.query.get("rank", 0)
     if all(rank in one.streams and one.streams[rank].position.is_closed for one in found):
         return item, found
     await call.request.app[OUTPUT_SYNC].refresh()
     return await _attempts(call)
 
 
-def _chosen(call: Call, item: WorkItem, found: list[Attempt]) -> Attempt | None:
+def _chosen(query: AttemptQuery, item: WorkItem, found: list[Attempt]) -> Attempt | None:
     """The attempt that the query names, by default the newest. None if there has been none."""
-    number, size = call.query.get("attempt"), item["gang"]["size"] if item["gang"] else 1
-    if call.query.get("rank", 0) >= size:
-        raise Problem("not_found", f"{item['work_id']} has no rank {call.query['rank']}; its highest is {size - 1}")
+    number, size = query.attempt, item["gang"]["size"] if item["gang"] else 1
+    if query.rank >= size:
+        raise Problem("not_found", f"{item['work_id']} has no rank {query.rank}; its highest is {size - 1}")
     if number is not None and number > len(found):
         raise Problem("not_found", f"{item['work_id']} has no attempt {number}; it has had {len(found)}")
     if number is None and item["state"] == "COMPLETED":
@@ -115,9 +114,9 @@ def _chosen(call: Call, item: WorkItem, found: list[Attempt]) -> Attempt | None:
     return found[(number or 0) - 1] if found else None
 
 
-async def _read(call: Call, attempt: Attempt, offset: int) -> tuple[bytes, int]:
+async def _read(call: Call, attempt: Attempt, rank: int, offset: int) -> tuple[bytes, int]:
     """The stored output from ``offset`` on, and the offset of its end."""
-    sync, stream = call.request.app[OUTPUT_SYNC], attempt.streams.get(call.query.get("rank", 0))
+    sync, stream = call.request.app[OUTPUT_SYNC], attempt.streams.get(rank)
     if stream is None or stream.position.size <= offset:
         return b"", offset
     read = partial(sync.store.read, stream.work_id, stream.token, Position(offset), with_points=False)
@@ -127,7 +126,7 @@ async def _read(call: Call, attempt: Attempt, offset: int) -> tuple[bytes, int]:
 
 
 async def attempts(call: Call) -> Items[AttemptRow]:
-    _, found = await _fresh_attempts(call)
+    _, found = await _fresh_attempts(call, rank=0)
     rows: list[AttemptRow] = [
         {
             "attempt": one.number,
@@ -145,14 +144,15 @@ async def attempts(call: Call) -> Items[AttemptRow]:
 
 async def output(call: Call) -> Output:
     """Return an attempt's output from an offset on. With ``wait_s``, wait for new output or the attempt's end."""
-    offset, until_s = call.query.get("offset", 0), time.monotonic() + call.wait_s
-    item, found = await (_attempts(call) if offset and call.wait_s else _fresh_attempts(call))
+    query = call.query_as(OutputQuery)
+    offset, until_s = query.offset, time.monotonic() + call.wait_s
+    item, found = await (_attempts(call) if offset and call.wait_s else _fresh_attempts(call, query.rank))
     while True:
-        attempt, text, end = _chosen(call, item, found), "", offset
+        attempt, text, end = _chosen(query, item, found), "", offset
         is_complete = item["finished_at"] is not None
         if attempt is not None:
-            is_complete = attempt.is_complete(call.query.get("rank", 0))
-            data, end = await _read(call, attempt, offset)
+            is_complete = attempt.is_complete(query.rank)
+            data, end = await _read(call, attempt, query.rank, offset)
             # A UTF-8 character that is split at the end is left for the next request.
             text, used = codecs.utf_8_decode(data, "replace", is_complete)
             end -= len(data) - used
@@ -178,30 +178,31 @@ async def log(call: Call) -> Reply | web.StreamResponse:
         return await local_log(call)
     if not call.service.has_log:
         return await from_cluster(call, Forwarded.of(call))
-    item, found = await _fresh_attempts(call)
-    if (attempt := _chosen(call, item, found)) is None:
+    query = call.query_as(LogQuery)
+    item, found = await _fresh_attempts(call, query.rank)
+    if (attempt := _chosen(query, item, found)) is None:
         raise Problem("not_found", f"{item['work_id']} has not been tried yet, so it has no output")
     has_uploaded = any(one.streams for one in found if one.node_id == attempt.node_id)
-    if not has_uploaded and attempt is found[-1] and not call.query.get("rank"):
+    if not has_uploaded and attempt is found[-1] and not query.rank:
         # The attempt has only just started.
         try:
             return await worker_log(call, attempt.node_id)
         except Problem as problem:
             if problem.code not in ("not_found", "unreachable"):
                 raise
-    if not call.query.get("follow"):
-        return Reply((await _read(call, attempt, 0))[0], content_type=TEXT_TYPE)
-    return await _follow(call, attempt)
+    if not query.follow:
+        return Reply((await _read(call, attempt, query.rank, 0))[0], content_type=TEXT_TYPE)
+    return await _follow(call, attempt, query.rank)
 
 
-async def _follow(call: Call, attempt: Attempt | None) -> web.StreamResponse:
+async def _follow(call: Call, attempt: Attempt | None, rank: int) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Content-Type": TEXT_TYPE})
     await response.prepare(call.request)
     offset, until_s = 0, time.monotonic() + FOLLOW_S_MAX
     while attempt is not None and time.monotonic() < until_s and not call.service.stopping.is_set():
-        data, offset = await _read(call, attempt, offset)
+        data, offset = await _read(call, attempt, rank, offset)
         await response.write(data)
-        if attempt.is_complete(call.query.get("rank", 0)):
+        if attempt.is_complete(rank):
             break
         await asyncio.sleep(POLL_S)
         token = attempt.token
@@ -212,16 +213,16 @@ async def _follow(call: Call, attempt: Attempt | None) -> web.StreamResponse:
 
 async def metrics(call: Call) -> Metrics:
     """Return the metric points of one attempt, or one curve over all attempts."""
-    sync, rank = call.request.app[OUTPUT_SYNC], call.query.get("rank", 0)
-    item, found = await _fresh_attempts(call)
-    if (attempt := _chosen(call, item, found)) is not None and "attempt" in call.query:
+    sync, query = call.request.app[OUTPUT_SYNC], call.query_as(MetricsQuery)
+    item, found = await _fresh_attempts(call, query.rank)
+    if (attempt := _chosen(query, item, found)) is not None and query.attempt:
         found = [attempt]
-    streams = [one.streams[rank] for one in found if rank in one.streams]
+    streams = [attempt.streams[query.rank] for attempt in found if query.rank in attempt.streams]
 
     def read() -> Metrics:
-        points = (curve.written if "attempt" in call.query else curve.join)(sync.store.points(streams))
-        if "name" in call.query:
-            points = curve.only(points, call.query["name"])
+        points = (curve.written if query.attempt else curve.join)(sync.store.points(streams))
+        if query.name:
+            points = curve.only(points, query.name)
         x = next(filter(None, map(curve.x_field, points)), None)
         total = sum(map(sync.store.metrics_written, streams))
         return {"items": points, "x": x, "total": total, "diverged": curve.divergences(points)}
@@ -231,10 +232,10 @@ async def metrics(call: Call) -> Metrics:
 
 async def resources(call: Call) -> Resources:
     """Return what one attempt has used over time, and what that shows."""
-    sync = call.request.app[OUTPUT_SYNC]
-    item, all_attempts = await _fresh_attempts(call)
-    attempt, needs = _chosen(call, item, all_attempts), item["requirements"]
-    stream = None if attempt is None else attempt.streams.get(call.query.get("rank", 0))
+    sync, query = call.request.app[OUTPUT_SYNC], call.query_as(AttemptQuery)
+    item, all_attempts = await _fresh_attempts(call, query.rank)
+    attempt, needs = _chosen(query, item, all_attempts), item["requirements"]
+    stream = None if attempt is None else attempt.streams.get(query.rank)
     gpus = gpu_count(needs.get("gpu")) or None
     asked: ResourceAmounts = {"cpus": needs.get("cpus"), "memory_gb": needs.get("memory_gb"), "gpus": gpus}
 
@@ -257,8 +258,6 @@ async def resources(call: Call) -> Resources:
 
 
 def routes() -> list[Route]:
-    attempt = Field(Integer(1), "The attempt's number in `/attempts`, from 1. Default: the newest.")
-    rank = Field(Integer(0, GANG_SIZE_MAX), "The rank of a gang member. Default: 0.")
     route = partial(Route, roles=(Role.READER,), tag="work", path_fields=ITEM_ID)
     problems = ("not_found", "rate_limited", "disk_full", "no_leader")
     return [
@@ -268,21 +267,17 @@ def routes() -> list[Route]:
         route("GET", "/work/item/{id}/log", log, summary="Get the output of an attempt as text", is_local=True,
               answers=[Answer(200, "The beginning and the end of the output.", str, "text/plain")],
               problems=(*problems, "unreachable"),
-              query={"attempt": attempt, "rank": rank,
-                     "follow": Field(Boolean(), "Keep streaming new output until the attempt ends.")}),
+              query=LogQuery.schema()),
         route("GET", "/work/item/{id}/output", output, summary="Read the output of an attempt from an offset",
               doc="To follow an attempt, repeat the request with its `attempt` and `next_offset` until `is_complete`.",
               problems=problems,
-              query={"attempt": attempt, "rank": rank,
-                     "offset": Field(Integer(0), "`next_offset` from the previous response."),
-                     "wait_s": Field(Number(0, WAIT_S_MAX), "Seconds to wait for new output.")},
+              query=OutputQuery.schema(),
               answers=[Answer(200, "The new output. `attempt` is 0 before the first attempt.", Output)]),
         route("GET", "/work/item/{id}/resources", resources, summary="Get an attempt's CPU, memory and GPU use",
-              problems=problems, query={"attempt": attempt, "rank": rank},
+              problems=problems, query=AttemptQuery.schema(),
               answers=[Answer(200, "The samples, oldest first. A short attempt has none.", Resources)]),
         route("GET", "/work/item/{id}/metrics", metrics, summary="Get an item's metrics", problems=problems,
-              query={"attempt": Field(Integer(1), "This attempt's points as written. Default: one curve over all."),
-                     "rank": rank, "name": Field(String(POINT_BYTES_MAX, 1), "Only this metric.")},
+              query=MetricsQuery.schema(name=String(POINT_BYTES_MAX, 1)),
               doc="In the curve, a value whose step goes back replaces the same metric's values from that step on. "
                   "`diverged` has an entry for each metric whose last value is NaN or infinite: the first such "
                   "`value` after the last finite one, and its step `at` in the field `x`.",

@@ -5,12 +5,23 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, cast
 
-from ringraft.api.server.leader import at_leader, commit, commit_verb
+from msgspec import UNSET
+
+from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
-from ringraft.api.server.verbs import Body, Verb
+from ringraft.api.server.verbs import Verb
 from ringraft.api.work import policy_names as names
-from ringraft.auth.principals import Principal, Role
-from ringraft.base.schema import ID, NAME, NODE_ID, Array, Checker, Field, Integer, Map, Nullable, Object
+from ringraft.auth.principals import Role
+from ringraft.base.schema import ID, Array, Field, Integer, Nullable
+from ringraft.bounds import EVERYBODY, WEIGHT_DEFAULT
+from ringraft.requests.policy import (
+    CHANGES_MAX,
+    LimitChanges,
+    QuarantinedVariant,
+    ShareChange,
+    ShareChanges,
+    WeightChanges,
+)
 from ringraft.responses.parts import Items
 from ringraft.responses.scheduling import (
     DefaultShare,
@@ -28,11 +39,9 @@ from ringraft.responses.scheduling import (
 from ringraft.scheduling.snapshot import Snapshot
 from ringraft.scheduling.usage import recent_shares, weights_in_force
 from ringraft.scheduling.work import CPU, GPU, KIND, SUBMITTER, Party
-from ringraft.state.commands import LiftQuarantine, Op, PauseType, ResumeType, SetNodeLimits, SetShares, SetWeights
-from ringraft.state.queue.decide.control import WEIGHT_MAX, WEIGHTS_MAX
-from ringraft.state.queue.decide.node_limit import NODE_LIMIT_MAX
+from ringraft.state.commands import LiftQuarantine, PauseType, ResumeType, SetNodeLimits, SetShares, SetWeights
 from ringraft.state.queue.decide.share import BOUNDS
-from ringraft.state.queue.scheduling.policy import EVERY_NODE, EVERYBODY, OPERATOR, WEIGHT_DEFAULT, share_of
+from ringraft.state.queue.scheduling.policy import EVERY_NODE, OPERATOR, share_of
 from ringraft.state.records import ShareRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training.decide.promotion import PLAN_TYPE
@@ -41,25 +50,6 @@ from ringraft.training.requests import variants
 
 WRITTEN = ("idempotency_mismatch", "conflict", "queue_full")
 TYPE = {"type": Field(ID, "A work type or one of its aliases.")}
-_NAMED = Checker(Object({"work_type": Field(ID, required=True)}))
-
-WEIGHT = Nullable(Integer(1, WEIGHT_MAX))
-WEIGHTS = Object(
-    {
-        "types": Field(
-            Map(WEIGHT, WEIGHTS_MAX, ID), f"Weights by work type; null restores the default of {WEIGHT_DEFAULT}."
-        ),
-        "configs": Field(Map(WEIGHT, WEIGHTS_MAX, NAME), "Weights by game or variant, such as `hex8` or `hex8_2p`."),
-    }
-)
-
-
-def _pause(body: Body, _principal: Principal) -> Op:
-    return PauseType(body["work_type"])
-
-
-def _resume(body: Body, _principal: Principal) -> Op:
-    return ResumeType(body["work_type"])
 
 
 def _with_warnings(answer: Any, *warnings: Iterable[str]) -> Any:
@@ -67,25 +57,20 @@ def _with_warnings(answer: Any, *warnings: Iterable[str]) -> Any:
     return {**answer, "warnings": found} if found else answer
 
 
-VERBS = {
-    name: Verb(f"types/{name}", Role.SUBMITTER, True, False, _NAMED, build)
-    for name, build in (("pause", _pause), ("resume", _resume))
-}
-
-
-SET_WEIGHTS = Verb("weights", Role.ADMIN, True, False, Checker(WEIGHTS))
+SET_WEIGHTS = Verb("weights", Role.ADMIN, True, False)
 
 
 async def set_weights(call: Call) -> Set:
     """Set the scheduling weights of work types and variants."""
-    given = call.body.get("configs", {})
+    asked = call.body_as(WeightChanges)
+    given = asked.configs
     if not variants.are_variants(call.node.replica.machine.tables, given):
         await at_leader(call)
     tables = call.node.replica.machine.tables
     stored = {name for of, name in tables.weights if of == "config"}
     changes = variants.by_variant(tables, given, stored)
     types: dict[str, int | None] = {}
-    for name, weight in call.body.get("types", {}).items():
+    for name, weight in asked.types.items():
         if ("type", name) in tables.weights:
             types[name] = None
         types[names.work_type_of(tables, name)] = weight
@@ -149,7 +134,9 @@ async def pause_or_resume(call: Call) -> TypeChanged:
     if action == "resume" and work_type not in tables.paused and call.params["type"] in tables.paused:
         work_type = call.params["type"]
     # The request has no body, so the idempotency key covers the type from the path.
-    answer = await commit_verb(call, VERBS[action], {"work_type": work_type})
+    verb = Verb(f"types/{action}", Role.SUBMITTER, True, False)
+    op = PauseType(work_type) if action == "pause" else ResumeType(work_type)
+    answer = await commit(call, call.command(verb, op, {"work_type": work_type}), verb)
     return cast(TypeChanged, _with_warnings(answer, names.type_warnings(tables, tables.paused.keys() & {work_type})))
 
 
@@ -168,7 +155,7 @@ def _type_routes() -> list[Route]:
         Route("POST", "/work/weights", set_weights, (Role.ADMIN,),
               "Set scheduling weights", "work",
               answers=[Answer(200, "The number of weights changed.", Set)],
-              problems=WRITTEN, writes=True, body=WEIGHTS,
+              problems=WRITTEN, writes=True, body=WeightChanges.schema(),
               body_example={"types": {"training": 40}},
               doc="Items with the same work type and variant form a class. Its weight is the product of the type's and "
                   "the variant's weight, and it gets a proportional share of its submitter's GPU time, or of CPU time "
@@ -179,52 +166,19 @@ def _type_routes() -> list[Route]:
     ]  # fmt: skip
 
 
-CHANGES_MAX = 100
-"""The maximum number of limits or shares in one request."""
-
-LIMITS = Object(
-    {
-        "limits": Field(
-            Array(
-                Object(
-                    {
-                        "node_id": Field(Nullable(NODE_ID), "Default: every node that has no limit of its own."),
-                        "work_type": Field(ID, required=True),
-                        "limit": Field(
-                            Nullable(Integer(0, NODE_LIMIT_MAX)),
-                            "Maximum concurrent leases; null removes the limit.",
-                            required=True,
-                        ),
-                    }
-                ),
-                CHANGES_MAX,
-                1,
-            ),
-            required=True,
-        )
-    }
-)
-LIFT = Object(
-    {
-        "work_type": Field(ID, required=True),
-        "config": Field(NAME, "A game or a variant, such as `hex8` or `hex8_2p`.", required=True),
-    }
-)
-
-
-SET_LIMITS = Verb("limits", Role.ADMIN, True, False, Checker(LIMITS))
-LIFT_ONE = Verb("quarantine/lift", Role.SUBMITTER, True, False, Checker(LIFT))
+SET_LIMITS = Verb("limits", Role.ADMIN, True, False)
+LIFT_ONE = Verb("quarantine/lift", Role.SUBMITTER, True, False)
 
 
 async def set_limits(call: Call) -> Set:
     """Set limits on concurrent leases. One that was stored under a name without effect is replaced."""
     tables = call.node.replica.machine.tables
     changes: dict[tuple[str, str], int | None] = {}
-    for given in call.body["limits"]:
-        node_id = EVERY_NODE if given.get("node_id") is None else given["node_id"].lower()
-        if (node_id, given["work_type"]) in tables.node_limits:
-            changes[node_id, given["work_type"]] = None
-        changes[node_id, names.work_type_of(tables, given["work_type"])] = given["limit"]
+    for given in call.body_as(LimitChanges).limits:
+        node_id = EVERY_NODE if given.node_id is None else given.node_id.lower()
+        if (node_id, given.work_type) in tables.node_limits:
+            changes[node_id, given.work_type] = None
+        changes[node_id, names.work_type_of(tables, given.work_type)] = given.limit
     op = SetNodeLimits(tuple((*key, limit) for key, limit in changes.items()))
     answer = await commit(call, call.command(SET_LIMITS, op), SET_LIMITS)
     return cast(Set, _with_warnings(answer, _limit_warnings(tables, changes.keys() & tables.node_limits.keys())))
@@ -239,11 +193,12 @@ def _limit_warnings(tables: Tables, keys: Collection[tuple[str, str]]) -> Iterat
 
 async def lift_quarantine(call: Call) -> QuarantineLifted:
     """Let a variant's items be leased again."""
-    given = call.body["config"]
+    asked = call.body_as(QuarantinedVariant)
+    given = asked.config
     if not variants.are_variants(call.node.replica.machine.tables, [given]):
         await at_leader(call)
     tables = call.node.replica.machine.tables
-    op = LiftQuarantine(names.work_type_of(tables, call.body["work_type"]), variants.scheduled_variant(tables, given))
+    op = LiftQuarantine(names.work_type_of(tables, asked.work_type), variants.scheduled_variant(tables, given))
     return cast(QuarantineLifted, await commit(call, call.command(LIFT_ONE, op), LIFT_ONE))
 
 
@@ -289,7 +244,7 @@ def _limit_routes() -> list[Route]:
         Route("POST", "/work/limits", set_limits, (Role.ADMIN,),
               "Limit the concurrent leases per node and work type", "work",
               answers=[Answer(200, "The number of limits changed.", Set)],
-              problems=WRITTEN, writes=True, body=LIMITS,
+              problems=WRITTEN, writes=True, body=LimitChanges.schema(),
               body_example={"limits": [{"work_type": "selfplay", "limit": 4}]},
               doc="Leases are counted in the log, not from what a node reports. A node's own limit overrides the "
                   "limit for all nodes, and 0 keeps the type off the node. Existing leases continue."),
@@ -306,54 +261,26 @@ def _limit_routes() -> list[Route]:
         Route("POST", "/work/quarantine/lift", lift_quarantine, (Role.SUBMITTER,),
               "Release a variant from quarantine", "work",
               answers=[Answer(200, "The variant's items can be leased again.", QuarantineLifted)],
-              problems=("not_found", "idempotency_mismatch", "queue_full"), writes=True, body=LIFT,
+              problems=("not_found", "idempotency_mismatch", "queue_full"), writes=True,
+              body=QuarantinedVariant.schema(),
               body_example={"work_type": "selfplay", "config": "hex8_2p"}),
     ]  # fmt: skip
 
 
-SHARES = Object(
-    {
-        "shares": Field(
-            Array(
-                Object(
-                    {
-                        "submitter": Field(
-                            NAME,
-                            f"For example `developer:alice`, or `alice`. `{EVERYBODY}` sets the default for all.",
-                            required=True,
-                        ),
-                        "weight": Field(
-                            Nullable(Integer(*BOUNDS["weight"])), f"null restores the default of {WEIGHT_DEFAULT}."
-                        ),
-                        "items": Field(
-                            Nullable(Integer(*BOUNDS["items"])), "Maximum unfinished items; null removes the limit."
-                        ),
-                        "leases": Field(
-                            Nullable(Integer(*BOUNDS["leases"])), "Maximum concurrent leases; null removes the limit."
-                        ),
-                    }
-                ),
-                CHANGES_MAX,
-                1,
-            ),
-            required=True,
-        )
-    }
-)
-
-
-SET_SHARES = Verb("shares", Role.ADMIN, True, False, Checker(SHARES))
+SET_SHARES = Verb("shares", Role.ADMIN, True, False)
 
 
 async def set_shares(call: Call) -> Set:
     """Set submitters' weights and quotas. One that was stored under a name without effect is replaced."""
     tables = call.node.replica.machine.tables
     changes: dict[tuple[str, str], int | None] = {}
-    for given in call.body["shares"]:
-        for part in (part for part in BOUNDS if part in given):
-            if given["submitter"] in tables.shares:
-                changes[given["submitter"], part] = None
-            changes[names.submitter_of(tables, given["submitter"]), part] = given[part]
+    for given in call.body_as(ShareChanges).shares:
+        for part, value in (("weight", given.weight), ("items", given.items), ("leases", given.leases)):
+            if value is UNSET:
+                continue
+            if given.submitter in tables.shares:
+                changes[given.submitter, part] = None
+            changes[names.submitter_of(tables, given.submitter), part] = value
     op = SetShares(tuple((*key, value) for key, value in changes.items()))
     answer = await commit(call, call.command(SET_SHARES, op), SET_SHARES)
     submitters = (submitter for (submitter, _), value in changes.items() if value is not None)
@@ -388,11 +315,12 @@ async def shares(call: Call) -> Shares:
 
 
 def _share_routes() -> list[Route]:
+    change = ShareChange.schema(items=Nullable(Integer(*BOUNDS["items"])), leases=Nullable(Integer(*BOUNDS["leases"])))
     return [
         Route("POST", "/work/shares", set_shares, (Role.ADMIN,),
               "Set submitters' weights and quotas", "work",
               answers=[Answer(200, "The number of submitters changed.", Set)],
-              problems=WRITTEN, writes=True, body=SHARES,
+              problems=WRITTEN, writes=True, body=ShareChanges.schema(shares=Array(change, CHANGES_MAX, 1)),
               body_example={"shares": [{"submitter": "submitter:alice", "weight": 20, "items": 50_000}]},
               doc="GPU time is shared between submitters first, in proportion to their weights, then between their "
                   "work types and variants. So is CPU time among the work without GPUs. "

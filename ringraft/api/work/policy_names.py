@@ -13,7 +13,8 @@ from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.outcomes import first_few
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import nearest
-from ringraft.state.queue.scheduling.policy import EVERY_NODE, EVERYBODY, OPERATOR
+from ringraft.bounds import EVERYBODY
+from ringraft.state.queue.scheduling.policy import EVERY_NODE, OPERATOR
 from ringraft.state.tables import Tables
 from ringraft.state.training.games import offered_types
 from ringraft.training.requests.item_warnings import BUILT_IN_TYPES, TYPE_OF_STAGE

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from ringraft.api.server.bodies import WAIT_S_MAX, WORK_TYPES_MAX
+from ringraft.api.server.bodies import claim_query
 from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_node
 from ringraft.api.server.leader import submit_verb
-from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Handler, Reply, Route
 from ringraft.api.server.verbs import Submission
 from ringraft.api.work import successors
-from ringraft.api.work.offline import LOCAL, OFFLINE_ADDS, QUEUED
+from ringraft.api.work.offline import OFFLINE_ADDS, QUEUED
 from ringraft.api.work.websocket import work_stream
 from ringraft.archive.folding import removed_until
 from ringraft.archive.store import BadCursor
@@ -23,10 +21,13 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
 from ringraft.base.rejections import rejection_text
-from ringraft.base.schema import ID, NAME, NODE_ID, Array, Boolean, Choice, Fault, Field, Integer, Number
+from ringraft.base.schema import ID, NODE_ID, Fault, Field
+from ringraft.client.fields import fields_of, if_given
 from ringraft.membership.base import closed_workers
 from ringraft.pools.fit import why_no_pool_rents
 from ringraft.replica.replica import WaitersFull
+from ringraft.requests.leases import ClaimQuery, ClaimRequest
+from ringraft.requests.work import AddQuery, HistoryQuery, ItemFilters, ItemQuery, ItemsQuery
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.work import (
     Added,
@@ -48,7 +49,7 @@ from ringraft.responses.work import (
     WorkStatus,
 )
 from ringraft.scheduling.reasons import standing_of
-from ringraft.state.model import WorkState
+from ringraft.state.commands import Renew
 from ringraft.state.times import rfc3339
 from ringraft.state.waiting.explain import capable_workers
 from ringraft.state.waiting.unmet_demand import unmet_demands
@@ -56,17 +57,7 @@ from ringraft.state.waiting.unmet_demand import unmet_demands
 ASK_VOTERS_S = 2.0
 """The timeout for looking up an item in the other voters' archives."""
 
-ITEM_FILTERS = {
-    "prefix": Field(ID, "A prefix of the item's id."),
-    "grouped": Field(Boolean(), "true: only items with a group; false: only those without one."),
-    "arrays": Field(Boolean(), "true: only the items of job arrays; false: only the others. See `/work/groups`."),
-}
-FILTERS = {
-    "state": Field(Choice(tuple(WorkState))),
-    "work_type": Field(ID),
-    "group": Field(NAME),
-    "node_id": Field(NODE_ID, "The node that holds the item's lease, or held it last."),
-}
+FILTERS = ItemFilters.schema().fields
 GATHER_SHARE = 0.005
 """A renewal waits for others for at most this share of the workers' heartbeat interval: 300 ms at the longest."""
 
@@ -81,9 +72,9 @@ async def ask(call: Call, name: str) -> Reply:
     """Run the queue operation ``name`` with the call's body."""
     verb = call.service.submission.verbs[name]
     op = verb.build(call.body, call.principal)
-    if call.query.get("local") and OFFLINE_ADDS in call.request.app:
+    if AddQuery.of(call.query).local and OFFLINE_ADDS in call.request.app:
         return await call.request.app[OFFLINE_ADDS].ask(call, verb, op)
-    if name == "renew" and not any(lease.get("has_exited") for lease in call.body.get("leases") or ()):
+    if isinstance(op, Renew) and not any(lease.has_exited for lease in op.leases):
         await _gather(call)
     return await submit_verb(call, verb, call.command(verb, op))
 
@@ -96,11 +87,18 @@ async def _gather(call: Call) -> None:
 
 async def claim_by_query(call: Call) -> Reply:
     """``GET /work/claim`` for legacy workers. It is equivalent to the POST."""
-    body = {name: value for name, value in call.query.items() if name != "redirect"}
-    types = body.pop("capabilities", None)
-    if types is not None and types != ["all"]:
-        body.setdefault("work_types", types)
-    call.body = call.service.submission.verbs["claim"].check(dict(sorted(body.items())))
+    query = call.query_as(ClaimQuery)
+    work_types = query.work_types
+    if work_types is None and query.capabilities != ["all"]:
+        work_types = query.capabilities
+    # The keys are sorted, as in a parsed body.
+    call.body = fields_of(lambda: ClaimRequest)(
+        lease_s=if_given(query.lease_s),
+        max_items=if_given(query.max_items),
+        node_id=query.node_id,
+        wait_s=if_given(query.wait_s),
+        work_types=if_given(work_types),
+    )
     return await ask(call, "claim")
 
 
@@ -181,18 +179,18 @@ async def _ask_voters(call: Call, work_id: str) -> Reply | None:
 
 async def items(call: Call) -> Page[WorkItem]:
     """Return a page of the items in the replicated state. Finished items leave it after their retention time."""
-    query = call.query
+    query = call.query_as(ItemsQuery)
     try:
         found, cursor = call.node.replica.machine.items(
-            state=query.get("state"),
-            work_type=_work_type(query),
-            group=query.get("group"),
-            node_id=query.get("node_id"),
-            prefix=query.get("prefix"),
-            grouped=query.get("grouped"),
-            arrays=query.get("arrays"),
-            cursor=query.get("cursor"),
-            limit=query.get("limit", PAGE_DEFAULT),
+            state=query.state,
+            work_type=canonical_type(query.work_type),
+            group=query.group,
+            node_id=query.node_id,
+            prefix=query.prefix,
+            grouped=query.grouped,
+            arrays=query.arrays,
+            cursor=query.cursor,
+            limit=query.limit,
         )
     except ValueError:
         raise _bad_cursor() from None
@@ -201,26 +199,25 @@ async def items(call: Call) -> Page[WorkItem]:
 
 async def history(call: Call) -> Page[WorkItem]:
     """A page of final items from this node's archive, newest first."""
-    query = call.query
+    query = call.query_as(HistoryQuery)
     await call.node.replica.wait_archived()
     try:
         found, cursor = await call.node.archive.history(
-            state=query.get("state"),
-            work_type=_work_type(query),
-            group=query.get("group"),
-            node_id=query.get("node_id"),
-            cursor=query.get("cursor"),
-            limit=query.get("limit", PAGE_DEFAULT),
+            state=query.state,
+            work_type=canonical_type(query.work_type),
+            group=query.group,
+            node_id=query.node_id,
+            cursor=query.cursor,
+            limit=query.limit,
         )
     except BadCursor:
         raise _bad_cursor() from None
     return {"items": found, "next_cursor": cursor}
 
 
-def _work_type(query: Mapping[str, Any]) -> str | None:
-    """The ``work_type`` filter, with aliases resolved."""
-    asked = query.get("work_type")
-    return WORK_TYPE_ALIASES.get(asked, asked) if asked else None
+def canonical_type(work_type: str | None) -> str | None:
+    """A ``work_type`` filter, with aliases resolved."""
+    return None if work_type is None else WORK_TYPE_ALIASES.get(work_type, work_type)
 
 
 def _bad_cursor() -> Problem:
@@ -279,9 +276,6 @@ async def capable(call: Call) -> Items[CapableWorker]:
 
 ITEM_ID = {"id": Field(ID, "The item's id, in any letter case.")}
 NODE = {"node_id": Field(NODE_ID, "The node's id.")}
-WAIT = {
-    "wait_s": Field(Number(0, WAIT_S_MAX), "Wait up to this many seconds for the item to become final.", refers=True)
-}
 
 WORK_ID, TOKEN = "w-2d-0", 184_320
 ADD_EXAMPLE = {"work_type": "selfplay", "board_type": "hex8", "num_players": 2, "num_games": 1000}
@@ -323,11 +317,11 @@ def _submitter_routes(submission: Submission) -> list[Route]:
     return [
         verb("add", "Add an item; unknown top-level fields go into its config", ADD_EXAMPLE,
              Answer(200, "The item was added, or already existed.", Added),
-             "work_id_taken", *ADDING, others=[QUEUED], query=LOCAL),
+             "work_id_taken", *ADDING, others=[QUEUED], query=AddQuery.schema()),
         verb("add_batch", "Add several items atomically",
              {"items": [{"work_type": "selfplay", "config": {"board_type": "hex8"}}]},
              Answer(200, "One result per item, in order.", Items[Added]),
-             "work_id_taken", *ADDING, others=[QUEUED], query=LOCAL),
+             "work_id_taken", *ADDING, others=[QUEUED], query=AddQuery.schema()),
         verb("cancel", "Cancel an item or a group", {"work_id": WORK_ID},
              Answer(200, "The number of items cancelled.", Cancelled), *of_item),
         verb("retry", "Requeue a FAILED or CANCELLED item, or those of a group", {"work_id": WORK_ID},
@@ -340,22 +334,13 @@ def _submitter_routes(submission: Submission) -> list[Route]:
 
 
 def _claim_routes(submission: Submission) -> list[Route]:
-    limits = submission.limits
     claimed = Answer(200, "The leased items; the list may be empty.", Claimed)
-    query = {
-        "node_id": Field(NODE_ID, "The node that will run the items.", required=True),
-        "work_types": Field(Array(ID, WORK_TYPES_MAX, 1), "Claim only these types, separated by commas."),
-        "capabilities": Field(Array(ID, WORK_TYPES_MAX, 1), "Legacy name of `work_types`; `all` means every type."),
-        "max_items": Field(Integer(1, limits.claim_items_max)),
-        "lease_s": Field(Number(limits.lease_min_ms / 1000, limits.lease_max_ms / 1000)),
-        "wait_s": Field(Number(0, WAIT_S_MAX), "Seconds to wait for an item.", refers=True),
-    }
     return [
         _verb_route(submission, "claim", "Lease items to run", {"node_id": "w1"}, claimed,
                     "conflict", "rate_limited", "queue_full"),
         Route("GET", "/work/claim", claim_by_query, (Role.WORKER,), "Lease items to run (legacy form)", "work",
-              answers=[claimed], problems=("rate_limited", "idempotency_mismatch", "queue_full"), query=query,
-              writes=True),
+              answers=[claimed], problems=("rate_limited", "idempotency_mismatch", "queue_full"),
+              query=claim_query(submission.limits), writes=True),
     ]  # fmt: skip
 
 
@@ -389,7 +374,8 @@ def _lease_routes(submission: Submission) -> list[Route]:
 def _item_routes() -> list[Route]:
     return [
         _read_route("/work/item/{id}", item, "Get an item", Answer(200, "The item.", WorkItem),
-                    "not_found", "rate_limited", consistency=Consistency.LINEARIZABLE, path_fields=ITEM_ID, query=WAIT),
+                    "not_found", "rate_limited", consistency=Consistency.LINEARIZABLE, path_fields=ITEM_ID,
+                    query=ItemQuery.schema()),
         _read_route("/work/capable/{id}", capable, "List the live workers that could run an item",
                     Answer(200, "Each worker with the number of leases that it holds.", Items[CapableWorker]),
                     "not_found", path_fields=ITEM_ID, consistency=Consistency.LEADER),
@@ -404,9 +390,9 @@ def _queue_routes() -> list[Route]:
     leased = Answer(200, "The leased items.", ItemsOfNode)
     return [
         _read_route("/work/items", items, "List unfinished and recently finished items", listing,
-                    query={**FILTERS, **ITEM_FILTERS, **PAGING}),
+                    query=ItemsQuery.schema()),
         _read_route("/work/history", history, "List final items, newest first", listing, "rate_limited",
-                    query={**FILTERS, **PAGING}),
+                    query=HistoryQuery.schema()),
         _read_route("/work/status", work_status, "Get queue statistics",
                     Answer(200, "Counts and rates.", WorkStatus)),
         _read_route("/work/for-node/{node_id}", for_node, "List the items leased to a node", leased, path_fields=NODE),

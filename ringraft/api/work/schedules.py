@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import cast
 
-from ringraft.api.server.bodies import item_object
+from ringraft.api.server.bodies import item_schema
 from ringraft.api.server.leader import commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Submission, Verb
@@ -13,7 +13,9 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.schema import ID, Checker, Fault, Field, Object
 from ringraft.duties.cron import InvalidSchedule, check, next_after
-from ringraft.requests.schedules import NewSchedule, PagingByName
+from ringraft.requests.base import PagingByName
+from ringraft.requests.schedules import NewSchedule
+from ringraft.requests.work import NewWorkItem
 from ringraft.responses.parts import Page
 from ringraft.responses.scheduling import Overlap, Schedule, ScheduleChanged, ScheduleCreated
 from ringraft.state.commands import (
@@ -38,12 +40,11 @@ CONTROL_OPS: dict[str, type[PauseSchedule | RunSchedule | DeleteSchedule]] = {
     "run": RunSchedule,
     "delete": DeleteSchedule,
 }
-_NAMED_BODY = Checker(Object({"schedule_id": Field(ID, required=True)}))
 
 
 def _item_object(limits: Limits) -> Object:
     """The item schema without ``work_id``, because each run gets a new id."""
-    whole = item_object(limits, is_open=False)
+    whole = item_schema(limits)
     fields = {name: field for name, field in whole.fields.items() if name != "work_id"}
     return replace(
         whole, fields=fields, refused={**whole.refused, "work_id": "is generated for each item; leave it out"}
@@ -58,7 +59,7 @@ class Schedules:
         self.body = NewSchedule.schema(item=_item_object(submission.limits))
         self._create = Verb("schedules", Role.SUBMITTER, True, False, Checker(self.body))
         self._control_verbs = {
-            name: Verb(f"schedules/{name}", Role.SUBMITTER, True, False, _NAMED_BODY)
+            name: Verb(f"schedules/{name}", Role.SUBMITTER, True, False)
             for name in ("pause", "resume", "run", "delete")
         }
 
@@ -69,7 +70,7 @@ class Schedules:
         stored = None if earlier is None else earlier.order.item
         item = self._submission.new_item(asked.item, call.principal, "/item", faults, stored)
         if item.work_type in STAGE_TYPES:
-            config, tables = asked.item.get("config") or {}, call.node.replica.machine.tables
+            config, tables = NewWorkItem.of(asked.item).given_config, call.node.replica.machine.tables
             model_names.refuse_best(tables, config, item.class_key, faults, "/item/config")
         if faults:
             raise problem_from_faults(faults)

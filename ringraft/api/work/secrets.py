@@ -21,9 +21,9 @@ from ringraft.auth.principals import ADMIN, ANYBODY, Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.auth.sealing import secrets_cipher
 from ringraft.base import pool_trial, secret_values
-from ringraft.base.run_config import MEMBERS_MAX, VARIABLE
-from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Object, String
+from ringraft.base.schema import Fault
 from ringraft.pools.document import pool_of
+from ringraft.requests.secrets import NamedSecret, NewSecret, SecretsOfAttempt
 from ringraft.responses.parts import Items
 from ringraft.responses.secrets import Secret, SecretChanged, SecretValues
 from ringraft.responses.work import WorkItem
@@ -35,29 +35,20 @@ from ringraft.worker.attempt.secrets import VALUES_PATH
 
 log = logging.getLogger(__name__)
 
-NAME: Final = Field(VARIABLE, "The secret's name, which is also that of its variable.", required=True)
-SET: Final = Object({"name": NAME, "secret": Field(String(secret_values.BYTES_MAX, 1), "Its value.", required=True)})
-REMOVE: Final = Object({"name": NAME})
-VALUES: Final = Object(
-    {
-        "work_id": Field(ID, required=True),
-        "token": Field(Integer(0), "The lease's fencing token.", required=True),
-        "names": Field(Array(VARIABLE, MEMBERS_MAX, 1), required=True),
-    }
-)
-SET_VERB: Final = Verb("secrets/set", Role.DEVELOPER, True, False, Checker(SET))
-REMOVE_VERB: Final = Verb("secrets/remove", Role.DEVELOPER, True, False, Checker(REMOVE))
+SET_VERB: Final = Verb("secrets/set", Role.DEVELOPER, True, False)
+REMOVE_VERB: Final = Verb("secrets/remove", Role.DEVELOPER, True, False)
 
 
 async def set_secret(call: Call) -> SecretChanged:
     await at_leader(call)
-    name, cipher = call.body["name"], secrets_cipher(call.node.settings.auth.keys())
+    asked = call.body_as(NewSecret)
+    name, cipher = asked.name, secrets_cipher(call.node.settings.auth.keys())
     try:
         secret_values.check_name(name)
     except ValueError as error:
         raise problem_from_faults([Fault("/name", str(error))]) from None
     try:
-        value = secret_values.parse(call.body["secret"].encode(errors="surrogatepass"))
+        value = secret_values.parse(asked.secret.encode(errors="surrogatepass"))
     except ValueError as error:
         raise problem_from_faults([Fault("/secret", str(error))]) from None
     op = SetSecret(name, cipher.encrypt(value), call.principal.name)
@@ -76,7 +67,8 @@ async def set_secret(call: Call) -> SecretChanged:
 
 
 async def remove_secret(call: Call) -> SecretChanged:
-    changed: SecretChanged = await commit(call, call.command(REMOVE_VERB, RemoveSecret(call.body["name"])), REMOVE_VERB)
+    op = RemoveSecret(call.body_as(NamedSecret).name)
+    changed: SecretChanged = await commit(call, call.command(REMOVE_VERB, op), REMOVE_VERB)
     return {**changed, "warnings": []}
 
 
@@ -108,7 +100,8 @@ def _workers_allowing(tables: Tables, name: str) -> list[str]:
 async def values(call: Call) -> SecretValues:
     """Give a worker the secrets of an attempt whose lease it holds. This is the only answer that has a value."""
     await at_leader(call, Consistency.LINEARIZABLE)
-    machine, work_id, token = call.node.replica.machine, call.body["work_id"], call.body["token"]
+    asked = call.body_as(SecretsOfAttempt)
+    machine, work_id, token = call.node.replica.machine, asked.work_id, asked.token
     item = machine.item(work_id, token)
     if item is None or item["lease"] is None or item["lease"]["token"] != token:
         raise Problem("stale_token", f"{work_id} has no lease with the token {token}")
@@ -117,7 +110,7 @@ async def values(call: Call) -> SecretValues:
     node_id = item["lease"]["node_id"]
     call.principal.check_node(node_id)
     cipher, by_name = secrets_cipher(call.node.settings.auth.keys()), {}
-    for name in call.body["names"]:
+    for name in asked.names:
         _check_allowed(call, item, node_id, name)
         secret = machine.tables.secrets.get(name)
         if secret is None or (value := cipher.decrypt(secret.sealed)) is None:
@@ -170,7 +163,7 @@ def routes() -> list[Route]:
             "Store a secret",
             "work",
             writes=True,
-            body=SET,
+            body=NewSecret.schema(),
             answers=[Answer(200, "Attempts that start from now on get this value.", SecretChanged)],
             problems=("conflict", *keyed),
             body_example={"name": name, "secret": "0123456789abcdef"},
@@ -184,7 +177,7 @@ def routes() -> list[Route]:
             "work",
             writes=True,
             answers=[Answer(200, "Items that name it wait from now on.", SecretChanged)],
-            body=REMOVE,
+            body=NamedSecret.schema(),
             problems=("not_found", *keyed),
             body_example={"name": name},
         ),
@@ -195,7 +188,7 @@ def routes() -> list[Route]:
             (Role.WORKER,),
             "Get the secrets of an attempt",
             "work",
-            body=VALUES,
+            body=SecretsOfAttempt.schema(),
             answers=[Answer(200, "The values, by name.", SecretValues)],
             problems=("stale_token", "not_found", "no_leader", "no_quorum"),
             body_example={"work_id": "train-1", "token": 8192, "names": [name]},

@@ -14,7 +14,9 @@ from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.route import Call, Reply
 from ringraft.api.server.stream_proxy import StreamProxy, ask_node
 from ringraft.auth.problems import Problem
+from ringraft.client.fields import fields_of
 from ringraft.relay.wire import Head
+from ringraft.requests.output import LogQuery
 from ringraft.worker.reporting.logs import CONTINUES_AT, KEPT_BYTES
 
 CHUNK_BYTES = 64 * 1024
@@ -45,7 +47,7 @@ async def _local(call: Call, work_id: str, path: Path) -> Reply | web.StreamResp
     except FileNotFoundError:
         raise Problem("not_found", f"the output of {work_id} was deleted on this node") from None
     with closing(GrowingFile(path, file)) as growing:
-        if not call.query.get("follow"):
+        if not call.query_as(LogQuery).follow:
             return Reply(await asyncio.to_thread(file.read, KEPT_BYTES), content_type=TEXT_TYPE)
         return await _follow(call, work_id, growing)
 
@@ -104,10 +106,11 @@ async def _follow(call: Call, work_id: str, growing: GrowingFile) -> web.StreamR
 
 async def _fetched(call: Call, work_id: str, node_id: str) -> web.StreamResponse:
     """Proxy an item's output from a worker, whose address and response are not trusted."""
-    follows = bool(call.query.get("follow"))
+    follows = call.query_as(LogQuery).follow
     within_s = FOLLOW_S_MAX if follows else max(call.left_s(), 0.05)
     output = _Output(call, node_id, work_id, None if follows else KEPT_BYTES)
-    target = Forwarded("GET", f"/work/item/{work_id}/log", {"follow": True} if follows else {}, None).target
+    query = fields_of(lambda: LogQuery)(follow=True) if follows else {}
+    target = Forwarded("GET", f"/work/item/{work_id}/log", query, None).target
     try:
         async with asyncio.timeout(within_s):
             return await ask_node(call, output, target, {}, idle_s=within_s)

@@ -96,10 +96,10 @@ def _rows(references: Iterable[MissingReference]) -> Iterator[tuple[str, int, st
 
 async def _repair(client: Client, directory: Path) -> int:
     """Upload the missing files under their original names, and return their number."""
+    from ringraft.bounds import WINDOW_FILES_MAX
     from ringraft.client.transfer import put_file
     from ringraft.rescue.file_copies import FileCopies
     from ringraft.rescue.generation import RescueRefused
-    from ringraft.state.training.datasets import WINDOW_FILES_MAX
 
     async def upload(left: Iterator[str]) -> None:
         for sha256 in left:

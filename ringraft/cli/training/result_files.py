@@ -24,9 +24,9 @@ from ringraft.base import pgn, player_name
 from ringraft.base.pgn_spellings import spellings_of
 from ringraft.base.rows import BINARY, FILE_BYTES_MAX, RowsError, as_argument, parse_rows, plain_heading
 from ringraft.base.schema import shown
+from ringraft.bounds import RESULT_GAMES_MAX, RESULT_KEY_CHARS_MAX, RESULT_POINTS_MAX
 from ringraft.cli.support.spreadsheet import without_guard
 from ringraft.state.training.match_counts import COUNTS, PLAYERS_MAX, SHARERS
-from ringraft.training.ratings.results import GAMES_MAX, KEY_CHARS_MAX, POINTS_MAX
 
 CHUNK_BYTES: Final = 1 << 16
 """PGN is read in such chunks. The first tells whether a file is PGN."""
@@ -204,7 +204,7 @@ def _add_game(file: ResultFile, game: pgn.Game, result: str) -> None:
     for role, (side, agent_tag) in zip(("candidate", "opponent"), AGENT_TAGS.items(), strict=True):
         name = tags.get(side, "")  # fastchess leaves out a tag that has no value.
         fields[role] = file.player(game.line, tags.get(agent_tag, name), name)
-    if 0 < len(tags.get(KEY_TAG, "")) <= KEY_CHARS_MAX:
+    if 0 < len(tags.get(KEY_TAG, "")) <= RESULT_KEY_CHARS_MAX:
         fields["exported_key"] = tags[KEY_TAG]
     evidence = Evidence.NONE
     if any(map(tags.get, ID_TAGS)):
@@ -264,7 +264,7 @@ def _add_row(file: ResultFile, line: int, cells: Mapping[str, str], iso_dates: M
             file.skip(line, "the game is unfinished")
             return
         fields = {"candidate": player(pair[0]), "opponent": player(pair[1]), **outcome}
-    if 0 < len(cells.get("key", "")) <= KEY_CHARS_MAX:
+    if 0 < len(cells.get("key", "")) <= RESULT_KEY_CHARS_MAX:
         fields["exported_key"] = cells["key"]
     spellings = [cells]
     if iso_dates:
@@ -303,8 +303,8 @@ def _outcome(line: int, cells: Mapping[str, str]) -> dict[str, Any]:
 def _count(line: int, cells: Mapping[str, str], column: str) -> int:
     # "1.000" may be a thousand, so only one zero may follow the point, as pandas writes it.
     digits = re.fullmatch(r"([0-9]{1,10})(\.0)?", cells.get(column) or "0")
-    if digits is None or int(digits[1]) > GAMES_MAX:
-        fix = f"write a number of games up to {GAMES_MAX}, with digits only"
+    if digits is None or int(digits[1]) > RESULT_GAMES_MAX:
+        fix = f"write a number of games up to {RESULT_GAMES_MAX}, with digits only"
         raise RowsError(f"line {line} has {shown(cells[column])} in the column {column}; {fix}")
     return int(digits[1])
 
@@ -314,6 +314,6 @@ def _points(line: int, cells: Mapping[str, str], column: str) -> float:
         points = float(cells.get(column, "").replace(",", "."))
     except ValueError:
         points = math.nan
-    if not abs(points) <= POINTS_MAX:
+    if not abs(points) <= RESULT_POINTS_MAX:
         raise RowsError(f"line {line} has {shown(cells.get(column, ''))} in the column {column}; write a number")
     return points

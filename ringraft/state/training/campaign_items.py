@@ -7,10 +7,11 @@ from typing import Any
 
 import msgpack
 
+from ringraft.bounds import COUNT_MAX
 from ringraft.state.model import NewItem, Purpose
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.training import generations, lag, league, loops
-from ringraft.state.training.datasets import COUNT_MAX, key_of, size_of, with_window
+from ringraft.state.training.datasets import key_of, size_of, with_window
 from ringraft.state.training.games import game_of, with_game
 from ringraft.state.training.records import CampaignOrder, CampaignRecord, TallyRecord, TrainingTables
 

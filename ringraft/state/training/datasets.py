@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import msgpack
 
+from ringraft.bounds import WINDOW_FILES_MAX
 from ringraft.run_key import RunKey
 from ringraft.state.model import NewItem, WindowSize
 from ringraft.state.payloads import sha256_of, unpacked_map
@@ -33,7 +34,6 @@ from ringraft.state.training.exclusions import (
     rules_of,
 )
 from ringraft.state.training.generations import fresh_models
-from ringraft.state.training.pages import COUNT_MAX as COUNT_MAX
 from ringraft.state.training.pages import Played as Played
 from ringraft.state.training.pages import games_by_model, items_of, totals_of
 from ringraft.state.training.records import (
@@ -53,7 +53,6 @@ DATASETS_SINCE = 7
 USABLE_SINCE = 11
 """The command version since which only usable games count as new, and a window skips the games that are too old."""
 ABANDONED_SINCE = 13
-WINDOW_FILES_MAX = 100_000
 CONFIG_FILES_MAX = 256
 """The most files that a training's config lists, for programs that read ``files`` there."""
 MIXED_PAGES_MAX = 2000

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from ringraft.bounds import COUNT_MAX
 from ringraft.run_key import RunKey
 from ringraft.state.legacy import ids
 from ringraft.state.model import PENDING, NewItem, Origin, Purpose, WindowSize, WorkState
@@ -18,7 +19,7 @@ from ringraft.state.queue.records import Item, ItemSpec, is_for_leader
 from ringraft.state.times import rfc3339
 from ringraft.state.training import generations
 from ringraft.state.training.boards import game_of_variant
-from ringraft.state.training.datasets import COUNT_MAX, excluded_games, games_of, key_of, last_window
+from ringraft.state.training.datasets import excluded_games, games_of, key_of, last_window
 from ringraft.state.training.exclusions import filter_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, is_untrained
 from ringraft.state.training.plans import TESTS_SINCE, changes_made

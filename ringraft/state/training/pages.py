@@ -21,8 +21,6 @@ from ringraft.state.training.totals import Totals
 
 T = TypeVar("T")
 
-COUNT_MAX = 1 << 40
-"""The most games, rows or bytes of one item or file."""
 PAGE_BYTES = 8192
 """A page with this many bytes of items is full. Each completion rewrites one page."""
 SUMMARY_ITEMS_MAX = 256

@@ -14,6 +14,7 @@ import msgpack
 from ringraft.archive.row import ArchiveRow, item_of, render_body
 from ringraft.archive.store import backfill
 from ringraft.archive.usage import SPAN_MAX_S
+from ringraft.bounds import RESULT_GAMES_MAX
 from ringraft.responses.work import WorkItem
 from ringraft.run_key import RunKey
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
@@ -22,7 +23,6 @@ from ringraft.state.training.datasets import key_of
 from ringraft.state.training.loops import origin_of
 from ringraft.state.training.play_stats import training_stats_of
 from ringraft.state.training.results import MATCH_PREFIX, games_played, trained_model
-from ringraft.training.ratings.results import GAMES_MAX
 
 SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS played (
@@ -89,7 +89,7 @@ class ProgressTables:
 def _games(item: Item) -> tuple[str, int]:
     assert item.end is not None
     games = games_played(unpacked(item.end.result), unpacked(item.spec.new.config))
-    return key_of(item.spec.new), min(games, GAMES_MAX)
+    return key_of(item.spec.new), min(games, RESULT_GAMES_MAX)
 
 
 def _add_model(connection: sqlite3.Connection, item: Item) -> None:

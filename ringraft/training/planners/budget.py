@@ -13,9 +13,10 @@ from collections.abc import Sequence
 from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
+from ringraft.bounds import AVOIDED_NODES_MAX
 from ringraft.games.arguments import GAMES_PER_ITEM
 from ringraft.games.loop_settings import LoopSettings
-from ringraft.state.model import AVOIDED_NODES_MAX, Purpose
+from ringraft.state.model import Purpose
 from ringraft.state.queue.decide.add import AVOIDED_SHAPES_MAX
 from ringraft.training.planners.match_sizes import MatchSizes
 from ringraft.training.planners.standing import Standing

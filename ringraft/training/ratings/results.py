@@ -16,6 +16,7 @@ from typing import Any, Final, TypeGuard
 import msgspec
 
 from ringraft.base import player_name
+from ringraft.bounds import RESULT_GAMES_MAX, RESULT_KEY_CHARS_MAX, RESULT_POINTS_MAX
 from ringraft.games.points import FIELD as POINT_SUMS
 from ringraft.games.points import NO_POINTS, PointSums
 from ringraft.state.legacy import ids
@@ -25,8 +26,6 @@ RECORDED: Final = "elo_result"
 """The work type that records games played elsewhere. The result is in the item's config."""
 WORK_TYPES: Final = ("evaluation", "tournament", RECORDED)
 PLAYERS_MAX: Final = 8
-GAMES_MAX: Final = 1_000_000_000
-"""Maximum games in one result, so that sums of millions of results fit in 64 bits."""
 BUCKETS: Final = 256
 """Number of hash buckets. Two voters compare bucket digests and exchange only the buckets that differ."""
 NAME_CHARS_MAX: Final = 80
@@ -34,9 +33,7 @@ NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?\Z")
 MODEL: Final = re.compile(r"([0-9a-f]{64})(?:@([1-9][0-9]{0,5}))?\Z", re.IGNORECASE)
 CONFIG: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*_([2-8])p\Z")
 CONFIG_CHARS_MAX: Final = 68
-KEY_CHARS_MAX: Final = 96
 WALL_MS_MAX: Final = 1 << 53
-POINTS_MAX: Final = 1e9
 _CANONICAL: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
 _FAST: Final = msgspec.json.Encoder(order="sorted")
 
@@ -180,9 +177,11 @@ class GameResult:
             return None
         key, config, work_id = reported.get("key"), reported.get("config"), reported.get("work_id")
         source, at_wall_ms = reported.get("source"), reported.get("at_wall_ms")
-        if not (_is_text(key, KEY_CHARS_MAX) and _is_text(config, CONFIG_CHARS_MAX) and CONFIG.match(config)):
+        if not (_is_text(key, RESULT_KEY_CHARS_MAX) and _is_text(config, CONFIG_CHARS_MAX) and CONFIG.match(config)):
             return None
-        if not (_is_text(work_id, KEY_CHARS_MAX) and source in WORK_TYPES and _is_count(at_wall_ms, WALL_MS_MAX)):
+        if not (
+            _is_text(work_id, RESULT_KEY_CHARS_MAX) and source in WORK_TYPES and _is_count(at_wall_ms, WALL_MS_MAX)
+        ):
             return None
         agents, counts, points = _agents(reported.get("agents"), source), None, None
         if agents is None:
@@ -192,7 +191,7 @@ class GameResult:
         void = 0
         if reported.get("points") is None:
             counts = _counts(reported.get("counts"))
-            if _is_count(reported.get("void"), GAMES_MAX):
+            if _is_count(reported.get("void"), RESULT_GAMES_MAX):
                 void = reported["void"]
             if counts is None or len(agents) != 2 or not sum(counts) + void:
                 return None
@@ -203,7 +202,7 @@ class GameResult:
             if points is None or len(agents) != players or reported.get("counts") is not None:
                 return None
         distinct = distinct_of(reported, sum(counts) - 1) if counts else None
-        node = given if _is_text(given := reported.get("node"), KEY_CHARS_MAX) else None
+        node = given if _is_text(given := reported.get("node"), RESULT_KEY_CHARS_MAX) else None
         sums = PointSums.read(reported.get(POINT_SUMS), sum(counts or ()))
         result = cls(
             key, config, work_id, source, at_wall_ms, agents, counts, points, distinct, node, None, shared, void, sums
@@ -249,7 +248,11 @@ def _agents(names: object, source: str) -> tuple[str, ...] | None:
 
 
 def _counts(counts: object) -> tuple[int, int, int] | None:
-    if not isinstance(counts, Sequence) or len(counts) != 3 or not all(_is_count(each, GAMES_MAX) for each in counts):
+    if (
+        not isinstance(counts, Sequence)
+        or len(counts) != 3
+        or not all(_is_count(each, RESULT_GAMES_MAX) for each in counts)
+    ):
         return None
     wins, draws, losses = counts
     return wins, draws, losses
@@ -259,5 +262,5 @@ def _points(points: object, players: int) -> tuple[float, ...] | None:
     if not isinstance(points, Sequence) or isinstance(points, str) or len(points) != players:
         return None
     # The range check also rejects NaN and infinities.
-    fits = all(type(each) in (int, float) and -POINTS_MAX <= each <= POINTS_MAX for each in points)
+    fits = all(type(each) in (int, float) and -RESULT_POINTS_MAX <= each <= RESULT_POINTS_MAX for each in points)
     return tuple(float(each) for each in points) if fits else None

@@ -237,7 +237,7 @@ async def test_a_large_archive_is_a_problem_until_it_has_folded_early(api, monke
 
 
 async def test_a_comparison_of_one_type_reaches_back_beyond_the_newest_items(api, monkeypatch):
-    monkeypatch.setattr("ringraft.api.work.compare.ROWS_MAX", 5)
+    monkeypatch.setattr("ringraft.api.work.compare.COMPARED_ROWS_MAX", 5)
     made = items(api.node, range(30))
     await api.node.archive.store([*map(row_of, made)], [], 1)
     found = await ok(api.get("/work/compare", params={"group": LOOP, "work_type": "training"}))

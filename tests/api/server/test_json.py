@@ -11,8 +11,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from ringraft.api.server import rfc3339, strictjson
+from ringraft.api.server import strictjson
 from ringraft.api.server.query import parse_text
+from ringraft.base import rfc3339
 from ringraft.base.schema import Number
 from ringraft.state import view
 from tests.api.fake_node import ApiClient, FakeNode, one_node

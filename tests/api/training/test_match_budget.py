@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from ringraft.bounds import AVOIDED_NODES_MAX
 from ringraft.games import manifest
 from ringraft.games.loop_settings import LoopSettings, with_defaults
 from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.state.commands import Tick
-from ringraft.state.model import AVOIDED_NODES_MAX, Command, Purpose
+from ringraft.state.model import Command, Purpose
 from ringraft.state.queue.decide.add import AVOIDED_SHAPES_MAX
 from ringraft.state.training import books
 from ringraft.state.training.declaration import Declaration, as_played

@@ -78,7 +78,7 @@ async def test_a_campaign_is_paused_resumed_retargeted_and_cancelled(cluster: Fa
         }  # fmt: skip
         _, body, _ = await api.get("/campaigns/games")
         assert (body["state"], body["target"], body["why"]) == ("CANCELLED", None, "cancelled by admin")
-        assert campaigns._cancel({"campaign_id": "games"}, ANYBODY).why == "", "without a secret nobody is named"
+        assert campaigns._cancel("games", ANYBODY).why == "", "without a secret nobody is named"
         assert (await api.get("/campaigns/nobody"))[1]["code"] == "not_found"
 
 

@@ -191,7 +191,7 @@ async def test_retired_and_waiting_items_are_compared_together(api, monkeypatch)
     assert names(await table(api, work_type="t")) == ["n", "score"]
     for query, status in (("group=nope", 404), ("ids=g0,nope", 404), ("", 404), ("group=g&ids=g0", 409)):
         assert (await api.get(f"/work/compare?{query}"))[0] == status
-    monkeypatch.setattr(compare, "ROWS_MAX", 2)
+    monkeypatch.setattr(compare, "COMPARED_ROWS_MAX", 2)
     found = await table(api)
     assert column(found, "work_id") == ["g2", "Late"] and "newest 2 items" in found["notes"][0]
 

@@ -11,19 +11,9 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any
 
+from ringraft.bounds import AVOIDED_NODES_MAX, GANG_SIZE_MAX
 from ringraft.state.matching import requirements_fault
-from ringraft.state.model import (
-    AVOIDED_NODES_MAX,
-    COMPLETED,
-    GANG_SIZE_MAX,
-    PENDING,
-    STATE_NAMES,
-    Done,
-    Limits,
-    NewItem,
-    Rejected,
-    WorkState,
-)
+from ringraft.state.model import COMPLETED, PENDING, STATE_NAMES, Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.checkpoint import OUTPUT_SINCE
 from ringraft.state.queue.decide.item import cancelled, item_event_data, place, unblocked_state

@@ -7,6 +7,7 @@ never overwrite its successor's checkpoint.
 
 from __future__ import annotations
 
+from ringraft.bounds import CHECKPOINT_FILES_MAX as CHECKPOINT_FILES_MAX
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.gang_files import with_finished_ranks
@@ -15,7 +16,6 @@ from ringraft.state.queue.records import Checkpoint, Item, Save, SavedOutput
 from ringraft.state.queue.scheduling.policy import backoff_ms
 from ringraft.state.queue.tables import QueueTables
 
-CHECKPOINT_FILES_MAX = 256
 SAVES_SINCE = 7
 """Since this version each member of a gang saves, and the save before the newest is kept."""
 OUTPUT_SINCE = 13

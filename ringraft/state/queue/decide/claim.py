@@ -6,10 +6,11 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Any
 
+from ringraft.bounds import WAITING_CHARS_MAX
 from ringraft.state.legacy import claims as legacy_claims
 from ringraft.state.legacy import preemption as legacy_preemption
 from ringraft.state.matching import Load, capabilities_fault
-from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, WAITING_CHARS_MAX, Done, Rejected, WorkState
+from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide import copies, gang, gang_files, reclaim
 from ringraft.state.queue.decide.checkpoint import with_gang_delay

@@ -5,22 +5,17 @@ Pausing a type only stops new grants. Revoking its leases would discard hours of
 
 from __future__ import annotations
 
+from ringraft.bounds import WEIGHT_DEFAULT, WEIGHT_MAX, WEIGHTS_MAX
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.cancel import already_final, chosen_items, key_lifetime_if_changed
 from ringraft.state.queue.decide.item import item_event_data
 from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, decides
 from ringraft.state.queue.records import Item, KeyRecord, PausedRecord, WeightRecord
-from ringraft.state.queue.scheduling.policy import WEIGHT_DEFAULT
 from ringraft.state.queue.tables import QueueTables
 
 PRIORITY_MAX = 100
 
-WEIGHT_MAX = 100
-"""The largest weight of a type or variant. The smallest is 1, so shares differ by a factor of 10,000 at most."""
-
-WEIGHTS_MAX = 1024
-"""The most weights that differ from the default."""
 
 PAUSED_TYPES_MAX = 1024
 """The most work types that can be paused at once."""

@@ -5,6 +5,7 @@ They count leases, not the node's own load reports: an overloaded node may repor
 
 from __future__ import annotations
 
+from ringraft.bounds import NODE_LIMIT_MAX
 from ringraft.state.model import Done, Rejected
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.control import key_lifetime
@@ -12,9 +13,6 @@ from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.queue.records import NodeLimitRecord
 from ringraft.state.queue.scheduling.policy import EVERY_NODE
 from ringraft.state.queue.tables import QueueTables
-
-NODE_LIMIT_MAX = 4096
-"""The largest limit for one node and type. A limit of 0 keeps the type off the node."""
 
 NODE_LIMITS_MAX = 4096
 """The most limits that can be set."""

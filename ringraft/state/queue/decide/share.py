@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from ringraft.bounds import WEIGHT_MAX
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected
 from ringraft.state.queue import commands as ops
-from ringraft.state.queue.decide.control import WEIGHT_MAX, key_lifetime
+from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.queue.records import LENGTH_MAX, LengthRecord, ShareRecord
 from ringraft.state.queue.scheduling.policy import OPERATOR

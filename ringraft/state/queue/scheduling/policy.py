@@ -9,6 +9,7 @@ import hashlib
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ringraft.bounds import EVERYBODY, WEIGHT_DEFAULT
 from ringraft.state.matching import GPU_FRACTIONS_SINCE, WHOLE_GPU, Load, mismatch, need_of, with_gpu_name
 from ringraft.state.matching import share_of as node_share_of
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
@@ -40,14 +41,10 @@ DRAINING = "node_draining"
 TURN = 1 << 16
 """The virtual time that one grant costs a class with the default weight."""
 
-WEIGHT_DEFAULT = 10
-"""The default weight of a work type and of a variant. A class's weight is the product of the two."""
 
 EVERY_NODE = "*"
 """As a node id: each node without a limit of its own."""
 
-EVERYBODY = "*"
-"""As a submitter: each submitter without a value of its own."""
 
 LOADS_COUNT_SINCE = 5
 """Since this version, a node's leases are subtracted from its capabilities."""

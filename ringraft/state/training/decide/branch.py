@@ -13,13 +13,14 @@ from functools import reduce
 from itertools import islice
 from typing import Any
 
+from ringraft.bounds import WINDOW_FILES_MAX
 from ringraft.run_key import RunKey
 from ringraft.state.model import Done, Rejected
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.training import commands as ops
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.boards import share_boards
-from ringraft.state.training.datasets import WINDOW_FILES_MAX, games_of, key_of, span_of, trainers_on
+from ringraft.state.training.datasets import games_of, key_of, span_of, trainers_on
 from ringraft.state.training.decide.dataset import DATASETS_MAX, with_state
 from ringraft.state.training.decide.exclusion import with_rules
 from ringraft.state.training.decide.file import with_models

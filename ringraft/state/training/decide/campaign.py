@@ -11,6 +11,7 @@ from typing import Any
 
 import msgpack
 
+from ringraft.bounds import SHARE_MAX, UNITS_MAX, WINDOW_MAX
 from ringraft.state.legacy.campaigns import CAMPAIGN_FIXES_SINCE
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected, WorkState
@@ -55,15 +56,9 @@ from ringraft.state.training.records import (
 )
 from ringraft.state.training.results import game_files, games_played, trained_model, wants_more_games
 
-UNITS_MAX = 1 << 40
-"""The largest target. Sums of such values cannot overflow."""
-
 MILLION = 1_000_000
 """The scale of SPRT error probabilities."""
 
-SHARE_MAX = 1000
-WINDOW_MAX = 256
-"""The largest window in items. Before version 7, also the most files in a window."""
 
 WORKERS_MAX = 128
 """The most workers whose games a sequential test keeps apart. Those of the one that played longest ago then stay in."""

@@ -11,6 +11,7 @@ from dataclasses import replace
 from itertools import accumulate, pairwise
 from typing import Any
 
+from ringraft.bounds import COUNT_MAX, STATE_FILES_MAX
 from ringraft.run_key import RunKey
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, NewItem, Rejected
 from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked, unpacked_map
@@ -19,7 +20,7 @@ from ringraft.state.queue.decision import Change, Decision, EntryContext, Pendin
 from ringraft.state.queue.records import End, Item
 from ringraft.state.training import commands as ops
 from ringraft.state.training import continuous
-from ringraft.state.training.datasets import COUNT_MAX, Played, key_of, source_of, trainers_on
+from ringraft.state.training.datasets import Played, key_of, source_of, trainers_on
 from ringraft.state.training.decide import play
 from ringraft.state.training.decide.choice import promoted_by_user
 from ringraft.state.training.decide.file import with_models
@@ -49,7 +50,6 @@ GENERATION_MAX = 100_000_000
 """The highest imported generation. The run can go on from it, within the nine digits of ``RUN@N``."""
 IMPORTS_REMEMBERED = 64
 ORIGIN_CHARS_MAX = 256
-STATE_FILES_MAX = 256
 DELETED_PAGES_MAX = 128
 """The most pages that one command removes. Hashing them takes a few milliseconds."""
 

@@ -5,8 +5,9 @@ The leader computes weights from data outside the log and proposes them as comma
 
 from __future__ import annotations
 
+from ringraft.bounds import WEIGHT_MAX, WEIGHTS_MAX
 from ringraft.state.model import Done, Rejected
-from ringraft.state.queue.decide.control import WEIGHT_MAX, WEIGHTS_MAX, key_lifetime
+from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, RecordId, decides
 from ringraft.state.queue.records import FactorRecord
 from ringraft.state.training import commands as ops

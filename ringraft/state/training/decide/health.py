@@ -11,12 +11,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from ringraft.bounds import COUNT_MAX
 from ringraft.state.legacy import errors
 from ringraft.state.model import FailureCause
 from ringraft.state.payloads import sha256_of, unpacked, unpacked_map
 from ringraft.state.queue.decision import EntryContext, RecordId
 from ringraft.state.queue.records import End, Item
-from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, excluded_games, fixed_window, key_of, rules_for
+from ringraft.state.training.datasets import TOTAL_MAX, excluded_games, fixed_window, key_of, rules_for
 from ringraft.state.training.decide.file import TRAINING
 from ringraft.state.training.decide.promotion import GAMES
 from ringraft.state.training.health import HEALTH_SINCE, NEW_GAMES_SINCE, GamesUse, health_of

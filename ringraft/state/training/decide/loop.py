@@ -12,6 +12,7 @@ from typing import Any, Self
 
 import msgpack
 
+from ringraft.bounds import COUNT_MAX
 from ringraft.state.cluster.decide.voter import try_again
 from ringraft.state.model import LOOP_PREFIX, PENDING, Done, NewItem, Origin, Purpose, Rejected, WorkState
 from ringraft.state.payloads import unpacked_map
@@ -24,7 +25,7 @@ from ringraft.state.queue.decision import Decision, EntryContext, PendingEvent, 
 from ringraft.state.queue.records import ACTIVE, PAUSED, Item
 from ringraft.state.training import changes, loops
 from ringraft.state.training import commands as ops
-from ringraft.state.training.datasets import COUNT_MAX, key_of
+from ringraft.state.training.datasets import key_of
 from ringraft.state.training.decide import campaign
 from ringraft.state.training.decide.change import differences, with_new_loop, with_settings
 from ringraft.state.training.decide.promotion import GAMES, PLAN_TYPE

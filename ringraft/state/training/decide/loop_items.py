@@ -11,6 +11,7 @@ from typing import Any
 
 import msgpack
 
+from ringraft.bounds import COUNT_MAX
 from ringraft.responses.ratings import Interval, MatchPoints
 from ringraft.responses.training import LoopGeneration
 from ringraft.state.model import (
@@ -28,7 +29,7 @@ from ringraft.state.queue.records import Item
 from ringraft.state.training import engine_stops, failed_items, generations, loops
 from ringraft.state.training.campaign_workers import fails_alone
 from ringraft.state.training.continuous import CONTINUOUS_SINCE, is_continuous
-from ringraft.state.training.datasets import COUNT_MAX, TOTAL_MAX, games_of, span_of
+from ringraft.state.training.datasets import TOTAL_MAX, games_of, span_of
 from ringraft.state.training.decide import league
 from ringraft.state.training.decide.loop import STAGES, WHY_CHARS_MAX, LoopChanges
 from ringraft.state.training.decide.promotion import GAMES
