@@ -118,8 +118,9 @@ class Loops(plans.Plans):
             started["warnings"] += lineage_warnings.of_trainer(
                 tables, record.key, record.loop_id, config, takes_best=takes_best
             )
-            if (game := call.body.get("board_type")) and "num_players" not in call.body:
-                given = RunKey.join(game, call.body.get("name") or "")
+            asked = LoopSettings.of(call.body)
+            if asked.board_type and asked.num_players is None:
+                given = RunKey.join(asked.board_type, asked.name)
                 started["warnings"] += variants.namesake_warnings(tables, given, record.key)
             if (takes_best or settings_of(record).model) and not call.body.get(continuation.KEEP):
                 started["warnings"] += continuation.warnings(tables, record, call.body)
@@ -129,9 +130,9 @@ class Loops(plans.Plans):
         tables = call.node.replica.machine.tables
         body = variants.with_game(tables, dict(call.body), STAGES)
         game = game_catalog.of_config(tables, body)
-        _refuse_board_as_name(call.body, game)
+        _refuse_board_as_name(LoopSettings.of(call.body), game)
         _check_version(tables, call.body)
-        key = RunKey.join(game.variant({**game.plan_fields, **body}), body.get("name", ""))
+        key = RunKey.join(game.variant({**game.plan_fields, **body}), LoopSettings.of(body).name)
         keeps_settings = body.pop(continuation.KEEP, False)
         if example := body.pop(added_seeds.SAME_AS, None):
             body = added_seeds.with_settings(tables, key, example, body)
@@ -140,7 +141,7 @@ class Loops(plans.Plans):
         else:
             body = with_defaults(game.loop_defaults, body)
             body |= default_sizes(game, body)
-        return _with_league(tables, body["board_type"], key, body, call.body)
+        return _with_league(tables, LoopSettings.of(body).board_type or "", key, body, call.body)
 
     def _needs_leader(self, body: Body) -> bool:
         return True
@@ -303,7 +304,8 @@ class Loops(plans.Plans):
         removed = given.pop(REMOVE_PARAMS, ())
         if faults := CHANGES.faults(given):
             raise problem_from_faults(faults)
-        given = _with_league(tables, before["board_type"], record.key, given, given)
+        board_type = LoopSettings.of(before).board_type or ""
+        given = _with_league(tables, board_type, record.key, given, given)
         asked = {key: value for key, value in before.items() if key in KIND.body.fields}
         if not given.keys().isdisjoint(WINDOWS):
             asked = {key: value for key, value in asked.items() if key not in WINDOWS}
@@ -318,7 +320,7 @@ class Loops(plans.Plans):
         asked |= given
         if "params" in asked:
             asked["params"] = {key: params[key] for key in params if key not in ignored} | params_of(given)
-        config = self._config(tables, asked["board_type"], asked)
+        config = self._config(tables, board_type, asked)
         if ignored:
             config["params"] = dict(sorted((ignored | params_of(config)).items()))
         if Game.of(config).description.variant(config) != record.class_key:
@@ -443,11 +445,11 @@ def _with_league(tables: Tables, board_type: str, key: str, settings: Body, requ
     return checked
 
 
-def _refuse_board_as_name(request: Body, game: Description) -> None:
+def _refuse_board_as_name(asked: LoopSettings, game: Description) -> None:
     """``discs:square8`` would be a run on the first board, whatever its name says. Raises Problem."""
     own_name, board = RunKey.split_board(game.name)
-    name = request.get("name")
-    if board and name in game.boards and not RunKey(request["board_type"]).board:
+    name = asked.name
+    if board and name in game.boards and not RunKey(asked.board_type or "").board:
         message = f"is {name}, which is a board; write {RunKey.join_board(own_name, name)} to play on it"
         raise problem_from_faults([Fault("/name", message)])
 

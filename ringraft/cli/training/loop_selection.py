@@ -16,6 +16,7 @@ import click
 from ringraft.base.run_name import SEEDS_MAX, seed_number, with_seed, without_seed
 from ringraft.cli.support.output import options
 from ringraft.client.training import Datasets, Games
+from ringraft.games.loop_settings import LoopSettings
 from ringraft.run_key import UNNAMED, RunKey
 
 if TYPE_CHECKING:
@@ -82,7 +83,7 @@ class Selection:
 
         ``earlier`` are the covered runs that have had a loop.
         """
-        name = body.get("name") or ""
+        name = LoopSettings.of(body).name or ""
         if self.seeds and seed_number(name) is not None:
             raise click.UsageError(f"{name} is the name of one seed; with --seeds, leave out its ending")
         if self.all_variants:
@@ -97,10 +98,10 @@ class Selection:
                 requests[RunKey(variant, name)] = request
             existing = sorted(seed_number(run.name) or 0 for run in earlier if run.variant == variant)
             for number in existing if self.all_seeds else range(1, self.seeds + 1):
-                own = _of_seed(request, number)
+                seeded = _of_seed(request, number)
                 if self.seeds and existing:
-                    own["same_as"] = with_seed(_stem(name), existing[0])
-                requests[RunKey(variant, own["name"])] = own
+                    seeded |= {"same_as": with_seed(_stem(name), existing[0])}
+                requests[RunKey(variant, with_seed(_stem(name), number))] = seeded
         return requests
 
 
@@ -136,22 +137,25 @@ def _stem(name: str | None) -> str:
 
 def _of_seed(request: Mapping[str, Any], number: int) -> dict[str, Any]:
     """Return the request of one seed. Without ``seed``, each loop derives its own from its id."""
-    own = {**request, "name": with_seed(_stem(request.get("name")), number)}
-    if type(own.get("seed")) is int:
-        own["seed"] += number - 1
-    return own
+    settings = LoopSettings.of(request)
+    seeded = {**request, "name": with_seed(_stem(settings.name), number)}
+    if type(settings.seed) is int:
+        seeded |= {"seed": settings.seed + number - 1}
+    return seeded
 
 
 def argument_of(body: Mapping[str, Any]) -> RunKey:
     """Return the argument with which another command selects the loops of a start's request."""
-    game = str(body["board_type"])
-    if "num_players" in body:
-        game = RunKey.join_players(RunKey(game).without_players, body["num_players"])
-    return RunKey(game, body.get("name") or "")
+    settings = LoopSettings.of(body)
+    game = str(settings.board_type)
+    if settings.num_players is not None:
+        game = RunKey.join_players(RunKey(game).without_players, settings.num_players)
+    return RunKey(game, settings.name or "")
 
 
 async def _requests_by_variant(client: Client, body: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    given = str(body["board_type"])
+    settings = LoopSettings.of(body)
+    given = str(settings.board_type)
     game = await Games(client).get(given)
     requests = {}
     for variant in game["variants"]:
@@ -160,9 +164,9 @@ async def _requests_by_variant(client: Client, body: Mapping[str, Any]) -> dict[
         if not game["boards"]:
             board_type = game["name"]
         is_named = given == game["name"] or RunKey(given).stands_for(run)
-        if is_named and body.get("num_players", players) == players:
+        if is_named and settings.num_players in (None, players):
             requests[variant] = {**body, "board_type": board_type, "num_players": players}
     if not requests:
-        wanted = f"{given} with num_players={body['num_players']}" if "num_players" in body else given
+        wanted = given if settings.num_players is None else f"{given} with num_players={settings.num_players}"
         raise click.UsageError(f"{wanted} is no variant of {game['name']}, which has {', '.join(game['variants'])}")
     return requests
