@@ -44,3 +44,4 @@ RESULT_GAMES_MAX = 1_000_000_000
 """Maximum games in one result, so that sums of millions of results fit in 64 bits."""
 RESULT_KEY_CHARS_MAX = 96
 RESULT_POINTS_MAX = 1e9
+SIGNATURE_CHARS = 12

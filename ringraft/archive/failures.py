@@ -18,6 +18,7 @@ from ringraft.archive.reruns import Kind, archived_reruns, replaced_items
 from ringraft.archive.row import ArchiveRow, item_of
 from ringraft.archive.search import archived_item
 from ringraft.archive.store import backfill
+from ringraft.bounds import SIGNATURE_CHARS
 from ringraft.responses import work
 from ringraft.state.times import rfc3339
 
@@ -26,7 +27,6 @@ CREATE TABLE IF NOT EXISTS failure (key TEXT PRIMARY KEY, at_wall_ms INTEGER NOT
 CREATE INDEX IF NOT EXISTS failure_by_time ON failure (at_wall_ms);
 CREATE INDEX IF NOT EXISTS failure_by_signature ON failure (signature);
 """
-SIGNATURE_CHARS: Final = 12
 SIGNATURE_VERSION: Final = 2
 """Raise it with a change of ``signature``, so that the stored ones are computed again."""
 NAMES_MAX: Final = 10

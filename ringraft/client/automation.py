@@ -9,6 +9,7 @@ from ringraft.client.fields import fields_of
 from ringraft.client.subject import Subject, given, part
 
 if TYPE_CHECKING:
+    from ringraft.requests.campaigns import NewCampaign, NewTarget
     from ringraft.requests.schedules import NewSchedule
     from ringraft.responses import scheduling
 
@@ -20,7 +21,8 @@ class Campaigns(Subject):
         self, work_type: str, config: Mapping[str, Any] | None = None, *, key: str | None = None, **fields: Any
     ) -> scheduling.CampaignCreated:
         """The fields are those of ``POST /campaigns``, such as ``target``. Returns the ``campaign_id``."""
-        return await self._write("/campaigns", given(work_type=work_type, config=dict(config or {}), **fields), key)
+        body = fields_of(lambda: NewCampaign)(work_type=work_type, config=dict(config or {}), **given(**fields))
+        return await self._write("/campaigns", body, key)
 
     async def all(self) -> list[scheduling.Campaign]:
         return await self._all("/campaigns")
@@ -43,7 +45,8 @@ class Campaigns(Subject):
         self, campaign_id: str, target: int | None, *, key: str | None = None
     ) -> scheduling.CampaignChanged:
         """None removes the target."""
-        return await self._write(f"/campaigns/{part(campaign_id)}/target", {"target": target}, key)
+        body = fields_of(lambda: NewTarget)(target=target)
+        return await self._write(f"/campaigns/{part(campaign_id)}/target", body, key)
 
 
 class Schedules(Subject):

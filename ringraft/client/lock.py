@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError
+from ringraft.client.fields import fields_of
 
 if TYPE_CHECKING:
+    from ringraft.requests.locks import HeldLock, LockAcquisition, LockRenewal
     from ringraft.responses.scheduling import LockGrant, LockReleased
 
 TTL_S: Final = 30.0
@@ -70,7 +72,9 @@ class Lock:
         """Acquire the lock and return the grant. Raises ClientError, or ApiError ``lease_held`` after ``wait_s``."""
         loop = asyncio.get_running_loop()
         until_s = loop.time() + self._wait_s
-        body = {"name": self.name, "holder": self.holder, "ttl_s": self._ttl_s, "lease_id": secrets.token_hex(16)}
+        body = fields_of(lambda: LockAcquisition)(
+            name=self.name, holder=self.holder, ttl_s=self._ttl_s, lease_id=secrets.token_hex(16)
+        )
         with self._client.waits.during(f"the lock {self.name}"):
             while True:
                 try:
@@ -86,7 +90,9 @@ class Lock:
     async def renew(self) -> LockGrant:
         """Extend the lock to ``ttl_s`` from now. Raises LockLost, ClientError."""
         try:
-            return await self._granted("/lease/renew", {**self._identity(), "ttl_s": self._ttl_s})
+            return await self._granted(
+                "/lease/renew", fields_of(lambda: LockRenewal)(**self._identity(), ttl_s=self._ttl_s)
+            )
         except ApiError as error:
             if error.code in LOST:
                 raise LockLost(f"{self.name} is no longer held: {error.detail}") from error
@@ -98,8 +104,8 @@ class Lock:
         done: LockReleased = await self._client.post("/lease/release", self._identity())
         return done
 
-    def _identity(self) -> dict[str, Any]:
-        return {"name": self.name, "token": self.token, "holder": self.holder}
+    def _identity(self) -> Any:
+        return fields_of(lambda: HeldLock)(name=self.name, token=self.token, holder=self.holder)
 
     async def _granted(self, path: str, body: dict[str, Any]) -> LockGrant:
         asked_s = asyncio.get_running_loop().time()

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.subject import Json, Subject, T, part
 
 if TYPE_CHECKING:
+    from ringraft.requests.policy import LimitChanges, QuarantinedVariant, ShareChanges, WeightChanges
     from ringraft.responses import parts, scheduling
 
 
@@ -21,13 +23,13 @@ class Policy(Subject):
         return await self._write(f"/work/types/{part(work_type)}/resume", None, None)
 
     async def weights(self, types: Mapping[str, int], configs: Mapping[str, int]) -> scheduling.Weights:
-        return await self._changed("/work/weights", types=types, configs=configs)
+        return await self._changed("/work/weights", **fields_of(lambda: WeightChanges)(types=types, configs=configs))
 
     async def limits(self, limits: Sequence[Mapping[str, Any]] = ()) -> parts.Items[scheduling.NodeLimit]:
-        return await self._changed("/work/limits", limits=limits)
+        return await self._changed("/work/limits", **fields_of(lambda: LimitChanges)(limits=if_given(limits)))
 
     async def shares(self, shares: Sequence[Mapping[str, Any]] = ()) -> scheduling.Shares:
-        return await self._changed("/work/shares", shares=shares)
+        return await self._changed("/work/shares", **fields_of(lambda: ShareChanges)(shares=if_given(shares)))
 
     async def priorities(self, curriculum: Mapping[str, float | None]) -> scheduling.Priorities:
         return await self._changed("/priorities", "leader" if curriculum else None, curriculum=curriculum)
@@ -36,7 +38,8 @@ class Policy(Subject):
         return await self._get("/work/quarantine")
 
     async def unquarantine(self, work_type: str, config: str) -> scheduling.QuarantineLifted:
-        return await self._write("/work/quarantine/lift", {"work_type": work_type, "config": config}, None)
+        body = fields_of(lambda: QuarantinedVariant)(work_type=work_type, config=config)
+        return await self._write("/work/quarantine/lift", body, None)
 
     async def _changed(self, path: str, consistency: str | None = "linearizable", **changes: Any) -> T:
         if any(changes.values()):

@@ -9,6 +9,17 @@ from ringraft.client.fields import fields_of, if_given
 from ringraft.client.subject import Json, Subject, given
 
 if TYPE_CHECKING:
+    from ringraft.requests.ratings import (
+        MatchWorkersQuery,
+        MatrixQuery,
+        NewAgentName,
+        NewMatch,
+        NewResult,
+        OfVariant,
+        RatingsQuery,
+        ResultImport,
+        SelectedResults,
+    )
     from ringraft.requests.runs import DifferenceQuery, ExperimentsQuery, ProgressQuery
     from ringraft.responses import generations, matrix, parts, players, ratings, result_exclusions, training
 
@@ -18,27 +29,29 @@ class Ratings(Subject):
 
     async def all(self, config: str | None = None) -> list[ratings.Rating]:
         """Every rated agent, best first within each variant."""
-        return await self._all("/elo/leaderboard", config=config)
+        return await self._all("/elo/leaderboard", **fields_of(lambda: RatingsQuery)(config=config))
 
     async def leaderboard(
         self, config: str | None = None, *, limit: int = 100, cursor: str | None = None
     ) -> ratings.Leaderboard:
         """One page of ``all``."""
-        return await self._get("/elo/leaderboard", config=config, limit=limit, cursor=cursor)
+        query = fields_of(lambda: RatingsQuery)(config=config, limit=limit, cursor=cursor)
+        return await self._get("/elo/leaderboard", **query)
 
     async def history(
         self, config: str | None = None, *, limit: int = 100, cursor: str | None = None
     ) -> parts.Page[ratings.RatedResult]:
         """One page of game results, newest first."""
-        return await self._get("/elo/history", config=config, limit=limit, cursor=cursor)
+        query = fields_of(lambda: RatingsQuery)(config=config, limit=limit, cursor=cursor)
+        return await self._get("/elo/history", **query)
 
     async def results(self, config: str | None = None) -> list[ratings.RatedResult]:
         """Every page of ``history``."""
-        return await self._all("/elo/history", config=config)
+        return await self._all("/elo/history", **fields_of(lambda: RatingsQuery)(config=config))
 
     async def workers(self, config: str | None = None) -> ratings.MatchWorkers:
         """The distrusted workers and the outliers, whose results are ``set_aside``."""
-        return await self._get("/elo/workers", config=config)
+        return await self._get("/elo/workers", **fields_of(lambda: MatchWorkersQuery)(config=config))
 
     async def configs(self) -> list[str]:
         """The variants and experiments that have been trained, the most recently active first."""
@@ -68,7 +81,10 @@ class Ratings(Subject):
         self, config: str, *, first: int | None = None, last: int | None = None, size: int | None = None
     ) -> matrix.Matrix:
         """The head-to-head results of a run's generations from ``first`` to ``last``, in at most ``size`` rows."""
-        return await self._get("/training/matrix", config=config, first=first, last=last, size=size)
+        query = fields_of(lambda: MatrixQuery)(
+            config=config, first=if_given(first), last=if_given(last), size=if_given(size)
+        )
+        return await self._get("/training/matrix", **query)
 
     async def match(
         self,
@@ -81,38 +97,46 @@ class Ratings(Subject):
     ) -> training.MatchStarted:
         """Start a match between two runs' best models, or these ``generations``. ``Gauntlets`` follows its ``id``."""
         numbers = None if generations is None else list(generations)
-        body = given(config=config, names=list(names), generations=numbers, num_games=num_games)
+        body = fields_of(lambda: NewMatch)(
+            config=config, names=list(names), generations=if_given(numbers), num_games=if_given(num_games)
+        )
         return await self._write("/training/match", body, key)
 
     async def record(self, board_type: str, *, key: str | None = None, **fields: Any) -> ratings.ResultRecorded:
         """Record games that were played elsewhere. The fields are those of ``POST /elo/result``."""
-        return await self._write("/elo/result", given(board_type=board_type, **fields), key)
+        body = fields_of(lambda: NewResult)(board_type=board_type, **given(**fields))
+        return await self._write("/elo/result", body, key)
 
     async def import_results(
         self, config: str, import_id: str, results: Sequence[Json], *, key: str | None = None, **fields: Any
     ) -> players.ResultsImported:
         """Record one batch of results from elsewhere. The fields are those of ``POST /elo/import``."""
-        body = given(config=config, import_id=import_id, results=list(results), **fields)
+        body = fields_of(lambda: ResultImport)(
+            config=config, import_id=import_id, results=if_given(list(results)), **given(**fields)
+        )
         return await self._write("/elo/import", body, key)
 
     async def name(self, config: str, agent: str, name: str | None, *, key: str | None = None) -> players.AgentNamed:
         """Give a model the name under which its variant shows it. None removes the name."""
-        return await self._write("/elo/name", {"config": config, "agent": agent, "name": name}, key)
+        body = fields_of(lambda: NewAgentName)(config=config, agent=agent, name=name)
+        return await self._write("/elo/name", body, key)
 
     async def exclude(self, config: str, *, key: str | None = None, **fields: Any) -> result_exclusions.ResultsChanged:
         """Keep the results that meet all the given conditions out of the ratings.
 
         They are ``item``, ``agent``, ``node``, ``since`` and ``until``. It also takes ``why`` and ``dry_run``.
         """
-        return await self._write("/elo/exclude", given(config=config, **fields), key)
+        body = fields_of(lambda: SelectedResults)(config=config, **given(**fields))
+        return await self._write("/elo/exclude", body, key)
 
     async def include(self, config: str, *, key: str | None = None, **fields: Any) -> result_exclusions.ResultsChanged:
         """Undo ``exclude``, with the same fields."""
-        return await self._write("/elo/include", given(config=config, **fields), key)
+        body = fields_of(lambda: SelectedResults)(config=config, **given(**fields))
+        return await self._write("/elo/include", body, key)
 
     async def exclusions(self, config: str) -> list[result_exclusions.ResultExclusion]:
         """The exclusions of a variant's results, oldest first."""
-        return await self._items("/elo/exclusions", config=config)
+        return await self._items("/elo/exclusions", **fields_of(lambda: OfVariant)(config=config))
 
     async def sync(self) -> ratings.EloSync:
         """Make a node fetch missing results from the other voters."""

@@ -5,7 +5,8 @@ from typing import Annotated
 
 from ringraft.base import dotted
 from ringraft.base.schema import ID, NAME, Array, Boolean, Field, Integer, String
-from ringraft.requests.base import AT_RUN_TIME, CURSOR_DOC, PAGE_DEFAULT, PAGE_MAX, PageSize, Request
+from ringraft.bounds import SIGNATURE_CHARS
+from ringraft.requests.base import CURSOR_DOC, PAGE_DEFAULT, PAGE_MAX, PageSize, Request
 from ringraft.requests.work import GroupFilter, NodeFilter, StateFilter, TypeFilter
 
 TEXT_CHARS_MAX = 200
@@ -14,11 +15,12 @@ COMPARED_ROWS_MAX = 50_000
 """The most items in a table. Of a larger group the newest are compared."""
 COMPARED_IDS_MAX = 100
 """So many ids fit in a URL."""
+SIGNATURE = String(SIGNATURE_CHARS, SIGNATURE_CHARS, "^[0-9a-f]+$", what="a signature from /work/failures")
 
 Span = Annotated[
     int | None, Field(Integer(1, SPAN_MAX_S), "Leave out items that finished more than this many seconds ago.")
 ]
-ErrorFilter = Annotated[str | None, Field(AT_RUN_TIME, "A `signature` from `/work/failures`.")]
+ErrorFilter = Annotated[str | None, Field(SIGNATURE, "A `signature` from `/work/failures`.")]
 Offset = Annotated[str, Field(String(9, 1, "^[0-9]+$", what="a number of rows"), CURSOR_DOC)]
 
 

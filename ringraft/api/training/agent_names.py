@@ -11,13 +11,13 @@ from typing import Any, Final
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.training.elo import AGENT, PLAYER
 from ringraft.api.training.file_names import read_names
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import player_name
-from ringraft.base.schema import Checker, Fault, Field, Nullable, Object, String, shown
+from ringraft.base.schema import Fault, shown
 from ringraft.games.arguments import BEST
+from ringraft.requests.ratings import NewAgentName
 from ringraft.responses.players import AgentNamed
 from ringraft.run_key import RunKey
 from ringraft.state.commands import NameAgents
@@ -33,14 +33,7 @@ FILE_NAMES_S: Final = 3.0
 HASH_DIGITS: Final = 8
 """Of models that would have the same name, each gets so much of its hash behind it."""
 STEM_CHARS_MAX: Final = player_name.CHARS_MAX - len("-@100000") - HASH_DIGITS
-BODY: Final = Object(
-    {
-        "config": Field(String(256, 1), "A game or a variant.", required=True),
-        "agent": Field(AGENT, "A model, which may be followed by `@SIMULATIONS`.", required=True),
-        "name": Field(Nullable(PLAYER), "Its new name. Null removes the name.", required=True),
-    }
-)
-VERB: Final = Verb("elo_name", Role.SUBMITTER, True, False, Checker(BODY))
+VERB: Final = Verb("elo_name", Role.SUBMITTER, True, False)
 
 
 async def _why_taken(call: Call, variant: str, names: Iterable[str]) -> dict[str, str]:
@@ -100,11 +93,12 @@ async def name_after_files(call: Call, variant: str, config: Mapping[str, Any]) 
 async def name_agent(call: Call) -> AgentNamed:
     """Name a model, rename it, or remove its name."""
     await at_leader(call)
-    tables, name = call.node.replica.machine.tables, call.body["name"]
-    key = variants.resolved(tables, call.body["config"], variants.Use.CHANGE)
+    asked = call.body_as(NewAgentName)
+    tables, name = call.node.replica.machine.tables, asked.name
+    key = variants.resolved(tables, asked.config, variants.Use.CHANGE)
     variant = RunKey.of(key).variant
     faults: list[Fault] = []
-    config = agent_names.resolved(tables, {"model": call.body["agent"]}, variant)
+    config = agent_names.resolved(tables, {"model": asked.agent}, variant)
     agent = identity(model_names.resolved(tables, config, key, faults)["model"], None)
     if faults:
         raise problem_from_faults([fault._replace(pointer="/agent") for fault in faults])
@@ -131,7 +125,7 @@ def routes() -> list[Route]:
             doc="Ratings, results, tournaments and gauntlets of the variant then show the name, and accept it.",
             answers=[Answer(200, "The agent and its name.", AgentNamed)],
             problems=("not_found", "conflict", "queue_full", "idempotency_mismatch", "rate_limited"),
-            body=BODY,
+            body=NewAgentName.schema(),
             body_example={"config": "hex8", "agent": "ab" * 32, "name": "wide-net"},
             writes=True,
         )

@@ -9,28 +9,25 @@ import json
 import re
 import sqlite3
 from collections.abc import Callable, Container
-from dataclasses import replace
 from typing import Final
 
 from aiohttp import web
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import commit, ensure_key
-from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
-from ringraft.api.server.verbs import Body, Verb
+from ringraft.api.server.verbs import Verb
 from ringraft.api.training.progress import line_of
 from ringraft.api.work.routes import archived
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base import player_name
 from ringraft.base.request_error import RequestError
-from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Number, Object, String
-from ringraft.bounds import RESULT_GAMES_MAX, RESULT_KEY_CHARS_MAX, RESULT_POINTS_MAX
+from ringraft.base.schema import Fault, Integer
 from ringraft.duties.copying.results import PAGE_RESULTS, ResultSync
-from ringraft.games.arguments import SIMULATIONS, SIMULATIONS_MAX
+from ringraft.games.arguments import SIMULATIONS
 from ringraft.games.description import Description
+from ringraft.requests.ratings import BucketQuery, ImportedResult, MatchWorkersQuery, NewResult, RatingsQuery
 from ringraft.responses.parts import Items, Json, Page
 from ringraft.responses.ratings import Buckets, EloSync, Leaderboard, MatchWorkers, RatedResult, Rating, ResultRecorded
 from ringraft.run_key import RunKey
@@ -47,7 +44,7 @@ from ringraft.training.history.result_table import digest_of
 from ringraft.training.history.results import Results
 from ringraft.training.ratings import imports
 from ringraft.training.ratings.answers import uneven_text
-from ringraft.training.ratings.results import BUCKETS, PLAYERS_MAX, RECORDED, GameResult, identity, model_of
+from ringraft.training.ratings.results import BUCKETS, RECORDED, GameResult, identity, model_of
 from ringraft.training.requests import agent_names, game_catalog, model_names, variants
 
 CONFIGS_AT_ONCE: Final = 16
@@ -56,51 +53,10 @@ CURSOR: Final = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p)~([0-9]{1,9})\Z"
 """A cursor: the variant to continue with, and the number of its agents already returned."""
 COMPUTE_S_MAX: Final = 30.0
 """The time that a request waits for a leaderboard. The computation continues afterwards, and its result is cached."""
-PLAYER: Final = String(
-    player_name.CHARS_MAX,
-    1,
-    what=f"a name of {player_name.RULE}",
-    parse=lambda text: text if player_name.is_name(text) else None,
+FORMS: Final = tuple(
+    {"required": ["candidate", "opponent", name], "properties": {name: {"minimum": 1}}}
+    for name in ("wins", "draws", "losses")
 )
-AGENT: Final = replace(PLAYER, what=f"an agent: a model's SHA-256 (optionally with @SIMULATIONS), or {PLAYER.what}")
-CONFIG: Final = Field(String(256, 1), "A game or a variant, such as `hex8` or `hex8_2p`. Default: all.", refers=True)
-RANKED: Final = Field(CONFIG.type, f"{variants.WHAT} Default: all.", refers=True)
-PAIR: Final = ("candidate", "opponent")
-COUNTS: Final = ("wins", "draws", "losses")
-SEAT_FIELDS: Final = ("seats", "points")
-COUNTED: Final = Integer(0, RESULT_GAMES_MAX)
-BODY: Final = Object(
-    {
-        "board_type": Field(
-            String(64, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*$", what="a game name"), "A game or a variant.", required=True
-        ),
-        "num_players": Field(Integer(2, PLAYERS_MAX), "Default: 2, unless the game is for more.", refers=True),
-        "result_id": Field(
-            ID, "An id for these games. Sending the same id again never has a second effect.", refers=True
-        ),
-        "candidate": Field(AGENT, "The player whose wins, draws and losses are given."),
-        "opponent": Field(AGENT, "The player in all other seats."),
-        "wins": Field(COUNTED, "The candidate's wins. Default: 0."),
-        "draws": Field(COUNTED, "The games whose first place all seats share. Default: 0."),
-        "losses": Field(COUNTED, "The candidate's losses. Default: 0."),
-        "seats": Field(
-            Array(AGENT, PLAYERS_MAX, 2, unique=True),
-            "Alternatively, a single game: the agent in each seat.",
-            refers=True,
-        ),
-        "points": Field(
-            Array(Number(-RESULT_POINTS_MAX, RESULT_POINTS_MAX), PLAYERS_MAX, 2),
-            "The score of each seat; higher is better.",
-            refers=True,
-        ),
-        "simulations": Field(
-            Integer(1, SIMULATIONS_MAX),
-            f"Search simulations per move of the models that have no `@SIMULATIONS` suffix. Default: {SIMULATIONS}.",
-        ),
-    },
-)
-"""The body of ``/elo/result``."""
-FORMS: Final = tuple({"required": [*PAIR, name], "properties": {name: {"minimum": 1}}} for name in COUNTS)
 """The documented forms of an ``/elo/result`` body: two agents and at least one game.
 
 ``seats`` and ``points`` constrain each other and are documented separately.
@@ -116,13 +72,13 @@ def results_of(call: Call) -> Results:
     return results
 
 
-def _selected(call: Call) -> tuple[str | None, str]:
+def _selected(call: Call, query: RatingsQuery) -> tuple[str | None, str]:
     """The variant and the experiment that the query names. Raises Problem."""
-    if "config" not in call.query:
+    if query.config is None:
         return None, ""
     tables = call.node.replica.machine.tables
     try:
-        key = variants.resolved(tables, call.query["config"], variants.Use.READ)
+        key = variants.resolved(tables, query.config, variants.Use.READ)
     except RequestError as error:
         raise problem_from_faults([Fault("?config", error.detail)]) from None
     variant, experiment = RunKey.split(key)
@@ -157,8 +113,9 @@ async def _with_origins(call: Call, variant: str, experiment: str, rows: list[Ra
 
 async def leaderboard(call: Call) -> Leaderboard:
     """Return the ratings, strongest first within each variant."""
-    results, (config, experiment), limit = results_of(call), _selected(call), call.query.get("limit", PAGE_DEFAULT)
-    at, shown = _parse_cursor(call.query.get("cursor"))
+    query = call.query_as(RatingsQuery)
+    results, (config, experiment), limit = results_of(call), _selected(call, query), query.limit
+    at, shown = _parse_cursor(query.cursor)
     await call.node.replica.wait_archived()
     rows: list[Rating] = []
     next_cursor: str | None = None
@@ -204,12 +161,13 @@ def _parse_cursor(cursor: str | None) -> tuple[str, int]:
 
 async def history(call: Call) -> Page[RatedResult]:
     """Return a page of the result log, newest first."""
-    query, (config, experiment) = call.query, _selected(call)
+    query = call.query_as(RatingsQuery)
+    config, experiment = _selected(call, query)
     await call.node.replica.wait_archived()
     models = (await line_of(call, RunKey.join(config, experiment))).generations if config and experiment else None
-    limit, is_wanted = query.get("limit", PAGE_DEFAULT), await _listed_results(call, config, models)
+    is_wanted = await _listed_results(call, config, models)
     try:
-        found, cursor = await results_of(call).history(config, query.get("cursor"), limit, is_wanted)
+        found, cursor = await results_of(call).history(config, query.cursor, query.limit, is_wanted)
     except BadCursor:
         raise _bad_cursor() from None
     tables = call.node.replica.machine.tables
@@ -248,7 +206,7 @@ async def _listed_results(
 async def workers(call: Call) -> MatchWorkers:
     """Return the workers whose results do not count, and those that report void games."""
     tables = call.node.replica.machine.tables
-    variant = call.query.get("config")
+    variant = call.query_as(MatchWorkersQuery).config
     with contextlib.suppress(RequestError):  # Workers that are set aside are listed for an unknown game too.
         variant = variant and variants.resolved(tables, variant, variants.Use.READ)
     answer = workers_view(tables, variant)
@@ -280,11 +238,12 @@ async def record(call: Call) -> ResultRecorded:
     body = model_names.resolved(tables, body, game.variant(body), faults, is_open=True, takes_best=False)
     if faults:
         raise problem_from_faults(faults)
-    games = summary(body, game, faults)
+    result = NewResult.of(body)
+    games = summary(result, game, faults)
     if faults:
         raise problem_from_faults(faults)
     ensure_key(call, Forwarded.of(call))
-    named = call.body.get("result_id")
+    named = result.result_id
     name = f"id\n{games['config']}\n{named}" if named is not None else f"key\n{call.principal.name}\n{call.key}"
     work_id = f"elo-{hashlib.sha256(name.encode()).hexdigest()[:32]}"
     results = results_of(call)
@@ -295,7 +254,7 @@ async def record(call: Call) -> ResultRecorded:
     item = {
         "work_id": work_id,
         "work_type": RECORDED,
-        "config": dict(sorted({**games, "board_type": body["board_type"], "num_players": _players(games)}.items())),
+        "config": dict(sorted({**games, "board_type": result.board_type, "num_players": _players(games)}.items())),
     }
     op = call.service.submission.verbs["add"].build(item, call.principal)
     assert isinstance(op, Add)
@@ -304,54 +263,48 @@ async def record(call: Call) -> ResultRecorded:
     return {"status": added["status"], "work_id": work_id}
 
 
-def summary(body: Body, game: Description, faults: list[Fault]) -> Json:
+def summary(result: NewResult, game: Description, faults: list[Fault]) -> Json:
     """Build the config of the item that stores an ``/elo/result`` body, and append its faults to ``faults``."""
-    players = body.get("num_players", 2)
-    games = outcome(body, players, simulations_of(body, game), faults, "set num_players")
+    players, simulations = result.num_players, result.simulations or default_simulations(game)
+    games = outcome(result, players, simulations, faults, "set num_players")
     return dict(sorted({"config": game.variant({"num_players": players}), **games}.items()))
 
 
-def simulations_of(body: Body, game: Description) -> int | None:
+def default_simulations(game: Description) -> int | None:
     """The search budget of the models whose names have none."""
-    simulations: int | None = body.get("simulations", SIMULATIONS if "simulations" in game.options else None)
-    return simulations
+    return SIMULATIONS if "simulations" in game.options else None
 
 
-def outcome(body: Body, players: int, simulations: int | None, faults: list[Fault], other_count: str) -> Json:
+def outcome(
+    result: NewResult | ImportedResult, players: int, simulations: int | None, faults: list[Fault], other_count: str
+) -> Json:
     """Return the ``agents`` of a result with their ``counts`` or ``points``, and append its faults to ``faults``.
 
     ``other_count`` tells the sender how to choose another number of players.
     """
-    by_seat = [name for name in SEAT_FIELDS if name in body]
-    by_count = [name for name in (*PAIR, *COUNTS) if name in body]
-    games: Json = {}
-    if by_seat and by_count:
-        faults.append(
-            Fault(f"/{by_count[0]}", "cannot be combined with seats and points, which describe a single game")
-        )
-    elif by_seat:
-        faults += [
-            Fault(f"/{name}", "is missing; send both seats and points") for name in SEAT_FIELDS if name not in body
-        ]
-        faults += [
-            Fault(f"/{name}", f"has {len(body[name])} entries for {players} players; {other_count}")
-            for name in by_seat
-            if len(body[name]) != players
-        ]
-        agents = [identity(name, simulations) for name in body.get("seats", ())]
-        games |= {"agents": agents, "points": [float(each) for each in body.get("points", ())]}
-        if len(set(agents)) < len(agents):
-            faults.append(Fault("/seats", "has the same agent twice, which says nothing about its strength"))
-    else:
-        faults += [
-            Fault(f"/{name}", "is required, unless seats and points are given") for name in PAIR if name not in body
-        ]
-        agents = [identity(body[name], simulations) for name in PAIR if name in body]
-        counts = [body.get(name, 0) for name in COUNTS]
-        games |= {"agents": agents, "counts": counts}
-        if not sum(counts) and not body.get("void"):
+    by_seat = {"seats": result.seats, "points": result.points}
+    pair = {"candidate": result.candidate, "opponent": result.opponent}
+    counts = {"wins": result.wins, "draws": result.draws, "losses": result.losses}
+    if not any(by_seat.values()):
+        missing = (name for name, agent in pair.items() if agent is None)
+        faults += [Fault(f"/{name}", "is required, unless seats and points are given") for name in missing]
+        if not any(counts.values()) and not (isinstance(result, ImportedResult) and result.void):
             faults.append(Fault("/wins", "wins, draws and losses are all zero: report at least one game"))
-    return games
+        agents = [identity(agent, simulations) for agent in pair.values() if agent is not None]
+        return {"agents": agents, "counts": [count or 0 for count in counts.values()]}
+    if others := [name for name, value in (*pair.items(), *counts.items()) if value is not None]:
+        faults.append(Fault(f"/{others[0]}", "cannot be combined with seats and points, which describe a single game"))
+        return {}
+    faults += [Fault(f"/{name}", "is missing; send both seats and points") for name in by_seat if not by_seat[name]]
+    faults += [
+        Fault(f"/{name}", f"has {len(entries)} entries for {players} players; {other_count}")
+        for name, entries in by_seat.items()
+        if entries and len(entries) != players
+    ]
+    agents = [identity(agent, simulations) for agent in result.seats or ()]
+    if len(set(agents)) < len(agents):
+        faults.append(Fault("/seats", "has the same agent twice, which says nothing about its strength"))
+    return {"agents": agents, "points": [float(points) for points in result.points or ()]}
 
 
 def _players(games: Json) -> int:
@@ -418,12 +371,12 @@ async def sync_buckets(call: Call) -> Buckets:
 
 async def sync_results(call: Call) -> Items[Json]:
     """Return the results of one bucket, sorted by key."""
-    query = call.query
-    found = await results_of(call).page(query["bucket"], query.get("after", ""), query.get("limit", PAGE_RESULTS))
+    query = call.query_as(BucketQuery)
+    found = await results_of(call).page(query.bucket, query.after, query.limit or PAGE_RESULTS)
     return {"items": [json.loads(result.body()) for result in found]}
 
 
-VERB: Final = Verb("elo_result", Role.SUBMITTER, True, False, Checker(BODY))
+VERB: Final = Verb("elo_result", Role.SUBMITTER, True, False)
 MODEL: Final = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 RESULT_EXAMPLE: Final = {"board_type": "hex8", "candidate": MODEL, "opponent": "random", "wins": 9, "losses": 1}
 
@@ -441,22 +394,22 @@ def routes() -> list[Route]:
                   "and `generation` say where a model was trained. A named run as `config` selects its models and "
                   "the named agents, with their ranks in the variant.",
               answers=[Answer(200, "A page, strongest first within each variant.", Leaderboard)],
-              problems=("rate_limited", "starting"), consistency=stale, query={"config": RANKED, **PAGING}),
+              problems=("rate_limited", "starting"), consistency=stale, query=RatingsQuery.schema()),
         Route("GET", "/elo/history", history, (Role.READER,), "List game results", "training",
               doc="`is_gate` marks games that decided a promotion. `distinct` is set if some games were repeats. "
                   "`node` is the worker that played; null for games played elsewhere. A result that `is_set_aside` "
                   "or `is_excluded` does not count. `GAME:NAME` selects the results of that run's models; its pages "
                   "may be short or empty although `next_cursor` is set.",
               answers=[Answer(200, "A page, newest first.", Page[RatedResult])],
-              problems=("rate_limited", "starting"), consistency=stale, query={"config": RANKED, **PAGING}),
+              problems=("rate_limited", "starting"), consistency=stale, query=RatingsQuery.schema()),
         Route("GET", "/elo/workers", workers, (Role.READER,), "List the workers whose results do not count", "training",
               doc="Planners read this. `available` is the number of workers that can play matches now.",
               answers=[Answer(200, "Sorted by node id.", MatchWorkers)], consistency=Consistency.LINEARIZABLE,
-              query={"config": Field(CONFIG.type, "The variant that the `available` workers must offer.")}),
+              query=MatchWorkersQuery.schema()),
         Route("POST", "/elo/result", record, (Role.SUBMITTER,), "Record games that were played elsewhere", "training",
               answers=[Answer(200, "The games were recorded, or already existed.", ResultRecorded)],
-              problems=("queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited", "conflict"), body=BODY,
-              body_forms=FORMS, body_example=RESULT_EXAMPLE, writes=True),
+              problems=("queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited", "conflict"),
+              body=NewResult.schema(), body_forms=FORMS, body_example=RESULT_EXAMPLE, writes=True),
         Route("GET", "/elo/sync/status", sync_status, (Role.READER,), "Get the sync status of this node's game results",
               "training", answers=[Answer(200, "The last comparison with each other voter.", EloSync)],
               problems=("rate_limited", "starting"), consistency=stale),
@@ -470,7 +423,5 @@ def routes() -> list[Route]:
         Route("GET", "/elo/sync/results", sync_results, peers_only, "Read one hash bucket of game results", "training",
               answers=[Answer(200, "Results, sorted by key.", Items[Json])],
               problems=("rate_limited", "starting"),
-              query={"bucket": Field(Integer(0, BUCKETS - 1), "The bucket's number.", required=True),
-                     "after": Field(String(RESULT_KEY_CHARS_MAX, 1), "The last key already read.", refers=True),
-                     "limit": Field(Integer(1, PAGE_RESULTS), "Page size.")}),
+              query=BucketQuery.schema(bucket=Integer(0, BUCKETS - 1), limit=Integer(1, PAGE_RESULTS))),
     ]  # fmt: skip

@@ -16,8 +16,8 @@ from ringraft.api.training.progress import lines_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.run_name import players_of
-from ringraft.base.schema import INTEGER_MAX, NAME, Array, Field, Integer, Object
 from ringraft.games.arguments import GAMES_PER_ITEM, NEEDS
+from ringraft.requests.ratings import NewMatch
 from ringraft.responses.ratings import Match
 from ringraft.responses.training import MatchStarted
 from ringraft.run_key import RunKey
@@ -33,22 +33,8 @@ from ringraft.training.history.progress import newest_matches
 from ringraft.training.planners.steps import STEPS_MAX
 from ringraft.training.requests import variants
 
-GAMES: Final = 200
-"""They measure a difference to about 50 Elo."""
-GAMES_MAX: Final = 100_000
 LISTED_MAX: Final = 5
-BODY: Final = Object(
-    {
-        "config": Field(NAME, "A game or a variant.", required=True),
-        "names": Field(Array(variants.RUN_NAME, 2, 2), variants.RUN_NAMES_WHAT, required=True),
-        "generations": Field(
-            Array(Integer(0, INTEGER_MAX), 2, 2),
-            "The generation that plays for each run. 0 is its best model, which is the default.",
-            refers=True,
-        ),
-        "num_games": Field(Integer(2, GAMES_MAX), f"{GAMES} when left out."),
-    }
-)
+BODY: Final = NewMatch.schema()
 
 
 class Matches(plans.Plans):
@@ -59,9 +45,9 @@ class Matches(plans.Plans):
 
     async def start(self, call: Call) -> MatchStarted:
         started = await super().start(call)
-        tables = call.node.replica.machine.tables
-        variant = variants.variant_of_runs(tables, call.body["config"], call.body["names"], variants.Use.READ)
-        game, size = game_of_variant(tables, variant), call.body.get("num_games", GAMES)
+        tables, asked = call.node.replica.machine.tables, call.body_as(NewMatch)
+        variant = variants.variant_of_runs(tables, asked.config, asked.names, variants.Use.READ)
+        game, size = game_of_variant(tables, variant), asked.num_games
         round_games = 1 if game is None else game.declaration.round_games
         return {**started, "num_games": size, "played_games": size * round_games}
 
@@ -70,27 +56,25 @@ class Matches(plans.Plans):
 
     async def _request(self, call: Call) -> Body:
         """Each model plays as it is rated. Parameters in which the experiments differ take the game's defaults."""
-        tables = call.node.replica.machine.tables
-        variant = variants.variant_of_runs(tables, call.body["config"], call.body["names"], variants.Use.CHANGE)
-        if len(set(call.body["names"])) == 1 and "generations" not in call.body:
-            raise Problem(
-                "invalid_field", f"/names: has {call.body['names'][0]} twice; name two runs, or two generations"
-            )
-        keys = [variants.key_of_name(tables, variant, name) for name in call.body["names"]]
+        tables, asked = call.node.replica.machine.tables, call.body_as(NewMatch)
+        variant = variants.variant_of_runs(tables, asked.config, asked.names, variants.Use.CHANGE)
+        if len(set(asked.names)) == 1 and not asked.generations:
+            raise Problem("invalid_field", f"/names: has {asked.names[0]} twice; name two runs, or two generations")
+        keys = [variants.key_of_name(tables, variant, name) for name in asked.names]
         sides, agents, configs = [], [], []
         lines = await lines_of(call.node, variant, keys)
-        for key, line, number in zip(keys, lines, call.body.get("generations", (0, 0)), strict=True):
+        for key, line, number in zip(keys, lines, asked.generations or (0, 0), strict=True):
             model = _model_of(tables, key, line, number)
             sides.append({"name": name_of(key), "generation": number or line.generations.get(model)})
             agents.append(model if line.simulations is None else f"{model}@{line.simulations}")
             configs.append((await setups.config_of(call, key, line))[1])
-        if agents[0] == agents[1] and "generations" in call.body:
-            raise Problem("conflict", f"/generations: {call.body['generations']} are the same model; name two models")
+        if agents[0] == agents[1] and asked.generations:
+            raise Problem("conflict", f"/generations: {asked.generations} are the same model; name two models")
         if agents[0] == agents[1]:
             raise Problem("conflict", f"{keys[0]} and {keys[1]} have the same best model; wait for a promotion")
         first, second = map(params_of, configs)
         params = {name: value for name, value in first.items() if second.get(name) == value or not configs[1]}
-        known, games, players = configs[1] | configs[0], call.body.get("num_games", GAMES), players_of(variant)
+        known, games, players = configs[1] | configs[0], asked.num_games, players_of(variant)
         game = game_of_variant(tables, variant)
         declared = {} if game is None else as_played(game.declaration).item_games
         item_games = declared.get("match", GAMES_PER_ITEM)

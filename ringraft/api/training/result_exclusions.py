@@ -7,14 +7,13 @@ from typing import Any, Final
 
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
-from ringraft.api.server.verbs import Body, Verb
-from ringraft.api.training.elo import AGENT, CONFIG, results_of
+from ringraft.api.server.verbs import Verb
+from ringraft.api.training.elo import results_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import rfc3339 as times
-from ringraft.base.rfc3339 import TIME
-from ringraft.base.schema import NODE_ID, Boolean, Checker, Either, Fault, Field, Object, String
-from ringraft.games.arguments import NAMED_AGENT
+from ringraft.base.schema import Fault, String
+from ringraft.requests.ratings import OfVariant, SelectedResults
 from ringraft.responses import result_exclusions as shown
 from ringraft.responses.parts import Items
 from ringraft.run_key import RunKey
@@ -34,45 +33,28 @@ from ringraft.training.ratings.results import identity
 from ringraft.training.requests import agent_names, model_names, variants
 
 CONDITIONS: Final = ("item", "agent", "node", "since", "until")
-BODY: Final = Object(
-    {
-        "config": Field(CONFIG.type, "A game or a variant. Its runs share one list of results.", required=True),
-        "item": Field(String(NAME_CHARS_MAX, 1), "The `work_id` of a result, or the id of its plan, campaign or loop."),
-        "agent": Field(
-            Either((NAMED_AGENT, AGENT), AGENT.what),
-            "An agent that played. A model stands for itself at any search depth.",
-            refers=True,
-        ),
-        "node": Field(NODE_ID, "The worker that played.", refers=True),
-        "since": Field(TIME, "The results that ended at this time or later.", refers=True),
-        "until": Field(TIME, "The results that ended before this time.", refers=True),
-        "why": Field(String(WHY_CHARS_MAX), "A note that is listed with the exclusion."),
-        "dry_run": Field(Boolean(), "Only say what would change."),
-    }
-)
+BODY: Final = SelectedResults.schema(item=String(NAME_CHARS_MAX, 1), why=String(WHY_CHARS_MAX))
 FORMS: Final = tuple({"required": [name]} for name in CONDITIONS)
-VERBS: Final = {
-    name: Verb(f"elo_{name}", Role.DEVELOPER, True, False, Checker(BODY)) for name in ("exclude", "include")
-}
+VERBS: Final = {name: Verb(f"elo_{name}", Role.DEVELOPER, True, False) for name in ("exclude", "include")}
 
 
-def _selection(tables: Tables, key: str, body: Body) -> ResultSelection:
+def _selection(tables: Tables, key: str, asked: SelectedResults) -> ResultSelection:
     """Raises Problem."""
-    if not any(name in body for name in CONDITIONS):
+    if not (asked.item or asked.agent or asked.node or asked.since or asked.until):
         raise Problem("invalid_field", f"nothing is selected: give at least one of {', '.join(CONDITIONS)}")
     faults: list[Fault] = []
-    config = agent_names.resolved(tables, {"model": body.get("agent", "")}, RunKey.of(key).variant)
+    config = agent_names.resolved(tables, {"model": asked.agent}, RunKey.of(key).variant)
     agent = model_names.resolved(tables, config, key, faults)["model"]
     if faults:
         raise problem_from_faults([fault._replace(pointer="/agent") for fault in faults])
-    item = body.get("item", "").lower()
+    item = asked.item.lower()
     if (campaign := tables.campaigns.get(item)) is not None:
         item = item_of_campaign(campaign)
     # A time of 0 would be no condition.
-    since_ms, until_ms = (max(1, times.wall_ms(body[name]) or 0) if name in body else 0 for name in ("since", "until"))
+    since_ms, until_ms = (max(1, times.wall_ms(text) or 0) if text else 0 for text in (asked.since, asked.until))
     if 0 < until_ms <= since_ms:
-        raise Problem("conflict", f"until is {body['until']}, which is not after since; give a later time")
-    return ResultSelection(item, identity(agent, None), body.get("node", "").lower(), since_ms, until_ms)
+        raise Problem("conflict", f"until is {asked.until}, which is not after since; give a later time")
+    return ResultSelection(item, identity(agent, None), asked.node.lower(), since_ms, until_ms)
 
 
 async def _count(call: Call, variant: str, *filters: list[ResultSelection]) -> list[shown.ResultCount]:
@@ -84,7 +66,7 @@ def _less(first: shown.ResultCount, second: shown.ResultCount) -> shown.ResultCo
     return {"results": first["results"] - second["results"], "games": first["games"] - second["games"]}
 
 
-async def _refuse_typing_error(call: Call, variant: str, selection: ResultSelection) -> None:
+async def _refuse_typing_error(call: Call, asked: SelectedResults, variant: str, selection: ResultSelection) -> None:
     """A name must have results, or be that of an item, a campaign, a loop or a worker that may yet give some."""
     tables, named = call.node.replica.machine.tables, replace(selection, since_wall_ms=0, until_wall_ms=0)
     running = {*tables.loops, *map(item_of_campaign, tables.campaigns.values())}
@@ -92,38 +74,40 @@ async def _refuse_typing_error(call: Call, variant: str, selection: ResultSelect
     if is_known_item and not named.agent and (not named.node or named.node in tables.nodes):
         return
     if not (await _count(call, variant, [named]))[0]["results"]:
-        asked = " and ".join(f"{name} {call.body[name]}" for name in ("item", "agent", "node") if name in call.body)
-        raise Problem("not_found", f"{variant} has no results of {asked}; `ringraft elo history` lists them")
+        names = {"item": asked.item, "agent": asked.agent, "node": asked.node}
+        given = " and ".join(f"{field} {name}" for field, name in names.items() if name)
+        raise Problem("not_found", f"{variant} has no results of {given}; `ringraft elo history` lists them")
 
 
 async def change(call: Call) -> shown.ResultsChanged:
     """Exclude results, or include them again."""
     await at_leader(call)
-    name, body, tables = call.request.path.rpartition("/")[2], call.body, call.node.replica.machine.tables
-    key, is_excluding = variants.resolved(tables, body["config"], variants.Use.CHANGE), name == "exclude"
+    asked = call.body_as(SelectedResults)
+    name, tables = call.request.path.rpartition("/")[2], call.node.replica.machine.tables
+    key, is_excluding = variants.resolved(tables, asked.config, variants.Use.CHANGE), name == "exclude"
     variant, experiment = RunKey.split(key)
-    if experiment and "item" not in body and "agent" not in body:
+    if experiment and not asked.item and not asked.agent:
         fix = f"give its loop's id as item, or give {variant} to {name} the results of all its runs"
         raise Problem("conflict", f"{key} shares its results with the other runs of {variant}; {fix}")
-    selection, before = _selection(tables, key, body), rules_of(tables, variant)
+    selection, before = _selection(tables, key, asked), rules_of(tables, variant)
     op: ExcludeResults | IncludeResults
     if is_excluding:
-        await _refuse_typing_error(call, variant, selection)
-        op = ExcludeResults(variant, selection, call.principal.name, body.get("why", ""))
+        await _refuse_typing_error(call, asked, variant, selection)
+        op = ExcludeResults(variant, selection, call.principal.name, asked.why)
         rules = excluding(before, ResultExclusion(selection, tables.wall_ms))
         if (refusal := why_no_room(tables, variant, rules)) is not None:
             raise Problem(refusal.code, refusal.detail)
     else:
         op, rules = IncludeResults(variant, selection, call.principal.name), including(before, selection)
     old, new = ([rule.selection for rule in some] for some in (before, rules))
-    asked = [] if is_excluding else [selection]
-    were, are, selected, either = await _count(call, variant, old, new, asked, [*asked, *new])
-    if not body.get("dry_run"):
+    included = [] if is_excluding else [selection]
+    were, are, selected, either = await _count(call, variant, old, new, included, [*included, *new])
+    if not asked.dry_run:
         await commit(call, call.command(VERBS[name], op), VERBS[name])
     return {
         "status": "excluded" if is_excluding else "included",
         "config": variant,
-        "dry_run": bool(body.get("dry_run")),
+        "dry_run": asked.dry_run,
         "changed": _less(are, were) if is_excluding else _less(were, are),
         "excluded": are,
         "has_changed_rules": rules != before,
@@ -148,7 +132,7 @@ def _view(variant: str, rule: ResultExclusion) -> shown.ResultExclusion:
 
 async def list_exclusions(call: Call) -> Items[shown.ResultExclusion]:
     tables = call.node.replica.machine.tables
-    variant = variants.variant_of(tables, call.query["config"], variants.Use.READ)
+    variant = variants.variant_of(tables, call.query_as(OfVariant).config, variants.Use.READ)
     return {"items": [_view(variant, rule) for rule in rules_of(tables, variant)]}
 
 
@@ -170,5 +154,5 @@ def routes() -> list[Route]:
         Route("GET", "/elo/exclusions", list_exclusions, (Role.READER,), "List the exclusions of results", "training",
               answers=[Answer(200, "Oldest first.", Items[shown.ResultExclusion])], problems=("not_found",),
               consistency=Consistency.LINEARIZABLE,
-              query={"config": Field(CONFIG.type, "A game or a variant.", required=True)}),
+              query=OfVariant.schema()),
     ]  # fmt: skip

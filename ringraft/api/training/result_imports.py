@@ -6,16 +6,18 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
-from ringraft.api.server.verbs import Body, Verb
+from ringraft.api.server.verbs import Verb
 from ringraft.api.training import elo
 from ringraft.api.training.agent_names import propose
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.run_name import players_of
-from ringraft.base.schema import Array, Boolean, Checker, Fault, Field, Integer, Map, Object, String, shown
-from ringraft.bounds import RESULT_GAMES_MAX, RESULT_KEY_CHARS_MAX
+from ringraft.base.schema import Array, Fault, Map, String, shown
+from ringraft.requests.ratings import PLAYER, ImportedResult, ResultImport
 from ringraft.responses.parts import Json
 from ringraft.responses.players import ResultsImported
 from ringraft.run_key import RunKey
@@ -28,45 +30,12 @@ from ringraft.training.ratings import imports
 from ringraft.training.ratings.results import PLAYERS_MAX, RECORDED
 from ringraft.training.requests import agent_names, game_catalog, model_names, variants
 
-DETAILS: Final = ("shared", "void", "distinct")
-GAME_FIELDS: Final = (*elo.PAIR, *elo.COUNTS, *elo.SEAT_FIELDS)
-RESULT: Final = Object(
-    {
-        "key": Field(
-            String(RESULT_KEY_CHARS_MAX, 1),
-            "What identifies these games in the variant. Each key counts once.",
-            required=True,
-        ),
-        "exported_key": Field(
-            String(RESULT_KEY_CHARS_MAX, 1), "Their `key` in `/elo/history`. If this cluster has it, they are known."
-        ),
-        **{name: elo.BODY.fields[name] for name in GAME_FIELDS},
-        "shared": Field(
-            Map(elo.COUNTED, PLAYERS_MAX), "Of the draws, those that fewer than all seats share, by that number."
-        ),
-        "void": Field(elo.COUNTED, "The games without a result."),
-        "distinct": Field(Integer(1, RESULT_GAMES_MAX), "How many of the games were different, if some were repeats."),
-    }
+BODY: Final = ResultImport.schema(
+    import_id=String(48, 1, f"^{imports.ID_PREFIX}[0-9a-z]+$", f"{imports.ID_PREFIX} and lower-case letters or digits"),
+    results=Array(ImportedResult.schema(), imports.BATCH_MAX),
+    names=Map(PLAYER, PLAYERS_MAX * imports.BATCH_MAX),
 )
-BODY: Final = Object(
-    {
-        "config": Field(String(256, 1), "A game or a variant.", required=True),
-        "import_id": Field(
-            String(48, 1, f"^{imports.ID_PREFIX}[0-9a-z]+$", f"{imports.ID_PREFIX} and lower-case letters or digits"),
-            "The `work_id` of the new results, by which `/elo/exclude` selects them.",
-            required=True,
-        ),
-        "results": Field(Array(RESULT, imports.BATCH_MAX), "As for `/elo/result`.", required=True),
-        "names": Field(Map(elo.PLAYER, PLAYERS_MAX * imports.BATCH_MAX), "Names for those models that have none."),
-        "again": Field(
-            String(16, 1, "^[0-9a-z]+$", "lower-case letters or digits"),
-            "Take the results of excluded imports as new. This is appended to `import_id`, after a `-`.",
-        ),
-        "keeps_keys": Field(Boolean(), "Store each result under its `exported_key`, which no other result may have."),
-        "dry_run": Field(Boolean(), "Only say which results are known."),
-    }
-)
-VERB: Final = Verb("elo_import", Role.SUBMITTER, True, False, Checker(BODY))
+VERB: Final = Verb("elo_import", Role.SUBMITTER, True, False)
 
 
 class _LogPosition(NamedTuple):
@@ -77,11 +46,11 @@ class _LogPosition(NamedTuple):
     """The ``work_id`` of the result that is there."""
 
 
-def _agents_of(result: Body) -> list[str]:
-    return [*(result[name] for name in elo.PAIR if name in result), *result.get("seats", ())]
+def _agents_of(result: ImportedResult) -> list[str]:
+    return [*filter(None, (result.candidate, result.opponent)), *(result.seats or ())]
 
 
-def _checked(tables: Tables, variant: str, results: Sequence[Body]) -> list[Json]:
+def _checked(tables: Tables, variant: str, results: Sequence[ImportedResult]) -> list[Json]:
     """Return the results in the form of the result log, without their keys. Raises Problem."""
     game = game_catalog.of_config(tables, variants.split_variant(tables, {"board_type": variant}))
     players = players_of(variant)
@@ -92,40 +61,44 @@ def _checked(tables: Tables, variant: str, results: Sequence[Body]) -> list[Json
     if faults:
         raise problem_from_faults([fault._replace(pointer="/results") for fault in faults])
     resolved = dict(zip(given, agents, strict=True))
-    simulations = elo.simulations_of({}, game)
+    simulations = elo.default_simulations(game)
     rows = []
     for number, result in enumerate(results):
-        body = dict(result) | {name: resolved[result[name]] for name in elo.PAIR if name in result}
-        if "seats" in result:
-            body["seats"] = [resolved[agent] for agent in result["seats"]]
+        games = replace(
+            result,
+            candidate=result.candidate and resolved[result.candidate],
+            opponent=result.opponent and resolved[result.opponent],
+            seats=result.seats and [resolved[agent] for agent in result.seats],
+        )
         own_faults: list[Fault] = []
-        row = elo.outcome(body, players, simulations, own_faults, "name the variant with that many players")
+        row = elo.outcome(games, players, simulations, own_faults, "name the variant with that many players")
         own_faults = own_faults or _further_faults(result, row["agents"], players)
         if own_faults:
             faults += [fault._replace(pointer=f"/results/{number}{fault.pointer}") for fault in own_faults]
-        rows.append(row | {name: result[name] for name in DETAILS if result.get(name)})
+        details = {"shared": result.shared, "void": result.void, "distinct": result.distinct}
+        rows.append(row | {name: value for name, value in details.items() if value})
     if faults:
         raise problem_from_faults(faults)
     return rows
 
 
-def _further_faults(result: Body, agents: Sequence[str], players: int) -> list[Fault]:
+def _further_faults(result: ImportedResult, agents: Sequence[str], players: int) -> list[Fault]:
     if len(set(agents)) < len(agents):
         # Such games would be taken for a test of the cluster's own match program.
-        return [Fault("/opponent", f"is the same agent as {shown(result['candidate'])}; leave these games out")]
-    if "shared" in result and read_shared(result["shared"], result.get("draws", 0), players) is None:
+        return [Fault("/opponent", f"is the same agent as {shown(result.candidate)}; leave these games out")]
+    if result.shared is not None and read_shared(result.shared, result.draws or 0, players) is None:
         return [Fault("/shared", f"must count at most the draws, by numbers of seats from 2 to {players}")]
     return []
 
 
-async def _places(call: Call, variant: str, excluded: set[str]) -> list[_LogPosition]:
+async def _places(call: Call, asked: ResultImport, variant: str, excluded: set[str]) -> list[_LogPosition]:
     """Find each result of the request. One that was imported again has a key that derives from its excluded copy."""
-    results, log = call.body["results"], elo.results_of(call)
-    keys = [imports.key_of(variant, result["key"]) for result in results]
-    exported = [result.get("exported_key", "") for result in results]
+    results, log = asked.results, elo.results_of(call)
+    keys = [imports.key_of(variant, result.key) for result in results]
+    exported = [result.exported_key for result in results]
     known = await log.work_ids(variant, [*keys, *filter(None, exported)])
     places = [
-        _LogPosition(origin if origin and call.body.get("keeps_keys") else key, known.get(key) or known.get(origin))
+        _LogPosition(origin if origin and asked.keeps_keys else key, known.get(key) or known.get(origin))
         for key, origin in zip(keys, exported, strict=True)
     ]
     waiting = [number for number, place in enumerate(places) if place.known_as in excluded]
@@ -133,7 +106,7 @@ async def _places(call: Call, variant: str, excluded: set[str]) -> list[_LogPosi
         later_keys = {number: imports.key_of(places[number].key) for number in waiting}
         known = await log.work_ids(variant, list(later_keys.values()))
         for number, key in later_keys.items():
-            if key in known or "again" in call.body:
+            if key in known or asked.again:
                 places[number] = _LogPosition(key, known.get(key))
         waiting = [number for number, key in later_keys.items() if known.get(key) in excluded]
     return places
@@ -142,26 +115,26 @@ async def _places(call: Call, variant: str, excluded: set[str]) -> list[_LogPosi
 async def import_results(call: Call) -> ResultsImported:
     """Record the results that the cluster does not have, as one item that is COMPLETED from the start."""
     await at_leader(call)
-    body, tables = call.body, call.node.replica.machine.tables
-    variant = variants.variant_of(tables, body["config"], variants.Use.CHANGE)
+    asked, tables = call.body_as(ResultImport), call.node.replica.machine.tables
+    variant = variants.variant_of(tables, asked.config, variants.Use.CHANGE)
     if not 2 <= (RunKey(variant).players or 0) <= PLAYERS_MAX:
         raise Problem("conflict", f"config is {variant}, but only games of 2 to {PLAYERS_MAX} players are rated")
-    rows = _checked(tables, variant, body["results"])
+    rows = _checked(tables, variant, asked.results)
     # A sender that is faster than the archive waits here.
     await call.node.replica.wait_archived()
     selections = excluded_results(tables, variant)
     excluded = {
         one.item for one in selections if one.item.startswith(imports.ID_PREFIX) and one == ResultSelection(one.item)
     }
-    places = await _places(call, variant, excluded)
+    places = await _places(call, asked, variant, excluded)
     new = [{"key": place.key, **row} for place, row in zip(places, rows, strict=True) if place.known_as is None]
-    import_id = body["import_id"] + (f"-{body['again']}" if "again" in body else "")
+    import_id = asked.import_id + (f"-{asked.again}" if asked.again else "")
     warnings: list[str] = []
-    if new and not body.get("dry_run"):
+    if new and not asked.dry_run:
         config = imports.pack(variant, new)
         await _record(call, import_id, config)
         wishes = {
-            model: body.get("names", {}).get(model, "")
+            model: (asked.names or {}).get(model, "")
             for model in agent_names.unnamed(tables, variant, config["agents"])
         }
         warnings = await propose(call, variant, wishes)

@@ -27,7 +27,7 @@ from ringraft.membership.base import closed_workers
 from ringraft.pools.fit import why_no_pool_rents
 from ringraft.replica.replica import WaitersFull
 from ringraft.requests.leases import ClaimQuery, ClaimRequest
-from ringraft.requests.work import AddQuery, HistoryQuery, ItemFilters, ItemQuery, ItemsQuery
+from ringraft.requests.work import AddQuery, HistoryQuery, ItemQuery, ItemsQuery
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.work import (
     Added,
@@ -57,7 +57,6 @@ from ringraft.state.waiting.unmet_demand import unmet_demands
 ASK_VOTERS_S = 2.0
 """The timeout for looking up an item in the other voters' archives."""
 
-FILTERS = ItemFilters.schema().fields
 GATHER_SHARE = 0.005
 """A renewal waits for others for at most this share of the workers' heartbeat interval: 300 ms at the longest."""
 

@@ -7,19 +7,17 @@ import sqlite3
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.visibility.gate import viewer_of
 from ringraft.api.work.descriptions import describe_item, describe_run
-from ringraft.api.work.routes import FILTERS
-from ringraft.archive.failures import FAILURES_MAX, NAMES_MAX, SIGNATURE_CHARS, failure_report
+from ringraft.api.work.routes import canonical_type
+from ringraft.archive.failures import FAILURES_MAX, NAMES_MAX, failure_report
 from ringraft.archive.reruns import STOPPED, Kind, Replaced, archived_reruns, replaced_items
 from ringraft.archive.search import FINISHED_MAX, Group, Query, Search
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.item_fields import WORK_TYPE_ALIASES
-from ringraft.base.schema import Boolean, Field, Integer, String
 from ringraft.base.timeslice import in_slices
+from ringraft.requests.search import TEXT_CHARS_MAX, FailuresQuery, SearchQuery
 from ringraft.responses.work import Failures, Found, FoundRow
 from ringraft.state import view
 from ringraft.state.model import WorkState
@@ -32,8 +30,6 @@ PLACEHOLDER = re.compile(r"\{([^{}]+)\}")
 SLICE_MS = 4
 SEARCHES_MAX = 8
 """The maximum number of concurrent searches on one node. Each holds the id of every live item that matches."""
-TEXT_CHARS_MAX = 200
-SPAN_MAX_S = 10 * 365 * 86_400
 
 
 class Searches:
@@ -53,19 +49,19 @@ class Searches:
 
 
 async def _search(call: Call) -> Found:
-    asked, replica = call.query, call.node.replica
+    asked, replica = call.query_as(SearchQuery), call.node.replica
     query = Query(
-        text=asked.get("q"),
-        state=asked.get("state"),
-        work_type=WORK_TYPE_ALIASES.get(asked.get("work_type", ""), asked.get("work_type")),
-        group=asked.get("group"),
-        node_id=asked.get("node_id"),
-        signature=asked.get("error"),
+        text=asked.q,
+        state=asked.state,
+        work_type=canonical_type(asked.work_type),
+        group=asked.group,
+        node_id=asked.node_id,
+        signature=asked.error,
         since_wall_ms=since_of(call),
-        folds_groups=asked.get("fold", False),
+        folds_groups=asked.fold,
         skips_job_errors=viewer_of(call) is not None,
     )
-    search, offset, limit = Search(query), int(asked.get("cursor", 0)), asked.get("limit", PAGE_DEFAULT)
+    search, offset, limit = Search(query), int(asked.cursor), asked.limit
     await in_slices(search.scan_live(lambda: replica.machine.tables), call.node.clock, SLICE_MS)
     await replica.wait_archived()
     page = await call.node.archive.read(lambda connection: search.page(connection, offset, limit))
@@ -83,7 +79,8 @@ async def _search(call: Call) -> Found:
 
 
 def since_of(call: Call) -> int | None:
-    return call.node.clock.wall_ms() - 1000 * call.query["span_s"] if "span_s" in call.query else None
+    span_s = FailuresQuery.of(call.query).span_s
+    return None if span_s is None else call.node.clock.wall_ms() - 1000 * span_s
 
 
 def _by_state(counts: Counter[str]) -> dict[str, int]:
@@ -165,25 +162,14 @@ def _group_row(group: Group) -> FoundRow:
 
 
 async def failures(call: Call) -> Failures:
-    since_wall_ms, limit = since_of(call) or 0, call.query.get("limit", PAGE_DEFAULT)
+    asked = call.query_as(FailuresQuery)
+    since_wall_ms, limit = since_of(call) or 0, asked.limit
     await call.node.replica.wait_archived()
     found: Failures = await call.node.archive.read(lambda connection: failure_report(connection, since_wall_ms, limit))
     return found
 
 
-SPAN = Field(Integer(1, SPAN_MAX_S), "Leave out items that finished more than this many seconds ago.")
-SEARCH_QUERY = {
-    "q": Field(String(TEXT_CHARS_MAX, 1), "Part of an id, type, group, node or error, in any case."),
-    **FILTERS,
-    "error": Field(
-        String(SIGNATURE_CHARS, SIGNATURE_CHARS, "^[0-9a-f]+$", what="a signature from /work/failures"),
-        "A `signature` from `/work/failures`.",
-    ),
-    "span_s": SPAN,
-    "fold": Field(Boolean(), "Show each group as one row."),
-    "limit": PAGING["limit"],
-    "cursor": Field(String(9, 1, "^[0-9]+$", what="a number of rows"), "`next_cursor` from the previous page."),
-}
+SEARCH_QUERY = SearchQuery.schema().fields
 
 
 def routes() -> list[Route]:
@@ -195,14 +181,14 @@ def routes() -> list[Route]:
                   "`searched_since` is then set. `folded_until` is set if items of loops that finished until then "
                   "were folded. They have no rows, and only a search by group, type and state counts them. "
                   "`summary` is the command or config of the item, or of one item of the group.",
-              answers=[Answer(200, "A page of rows.", Found)], query=SEARCH_QUERY, problems=("rate_limited",),
-              consistency=Consistency.STALE),
+              answers=[Answer(200, "A page of rows.", Found)], query=SearchQuery.schema(),
+              problems=("rate_limited",), consistency=Consistency.STALE),
         Route("GET", "/work/failures", failures, (Role.READER,), "List failed items, grouped by error", "work",
               doc="Errors that differ only in numbers, hashes or ids are one group; exit codes and HTTP statuses "
                   "are kept apart. `error` and `work_id` are those of the group's newest item. `errors` is the number "
                   f"of groups and `failed` the number of items, of which the newest {FAILURES_MAX:,} are counted. "
                   "`retried` counts the items that failed in that time, and were retried or have a finished rerun.",
               answers=[Answer(200, "The largest groups.", Failures)],
-              query={"span_s": SPAN, "limit": PAGING["limit"]}, problems=("rate_limited",),
+              query=FailuresQuery.schema(), problems=("rate_limited",),
               consistency=Consistency.STALE),
     ]  # fmt: skip
