@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypedDict, TypeVar
 
 from ringraft.client.errors import ApiError
 from ringraft.client.items import Items
 from ringraft.client.outages import outlasting_outages
-from ringraft.client.subject import Json, Subject
+from ringraft.client.subject import Subject
 
 if TYPE_CHECKING:
     from ringraft.responses import training
@@ -19,7 +19,13 @@ CANCEL_ROUNDS_MAX: Final = 5
 ENDED: Final = ("done", "failed", "cancelled")
 
 Row = TypeVar("Row")
-Status = TypeVar("Status", bound=Mapping[str, Any])
+Status = TypeVar("Status", bound="training.PlanStatus")
+
+
+class PlanCancelled(TypedDict):
+    id: str
+    status: str
+    count: int
 
 
 class Plans(Subject, Generic[Row, Status]):
@@ -62,28 +68,29 @@ class Plans(Subject, Generic[Row, Status]):
                 last = report
         return last
 
-    async def cancel(self, plan_id: str) -> Json:
+    async def cancel(self, plan_id: str) -> PlanCancelled:
         """Cancel it. Returns the ``count`` of cancelled items, and as ``status`` its state afterwards."""
         count, report = 0, await self.status(plan_id, consistency="linearizable")
-        plan_id = report.get("id", plan_id)  # A loop may have been given by its name.
+        plan_id = report["id"]  # A loop may have been given by its name.
         for _ in range(CANCEL_ROUNDS_MAX):
             if report["state"] in ENDED:
                 break
             try:
-                count += (await self._cancel_once(plan_id, report))["count"]
+                count += await self._cancel_once(plan_id, report)
             except ApiError as error:
                 if error.code != "already_final":
                     raise
             report = await self.status(plan_id, consistency="linearizable")
         return {"id": plan_id, "status": report["state"], "count": count}
 
-    async def _cancel_once(self, plan_id: str, report: Mapping[str, Any]) -> Mapping[str, Any]:
+    async def _cancel_once(self, plan_id: str, report: Status) -> int:
         # A step's items share the step's group. The first step is cancelled by id instead, because its group may be
         # that of the item that started the plan.
         items = Items(self.client, **self._options)
         if "next" not in report:
-            return await items.cancel(plan_id)
-        return await items.cancel(group=(await items.get(report["next"], consistency="linearizable"))["group"])
+            return (await items.cancel(plan_id))["count"]
+        step = await items.get(report["next"], consistency="linearizable")
+        return (await items.cancel(group=step["group"]))["count"]
 
 
 class StreamingPlans(Plans[Row, Status]):
@@ -153,7 +160,8 @@ class Loops(Plans["training.LoopRow", "training.Loop"]):
         """Change settings, which are given as for ``start``. Items that exist keep theirs."""
         return await self._write("/loop/set", {**(settings or {}), **more, "id": plan_id}, key)
 
-    async def _cancel_once(self, plan_id: str, report: Mapping[str, Any]) -> Mapping[str, Any]:
+    async def _cancel_once(self, plan_id: str, report: training.Loop) -> int:
         if "busy_s" not in report:  # The cluster has no record of the loop, because it is not yet upgraded.
             return await super()._cancel_once(plan_id, report)
-        return await self._write("/loop/cancel", {"id": plan_id}, None)
+        done: training.LoopChanged = await self._write("/loop/cancel", {"id": plan_id}, None)
+        return done["count"]

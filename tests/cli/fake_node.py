@@ -10,6 +10,8 @@ from typing import Any
 
 from aiohttp import web
 
+from ringraft.responses.work import WorkItem
+from tests.cli.responses import whole
 from tests.waiting import HANG_S
 
 Answer = tuple[int, Any]
@@ -22,6 +24,8 @@ class FakeNode:
         self.answers: dict[tuple[str, str], Answer | Callable[[dict[str, str], Any], Answer]] = {
             ("GET", "/work/groups"): (200, {"items": [], "next_cursor": None})
         }
+        self.shapes: dict[str, type] = {}
+        """By path, the type whose required fields are added to an answer that lacks them."""
         self.requests: list[tuple[str, str, Any]] = []
         self.credentials: set[str | None] = set()
         """The ``Authorization`` headers received; None for a request without one."""
@@ -69,6 +73,8 @@ class FakeNode:
             return problem(status, value, f"refused with {value}")
         if isinstance(value, str):
             return web.Response(text=value)
+        if request.path in self.shapes:
+            value = whole(self.shapes[request.path], **value)
         return web.json_response(value, status=status)
 
 
@@ -80,7 +86,7 @@ def problem(status: int, code: str, detail: str) -> web.Response:
 
 def item(work_id: str, state: str = "PENDING", **more: Any) -> dict[str, Any]:
     """A work item as the API shows it."""
-    return {
+    fields = {
         "work_id": work_id,
         "work_type": "selfplay",
         "config": {"num_games": 10},
@@ -89,14 +95,9 @@ def item(work_id: str, state: str = "PENDING", **more: Any) -> dict[str, Any]:
         "attempt": 0,
         "max_attempts": 3,
         "created_at": "2026-01-01T00:00:00.000Z",
-        "lease": None,
-        "progress": None,
-        "result": None,
-        "error": None,
         "artifacts": [],
-        "history": [],
-        **more,
     }
+    return whole(WorkItem, **fields | more)
 
 
 def voter(node_id: str, **more: Any) -> dict[str, Any]:

@@ -17,20 +17,18 @@ from ringraft.client.notifications import Notifications
 from ringraft.client.plans import ENDED, Loops
 from ringraft.client.policy import Policy
 from ringraft.client.records import FINAL
-from ringraft.client.subject import if_found
+from ringraft.client.subject import or_none
 from ringraft.client.training import Datasets, Games
 
 if TYPE_CHECKING:
     from ringraft.client import Client
 
-Record = Mapping[str, Any]
+
+def _author_text(author: str | None) -> str:
+    return f", by {author}" if author else ""
 
 
-def _author_text(record: Record) -> str:
-    return f", by {record['author']}" if record.get("author") else ""
-
-
-async def of_items(client: Client, items: Sequence[Record]) -> Loss:
+async def of_items(client: Client, items: Sequence[Mapping[str, Any]]) -> Loss:
     unfinished = [item for item in items if item["state"] not in FINAL]
     ids_by_author: dict[str, list[str]] = {}
     for item in unfinished:
@@ -40,7 +38,7 @@ async def of_items(client: Client, items: Sequence[Record]) -> Loss:
         for author, ids in sorted(ids_by_author.items())
     ]
     # A plan or a campaign adds items all the time. They go on with the work that was listed.
-    submitted = [item["work_id"] for item in unfinished if not (item.get("parent") or item.get("campaign"))]
+    submitted = [item["work_id"] for item in unfinished if not (item["parent"] or item.get("campaign"))]
     return await read_loss(client, *(lines or ["no unfinished item"]), parts=[*ids_by_author, *submitted])
 
 
@@ -54,35 +52,31 @@ async def of_queue(client: Client) -> Loss:
     return await read_loss(client, *lines)
 
 
-async def of_loops(client: Client, loops: Sequence[Record]) -> Loss:
-    return await read_loss(client, *(f"{loop['id']} of {loop['config']}{_author_text(loop)}" for loop in loops))
-
-
-async def of_plan(client: Client, plan: Record) -> Loss:
-    """Only a loop has a record with its author. Another plan is its group of items."""
-    if "author" in plan:
-        return await of_loops(client, [plan])
-    return await of_group(client, plan["id"])
+async def of_loops(client: Client, loops: Sequence[Mapping[str, Any]]) -> Loss:
+    return await read_loss(
+        client, *(f"{loop['id']} of {loop['config']}{_author_text(loop.get('author'))}" for loop in loops)
+    )
 
 
 async def of_rollback(client: Client, run: str) -> Loss:
-    loop = await if_found(Loops(client).status(run))
+    loop = await or_none(Loops(client).status(run))
     if not loop or loop["state"] in ENDED:
         return await read_loss(client)
-    return await read_loss(client, f"any trainings and gates in flight of {run}{_author_text(loop)}")
+    return await read_loss(client, f"any trainings and gates in flight of {run}{_author_text(loop.get('author'))}")
 
 
 async def of_dataset(client: Client, run: str) -> Loss:
     dataset = await Datasets(client).get(run)
-    loop = await if_found(Loops(client).status(dataset["dataset"]))
+    loop = await or_none(Loops(client).status(dataset["dataset"]))
     games = plural(0 if dataset["games_from"] else dataset["games"], "game")
-    line = f"{games} and the trainer's states of {dataset['dataset']}{_author_text(loop)}"
+    author = None if loop is None else loop.get("author")
+    line = f"{games} and the trainer's states of {dataset['dataset']}{_author_text(author)}"
     return await read_loss(client, line, parts=[line, *dataset["trained"]])
 
 
 async def of_game(client: Client, name: str) -> Loss:
-    game = await if_found(Games(client).get(name))
-    if not game.get("version"):
+    game = await or_none(Games(client).get(name))
+    if game is None or not game["version"]:
         return await read_loss(client)
     return await read_loss(client, f"the game {name} in version {game['version']}, by {game['added_by']}")
 
@@ -90,13 +84,13 @@ async def of_game(client: Client, name: str) -> Loss:
 async def of_campaign(client: Client, campaign_id: str) -> Loss:
     campaign = await Campaigns(client).get(campaign_id)
     items = plural(campaign["items"]["live"], "unfinished item")
-    return await read_loss(client, f"the campaign {campaign_id} with {items}{_author_text(campaign)}")
+    return await read_loss(client, f"the campaign {campaign_id} with {items}{_author_text(campaign['author'])}")
 
 
 async def of_schedule(client: Client, schedule_id: str) -> Loss:
     schedule = await Schedules(client).get(schedule_id)
     work_type = schedule["item"]["work_type"]
-    return await read_loss(client, f"the schedule {schedule_id} of {work_type} items{_author_text(schedule)}")
+    return await read_loss(client, f"the schedule {schedule_id} of {work_type} items{_author_text(schedule['author'])}")
 
 
 async def of_pin(client: Client, sha256: str) -> Loss:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import groupby, zip_longest
-from typing import Any
+from itertools import groupby
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -28,16 +28,32 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.reasons import warn
-from ringraft.cli.support.request import Answer, Cell, Commands, Rows
+from ringraft.cli.support.request import Columns, Commands, Rows, print_rows
 from ringraft.cli.support.run_argument import run_argument
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import experiments, matrix, result_commands, result_exclusions
-from ringraft.cli.training.agents import agent_text, interval_columns, short_agent, with_columns, with_lead
+from ringraft.cli.training.agents import agent_text, short_agent
+from ringraft.cli.training.columns import interval_columns, lead_in, with_columns, with_lead
 from ringraft.cli.training.experiments import trained_configs
 from ringraft.cli.work.model_names import expand_agents
 from ringraft.client import ApiError, ClientError
 from ringraft.client.ratings import Ratings
 from ringraft.run_key import RunKey
+
+if TYPE_CHECKING:
+    from ringraft.responses.parts import Page
+    from ringraft.responses.ratings import (
+        Interval,
+        Leaderboard,
+        MatchWorkers,
+        MilestoneScore,
+        Progress,
+        RatedResult,
+        Rating,
+        SetAside,
+        VoidGames,
+        VoterSync,
+    )
 
 LIMIT = click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
@@ -70,8 +86,8 @@ elo.add_command(result_exclusions.include)
 elo.add_command(result_exclusions.exclusions)
 
 
-def _note(row: Answer) -> str:
-    notes = {"provisional": row.get("is_provisional"), "unanchored": row.get("is_anchored") is False}
+def _note(row: Rating) -> str:
+    notes = {"provisional": row["is_provisional"], "unanchored": not row["is_anchored"]}
     return ",".join(note for note, applies in notes.items() if applies)
 
 
@@ -85,54 +101,63 @@ def _other_variants(run: RunKey | None, shown: str, known: Iterable[str]) -> str
     return listed and f"{run.variant} stands for its first variant only; to see another, give {listed}"
 
 
-def _even_wins(page: Answer) -> str:
+def _even_wins(page: Page[RatedResult]) -> str:
     """The hint for a page that has counts of more than two players. Otherwise empty."""
-    players = {players_of(row["config"]) for row in page["items"] if row.get("points") is None}
+    players = {players_of(row["config"]) for row in page["items"] if row["points"] is None}
     return "; ".join(filter(None, map(even_text, sorted(players))))
 
 
-async def _history(ratings: Ratings, run: RunKey | None, limit: int) -> Answer:
+async def _history(ratings: Ratings, run: RunKey | None, limit: int) -> Page[RatedResult]:
     """The pages of a named run may be short."""
     config = None if run is None else run.run
     page = await ratings.history(config, limit=limit)
     results = page["items"]
-    while page.get("next_cursor") and len(results) < limit:
+    while page["next_cursor"] and len(results) < limit:
         page = await ratings.history(config, limit=limit - len(results), cursor=page["next_cursor"])
         results += page["items"]
     return {**page, "items": results}
 
 
 commands = Commands(Ratings, elo)
-LEADERBOARD = Rows(
-    "items",
-    {"VARIANT": "config", "RANK#": "rank",
-     "=!AGENT": lambda row: agent_text(row["agent"], row.get("name")),
-     "!ELO#": lambda row: f"{row['elo']:.0f}",
-     "±#": lambda row: "pinned" if row["is_pinned"] else f"{row['error']:.0f}", "GAMES#": "games",
-     "?WINS#": "wins", "?DRAWS#": "draws", "?LOSSES#": "losses", "!NOTE": _note,
-     "RUN NAME": lambda row: row.get("experiment"), "GEN#": lambda row: row.get("generation"),
-     "+NAME": lambda row: row.get("name")},
-    "no rated games yet",
-)  # fmt: skip
+LEADERBOARD: Columns[Rating] = {
+    "VARIANT": lambda row: row["config"],
+    "RANK#": lambda row: row["rank"],
+    "=!AGENT": lambda row: agent_text(row["agent"], row["name"]),
+    "!ELO#": lambda row: f"{row['elo']:.0f}",
+    "±#": lambda row: "pinned" if row["is_pinned"] else f"{row['error']:.0f}",
+    "GAMES#": lambda row: row["games"],
+    "?WINS#": lambda row: row["wins"],
+    "?DRAWS#": lambda row: row["draws"],
+    "?LOSSES#": lambda row: row["losses"],
+    "!NOTE": _note,
+    "RUN NAME": lambda row: row["experiment"],
+    "GEN#": lambda row: row["generation"],
+    "+NAME": lambda row: row["name"],
+}
 
 
-def _anchored_first(rows: Iterable[Answer]) -> list[Answer]:
-    """List each variant's unanchored agents last and without a rank, because their numbers are on another scale."""
-    ranked: list[Answer] = []
+def _anchored_first(rows: Iterable[Rating]) -> list[Rating]:
+    """List each variant's unanchored agents last, and rank the others without them."""
+    ranked: list[Rating] = []
     for _, group in groupby(rows, key=lambda row: row["config"]):
-        unanchored: list[Answer] = []
+        unanchored: list[Rating] = []
         for row in group:
             if row["is_anchored"]:
                 ranked.append({**row, "rank": row["rank"] - len(unanchored)})
             else:
-                unanchored.append({**row, "rank": None})
+                unanchored.append(row)
         ranked += unanchored
     return ranked
 
 
-def _with_csv_columns(rows: Rows, columns: dict[str, Cell]) -> Rows:
-    """Programs read the other columns of CSV by their places, so these come last."""
-    return Rows(rows.member, {**rows.columns, **columns}, rows.empty) if wants_csv() else rows
+def _print_leaderboard(page: Leaderboard) -> None:
+    rows, columns = page["items"], dict(LEADERBOARD)
+    if output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):  # Unanchored ratings are on another scale.
+        rows = _anchored_first(rows)
+        columns["RANK#"] = lambda row: row["rank"] if row["is_anchored"] else None
+    if wants_csv():  # Programs read the other columns by their places, so these come last.
+        columns |= {"ERROR#": lambda row: row["error"], "PINNED": lambda row: row["is_pinned"]}
+    print_rows(rows, columns, "no rated games yet")
 
 
 @elo.command()
@@ -153,18 +178,15 @@ async def leaderboard(target: Target, run: RunKey | None, limit: int) -> None:
       ringraft elo leaderboard hex8
     """
     ratings, known = Ratings(target.client), list[str]()
-    page: Answer = await ratings.leaderboard(None if run is None else run.run, limit=limit)
+    page = await ratings.leaderboard(None if run is None else run.run, limit=limit)
     if run is not None and not wants_document():
         with suppress(ClientError):
             known = await ratings.configs()
     shown = page["items"][0]["config"] if page["items"] else ""
-    rows = _with_csv_columns(LEADERBOARD, {"ERROR#": "error", "PINNED": "is_pinned"})
-    if output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):
-        page = {**page, "items": _anchored_first(page["items"])}
-    render(page, rows, _other_variants(run, shown, known))
-    if page.get("next_cursor") and len(page["items"]) == limit:
+    render(page, _print_leaderboard, _other_variants(run, shown, known))
+    if page["next_cursor"] and len(page["items"]) == limit:
         note_limit(plural(limit, "agent"))
-    elif page.get("next_cursor"):
+    elif page["next_cursor"]:
         echo_err("the list leaves out further variants; give GAME to see one")
     warn(page.get("warnings", ()))
 
@@ -185,18 +207,18 @@ async def progress(target: Target, run: RunKey | None) -> None:
     Examples:
       ringraft elo progress hex8
     """
-    found, known = await _progress_of(target, run)
-    verdict = found["verdict"]
+    answer, known = await _progress_of(target, run)
+    verdict = answer["verdict"]
     stronger = verdict["stronger"]
     fields = [
-        ("run", found["config"]),
+        ("run", answer["config"]),
         ("stronger", stronger["answer"]),
         ("gain", stronger.get("figure")),
         ("why", stronger["detail"]),
         ("gaining", trend_text(verdict)),
     ]
-    answer = {"config": found["config"], "best": found["best"], **verdict}
-    render(answer, lambda _: print_fields(fields, whole=True), _other_variants(run, found["config"], known))
+    document = {"config": answer["config"], "best": answer["best"], **verdict}
+    render(document, lambda _: print_fields(fields, whole=True), _other_variants(run, answer["config"], known))
 
 
 @elo.command()
@@ -215,29 +237,33 @@ async def milestones(target: Target, run: RunKey | None) -> None:
       ringraft elo milestones hex8
       ringraft elo milestones hex8 -o csv > scores.csv
     """
-    found, _ = await _progress_of(target, run)
-    columns: dict[str, Cell] = {
-        "GENERATION#": "generation",
-        "OPPONENT": lambda row: row["agent"] or f"{found['config']}@{row['opponent_generation']}",
-        "WINS#": "wins",
-        "DRAWS#": "draws",
-        "LOSSES#": "losses",
-        "+VOID#": "void",
+    answer, _ = await _progress_of(target, run)
+    columns: Columns[MilestoneScore] = {
+        "GENERATION#": lambda row: row["generation"],
+        "OPPONENT": lambda row: row["agent"] or f"{answer['config']}@{row['opponent_generation']}",
+        "WINS#": lambda row: row["wins"],
+        "DRAWS#": lambda row: row["draws"],
+        "LOSSES#": lambda row: row["losses"],
+        "+VOID#": lambda row: row["void"],
         "!SCORE#": lambda row: f"{row['score']['value']:.3f}",
         "+LOW#": lambda row: f"{row['score']['low']:.3f}",
         "+HIGH#": lambda row: f"{row['score']['high']:.3f}",
-        **interval_columns("ELO#", "elo", is_signed=True),
     }
-    columns = with_lead(columns, found["milestones"], before="WINS#")
-    rows = Rows("items", columns, f"{found['config']} has not finished a milestone")
-    render({"config": found["config"], "items": found["milestones"]}, rows)
+    columns |= interval_columns("ELO#", _milestone_elo, is_signed=True)
+    columns = with_lead(columns, answer["milestones"], lambda row: lead_in(row.get("points")), before="WINS#")
+    rows = Rows(columns, f"{answer['config']} has not finished a milestone")
+    render({"config": answer["config"], "items": answer["milestones"]}, lambda _: rows(answer["milestones"]))
 
 
-async def _progress_of(target: Target, run: RunKey | None) -> tuple[Answer, list[str]]:
+def _milestone_elo(row: MilestoneScore) -> Interval:
+    return row["elo"]
+
+
+async def _progress_of(target: Target, run: RunKey | None) -> tuple[Progress, list[str]]:
     """Return a run's progress, and the names of all runs. Raises CommandFailed if it is none of them."""
     known = await trained_configs(target.client)
-    found = await Ratings(target.client).progress(known[0] if run is None else run.run)
-    own = RunKey.of(found["config"])
+    answer = await Ratings(target.client).progress(known[0] if run is None else run.run)
+    own = RunKey.of(answer["config"])
     of_game = [key for key in known if RunKey.of(key).game == own.game]
     experiments = [key for key in of_game if RunKey.of(key).variant == own.run != key]
     if own.run not in known:
@@ -245,67 +271,68 @@ async def _progress_of(target: Target, run: RunKey | None) -> tuple[Answer, list
         others = ", ".join((namesakes or experiments or of_game)[:5]) or "`ringraft model list`"
         ending = group_hint(own.run, known) or f"; try {others}"
         raise CommandFailed(ExitCode.NOT_FOUND, f"{run} has no models{ending}")
-    if experiments and not found["models"]:
-        echo_err(f"{found['config']} has no models of its own; try {', '.join(experiments[:5])}")
-    return found, known
+    if experiments and not answer["models"]:
+        echo_err(f"{answer['config']} has no models of its own; try {', '.join(experiments[:5])}")
+    return answer, known
 
 
-def _is_rated(row: Answer) -> bool | str:
-    if row.get("is_excluded"):
+def _is_rated(row: RatedResult) -> bool | str:
+    if row["is_excluded"]:
         return "excluded"
-    return bool(row["is_rated"] and not (row.get("is_gate") or row.get("is_set_aside")))
+    return row["is_rated"] and not (row["is_gate"] or row["is_set_aside"])
 
 
-def _score(row: Answer) -> str:
+def _score(row: RatedResult) -> str:
     if row["points"] is not None:
         by_seat = {f"points_{seat}": points for seat, points in enumerate(row["points"], 1)}
         return Quantity.of(" : ".join(f"{each:g}" for each in row["points"]), **by_seat)
     return f"+{row['wins']} ={row['draws']} -{row['losses']}"
 
 
-def _agents(row: Answer) -> str:
-    return " : ".join(agent_text(*named) for named in zip_longest(row["agents"], row.get("names", ())))
+def _agents(row: RatedResult) -> str:
+    return " : ".join(agent_text(*named) for named in zip(row["agents"], row["names"], strict=True))
 
 
-def _agent_columns(page: Answer) -> dict[str, Cell]:
-    """Return a column for each seat's agent, and one for its name."""
-
-    def entry(field: str, seat: int) -> Cell:
-        return lambda row: next(iter(row.get(field, ())[seat:]), None)
-
-    columns: dict[str, Cell] = {}
-    for seat in range(max((len(row["agents"]) for row in page["items"]), default=2)):
-        columns |= {f"AGENT {seat + 1}": entry("agents", seat), f"NAME {seat + 1}": entry("names", seat)}
-    return columns
+def _seat_columns(seat: int) -> Columns[RatedResult]:
+    """Return a column for one seat's agent, and one for its name."""
+    return {
+        f"AGENT {seat + 1}": lambda row: next(iter(row["agents"][seat:]), None),
+        f"NAME {seat + 1}": lambda row: next(iter(row["names"][seat:]), None),
+    }
 
 
-HISTORY = Rows(
-    "items",
-    {"VARIANT": "config", "ENDED": lambda row: ago(row["at"]),
-     "AGENTS": _agents, "!RESULT": _score,
-     "?RATED": _is_rated, "=WORK ID": "work_id",
-     "?GATE": lambda row: bool(row.get("is_gate")), "NODE": lambda row: row.get("node"),
-     "?AUTHOR": lambda row: row.get("author")},
-    "no results yet",
-)  # fmt: skip
+HISTORY: Columns[RatedResult] = {
+    "VARIANT": lambda row: row["config"],
+    "ENDED": lambda row: ago(row["at"]),
+    "AGENTS": _agents,
+    "!RESULT": _score,
+    "?RATED": _is_rated,
+    "=WORK ID": lambda row: row["work_id"],
+    "?GATE": lambda row: row["is_gate"],
+    "NODE": lambda row: row["node"],
+    "?AUTHOR": lambda row: row.get("author"),
+}
 
 
-def _points_lead(row: Answer) -> object:
-    lead = row.get("points_lead")
+def _points_lead(row: RatedResult) -> object:
+    lead = row["points_lead"]
     return lead if lead is None or wants_csv() else points_text(lead, "+")
 
 
-def _print_history(page: Answer) -> None:
-    counts: dict[str, Cell] = {"WINS#": "wins", "DRAWS#": "draws", "LOSSES#": "losses"}
-    rows = _with_csv_columns(HISTORY, counts | _agent_columns(page))
-    if any(row.get("points_lead") is not None for row in page["items"]):
-        rows = Rows(
-            rows.member, with_columns(rows.columns, {"!POINTS AHEAD#": _points_lead}, before="!RESULT"), rows.empty
-        )
-    rows(page)
+def _print_history(page: Page[RatedResult]) -> None:
+    columns = dict(HISTORY)
+    if wants_csv():  # Programs read the other columns by their places, so these come last.
+        columns["WINS#"] = lambda row: row["wins"]
+        columns["DRAWS#"] = lambda row: row["draws"]
+        columns["LOSSES#"] = lambda row: row["losses"]
+        for seat in range(max((len(row["agents"]) for row in page["items"]), default=2)):
+            columns |= _seat_columns(seat)
+    if any(row["points_lead"] is not None for row in page["items"]):
+        columns = with_columns(columns, {"!POINTS AHEAD#": _points_lead}, before="!RESULT")
+    print_rows(page["items"], columns, "no results yet")
     if even := _even_wins(page):
         echo_err(even)
-    if page.get("next_cursor"):
+    if page["next_cursor"]:
         note_limit(f"the newest {plural(len(page['items']), 'result')}")
 
 
@@ -317,23 +344,28 @@ commands.read(
     _print_history,
     example="elo history hex8 --limit 20", options=[RUN, LIMIT],
 )  # fmt: skip
-SET_ASIDE = Rows(
-    "set_aside",
+SET_ASIDE: Rows[SetAside] = Rows(
     {
-        "NODE": "node_id",
+        "NODE": lambda row: row["node_id"],
         "!REASON": lambda row: REASONS.get(row["reason"], row["reason"]),
-        "CAUSE": "cause",
+        "CAUSE": lambda row: row["cause"],
         "SINCE": lambda row: ago(row["since"]) or "always",
     },
     "all workers' results count",
 )
-VOID_GAMES = Rows("void_games", {"NODE": "node_id", "VOID GAMES#": "void", "RECENT GAMES#": "games"})
+VOID_GAMES: Rows[VoidGames] = Rows(
+    {
+        "NODE": lambda row: row["node_id"],
+        "VOID GAMES#": lambda row: row["void"],
+        "RECENT GAMES#": lambda row: row["games"],
+    }
+)
 
 
-def _print_workers(answer: Answer) -> None:
-    SET_ASIDE(answer)
+def _print_workers(answer: MatchWorkers) -> None:
+    SET_ASIDE(answer["set_aside"])
     if answer.get("void_games") and output_format() in (OutputFormat.TABLE, OutputFormat.WIDE):
-        VOID_GAMES(answer)
+        VOID_GAMES(answer["void_games"])
 
 
 commands.read(
@@ -441,8 +473,14 @@ async def sync(target: Target) -> int:
     Examples:
       ringraft elo sync
     """
-    found = await Ratings(target.client).sync()
-    columns: dict[str, Cell] = {"VOTER": "node_id", "RESULTS#": "results", "PULLED#": "pulled"}
-    rows = Rows("voters", columns | {"ERROR~": lambda row: row["error"] or ""})
-    render(found, f"{found['node_id']} has {found['results']} results", rows)
-    return ExitCode.ERROR if any(row["error"] for row in found["voters"]) else ExitCode.OK
+    answer = await Ratings(target.client).sync()
+    columns: Columns[VoterSync] = {
+        "VOTER": lambda row: row["node_id"],
+        "RESULTS#": lambda row: row["results"],
+        "PULLED#": lambda row: row["pulled"],
+        "ERROR~": lambda row: row["error"] or "",
+    }
+    render(
+        answer, f"{answer['node_id']} has {answer['results']} results", lambda _: print_rows(answer["voters"], columns)
+    )
+    return ExitCode.ERROR if any(row["error"] for row in answer["voters"]) else ExitCode.OK

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -26,7 +26,7 @@ from ringraft.base.outcomes import (
 )
 from ringraft.base.problem_kinds import Kind
 from ringraft.cli.support import completion, losses
-from ringraft.cli.support.confirmation import announce
+from ringraft.cli.support.confirmation import Loss, announce
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.help import with_examples
@@ -62,7 +62,7 @@ from ringraft.cli.training.agents import (
 )
 from ringraft.cli.training.generations import rollback_lines
 from ringraft.cli.training.loop_selection import Selection, selecting
-from ringraft.cli.training.plans import Report
+from ringraft.cli.training.several_loops import Report
 from ringraft.client import ClientError
 from ringraft.client.plans import ENDED, Loops
 from ringraft.client.ratings import Ratings
@@ -72,6 +72,8 @@ from ringraft.run_key import RUN_FORM, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses import training
+    from ringraft.responses.cluster import ListedProblem
 
 EXAMPLE_RUN = "hex8:big"
 PROMOTED = {"promoted": True, "rejected": False}
@@ -154,14 +156,6 @@ def _concerns(change: Report, report: Report) -> bool:
     return not is_later and change["generation"] >= report.get("first_generation", 1)
 
 
-async def _problems(client: Client, report: Report) -> list[Report]:
-    """The leader's problems with the loop's variant or experiment."""
-    if report.get("config") and report["state"] != "cancelled":
-        with suppress(ClientError):
-            return list((await client.problems(report["config"]))["items"])
-    return []
-
-
 def _shown(report: Report) -> Report:
     """Return a status as people read it, with the verdict first."""
     rated = report.get("rated_models", {})
@@ -184,7 +178,7 @@ def _shown(report: Report) -> Report:
         "games from": report.get("games_from"),
         "generations": f"{_generations(report, ' of ')} finished{since}",
         "step": _advance(report)[2] if "step" in report and report["state"] not in ENDED else None,
-        "setup": "\n".join(plans.setup_lines(report)),
+        "setup": "\n".join(plans.setup_lines(report.get("setups", ()))),
         "self-play": _held_back_text(report) if report.get("is_held_back") else None,
         "bottleneck": report.get("pace") and _pace_text(report["pace"]),
         "engines": report.get("engines") and _engines_text(report["engines"]),
@@ -452,6 +446,42 @@ async def _add_run(_client: Client, text: str, body: dict[str, Any]) -> None:
     add_field(body, "name", run.name or None, run, "run")
 
 
+@dataclass(frozen=True)
+class LoopKind(plans.Kind["training.LoopRow", "training.Loop"]):
+    is_brief: bool = False
+
+    async def describe(
+        self, client: Client, report: training.Loop, problems: Sequence[ListedProblem]
+    ) -> plans.Description:
+        detailed = {**report, "problems": problems, **await _details(client, report)}
+        shown = dict(_in_brief(detailed) if self.is_brief else _shown(detailed))
+        tables = [Rows(rows.columns).of(shown.pop(rows.member)) for rows in _history_table(shown)]
+        return plans.Description(shown, tables, lambda: _summary(detailed))
+
+    async def problems(self, client: Client, report: training.Loop) -> list[ListedProblem]:
+        """The leader's problems with the loop's variant or experiment."""
+        if report.get("config") and report["state"] != "cancelled":
+            with suppress(ClientError):
+                return (await client.problems(report["config"]))["items"]
+        return []
+
+    async def loss(self, client: Client, report: training.Loop) -> Loss:
+        """A loop that ended long ago has no record with its author."""
+        return await (losses.of_loops(client, [report]) if "author" in report else super().loss(client, report))
+
+    def title(self, report: training.Loop) -> str:
+        return _title(report)
+
+    def unfinished_runs(self, report: training.Loop) -> Sequence[str]:
+        return report.get("unfinished_runs", ())
+
+    def setups(self, report: training.Loop) -> Sequence[training.LoopSetup]:
+        return report.get("setups", ())
+
+    def endless_games(self, report: training.Loop) -> int | None:
+        return report.get("games", 0) if report.get("endless") else None
+
+
 def _check_run(_context: click.Context, _argument: click.Parameter, text: str) -> str:
     """The cluster gets the text as it was typed, because it may be a loop's id."""
     parse_run(text, takes_generation=False)
@@ -496,13 +526,11 @@ The main settings, with their defaults unless game.yaml has others:
 {_main_settings()}
 
 "ringraft manual fields" lists all settings."""
-KIND = plans.Kind(
+KIND = LoopKind(
     Loops, "training loop", ABOUT, ABOUT_START, "hex5 generations=4 --wait",
     _advance,
     {"!RUN": _run_of, "GENERATIONS#": _generations, "BEST MODEL": _best_cell},
-    _history_table,
-    details=_details, problems=_problems, shown=_shown, summary_of=_summary,
-    form=RUN_FORM, add_run=_add_run, example_id=EXAMPLE_RUN, title=_title,
+    form=RUN_FORM, add_run=_add_run, example_id=EXAMPLE_RUN,
 )  # fmt: skip
 loop = plans.listing_group(KIND)
 
@@ -527,7 +555,7 @@ async def status(target: Target, plan_id: str, selection: Selection) -> None:
     if selection.is_several:
         await several_loops.show(target.client, KIND, selection, parse_run(plan_id))
     else:
-        await plans.show_plan(target.client, KIND if wants_everything() else replace(KIND, shown=_in_brief), plan_id)
+        await plans.show_plan(target.client, replace(KIND, is_brief=not wants_everything()), plan_id)
 
 
 @loop.command(help=plans.cancel_help(KIND))
@@ -539,7 +567,7 @@ async def cancel(target: Target, plan_id: str, others: tuple[str, ...], selectio
     if selection.is_several or others:
         return await several_loops.steer(target.client, several_loops.CANCEL, selection, plan_id, *others)
     before = await Loops(target.client).status(plan_id, consistency="linearizable")
-    await plans.cancel_plan(target.client, KIND, {"id": plan_id, **before})
+    await plans.cancel_plan(target.client, KIND, before)
     await several_loops.note_siblings(target.client, several_loops.CANCEL, before.get("config"))
     return ExitCode.OK
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 import click
 
 from ringraft.base.git_commit import describe_commit
 from ringraft.base.outcomes import elo_text, even_text, unfinished_text
 from ringraft.cli.support import completion, losses
-from ringraft.cli.support.confirmation import announce
+from ringraft.cli.support.confirmation import Loss, announce
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.help import with_examples
@@ -36,12 +36,12 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.quantity import fraction
 from ringraft.cli.support.reasons import readable, warn
-from ringraft.cli.support.request import Cell, Commands, Option, Rows, fields_and
+from ringraft.cli.support.request import Columns, Commands, Listing, Option, Rows, print_fields_and, print_rows
 from ringraft.cli.support.run_argument import add_field, model_of, parse_run, split_run
-from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.training import builds, gauntlet_games, spsa_lines
-from ringraft.cli.training.agents import agent_text, interval_columns, points_columns, short_agent, with_lead
+from ringraft.cli.training.agents import agent_text, short_agent
+from ringraft.cli.training.columns import interval_columns, lead_in, points_columns, with_lead
 from ringraft.cli.work.model_names import expand_pairs
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client.outages import outlasting_outages
@@ -55,13 +55,30 @@ if TYPE_CHECKING:
     from rich.progress import Progress
 
     from ringraft.client import Client
+    from ringraft.responses.cluster import ListedProblem
+    from ringraft.responses.training import (
+        Build,
+        Gauntlet,
+        GauntletFigures,
+        GauntletRow,
+        LoopSetup,
+        NamedAgents,
+        Opponent,
+        Plan,
+        PlanRow,
+        PlanStatus,
+        Search,
+        SearchGeneration,
+        Standing,
+        Tournament,
+        TunedParameter,
+        Tuning,
+    )
 
 MATCH_PREFIX = "match-"
 """The start of the ids that ``elo match`` prints."""
 BAR_COLUMNS = 14
 """The width of the progress bar, which leaves room for its text in 80 columns."""
-NAMES = "agent_names"
-"""The field of a plan that has its models' names. The rows of its tables get a copy."""
 BRIEF = ("id", "state", "best")
 """The fields that are printed above a summary."""
 SETUPS_SHOWN = 3
@@ -76,9 +93,8 @@ HIDDEN_OF_TESTS = (
 """The fields of a gauntlet's status that are shown within other lines, or not at all."""
 GATES = click.option("--gates", is_flag=True, help="Also list the gates of loops and campaigns, and runs' matches.")
 
-Report = Mapping[str, Any]
-Advance = Callable[[Report], tuple[int, int | None, str]]
-"""Maps a plan's status to the values of its progress bar: the amount done, the total, and the current activity."""
+Row = TypeVar("Row", bound="PlanRow")
+Status = TypeVar("Status", bound="PlanStatus")
 AGENTS = (
     "An agent is any player: a model, as GAME[:NAME]@N, its SHA-256, its name or best (of the run GAME), or a fixed "
     "agent such as random. MODEL@800 searches 800 simulations for each move."
@@ -104,52 +120,72 @@ async def _add_candidate(client: Client, text: str, body: dict[str, Any]) -> Non
         body["board_type"] = RunKey.of((await Models(client).get(run.run))["config"]).variant
 
 
-@dataclass(frozen=True, slots=True)
-class Kind:
-    """Describes one kind of plan (gauntlet, tournament, CMA-ES search or training loop) for its generated commands."""
+class Description(NamedTuple):
+    """A plan's status for people."""
 
-    subject: type[Plans[Any, Any]]
+    fields: Mapping[str, object]
+    tables: Sequence[Listing] = ()
+    summary: Callable[[], list[str]] | None = None
+    """The sentences that ``--wait`` ends with, in place of most fields."""
+
+
+@dataclass(frozen=True)
+class Kind(Generic[Row, Status]):
+    """Describes one kind of plan for its generated commands. Training loops override the methods."""
+
+    subject: type[Plans[Row, Status]]
     noun: str
     summary: str
     options: str
     """The help text for the main KEY=VALUE arguments of the ``start`` command."""
     example: str
-    advance: Advance
-    columns: Mapping[str, Cell]
+    advance: Callable[[Status], tuple[int, int | None, str]]
+    """Gives the values of the progress bar: the amount done, the total, and the current activity."""
+    columns: Columns[Row]
     """The extra columns of the ``list`` command for this kind of plan."""
-    rows: tuple[Rows, ...] | Callable[[Report], tuple[Rows, ...]] = ()
-    """The tables that the ``status`` command prints, or a function that chooses them for a ``shown`` status."""
-    details: Callable[[Client, Report], Awaitable[Report]] | None = None
-    """Reads the further fields that ``shown`` and ``summary_of`` need."""
-    problems: Callable[[Client, Report], Awaitable[list[Report]]] | None = None
-    """Reads the problems of its training, which its status has as ``problems``."""
-    shown: Callable[[Report], Report] = lambda report: report
-    """Rewrites a status for people."""
-    summary_of: Callable[[Report], list[str]] | None = None
-    """The sentences that ``--wait`` ends with, in place of most fields of the status."""
+    shown: Callable[[Status], Description] = Description
     form: str = "GAME"
     """The first argument of ``start``."""
     add_run: Callable[[Client, str, dict[str, Any]], Awaitable[None]] = _add_game
     """Puts that argument into the request."""
     example_id: str = ""
     needs_game: bool = True
-    title: Callable[[Report], str] | None = None
-    """Names a plan by its status, if the id alone says too little."""
-    figures: Callable[[Report], list[str]] = lambda report: []
+    figures: Callable[[Status], list[str]] = lambda report: []
     """The lines that ``--wait`` shows below its progress bar."""
     read_words: Callable[[Sequence[str]], Sequence[str]] = lambda words: words
     """Rewrites those arguments of ``start`` that have a format of their own."""
 
-    def tables(self, report: Report) -> tuple[Rows, ...]:
-        return self.rows(self.shown(report)) if callable(self.rows) else self.rows
+    async def describe(self, client: Client, report: Status, problems: Sequence[ListedProblem]) -> Description:
+        return self.shown(report)
+
+    async def problems(self, client: Client, report: Status) -> list[ListedProblem] | None:
+        """Read the problems of its training. None if this kind has no such list."""
+        return None
+
+    async def loss(self, client: Client, report: Status) -> Loss:
+        """Read what cancelling it would end."""
+        return await losses.of_group(client, report["id"])
+
+    def title(self, report: Status) -> str:
+        return report["id"]
+
+    def unfinished_runs(self, report: Status) -> Sequence[str]:
+        return ()
+
+    def setups(self, report: Status) -> Sequence[LoopSetup]:
+        return ()
+
+    def endless_games(self, report: Status) -> int | None:
+        """The games so far, if the plan has no end."""
+        return None
 
 
-def _id_argument(kind: Kind) -> Option:
+def _id_argument(kind: Kind[Row, Status]) -> Option:
     ids = completion.from_cluster(lambda client: kind.subject(client).all(PAGE_MAX), "id")
     return click.argument("plan_id", metavar="ID", shell_complete=ids)
 
 
-def group_of(kind: Kind) -> click.Group:
+def group_of(kind: Kind[Row, Status]) -> click.Group:
     """Return the commands of a kind of plan, each of which takes one plan."""
     group = listing_group(kind)
 
@@ -168,7 +204,7 @@ def group_of(kind: Kind) -> click.Group:
     @cluster_command
     async def cancel(target: Target, plan_id: str) -> None:
         before = await kind.subject(target.client).status(plan_id, consistency="linearizable")
-        await cancel_plan(target.client, kind, {"id": plan_id, **before})
+        await cancel_plan(target.client, kind, before)
 
     @group.command(help=status_help(kind))
     @_id_argument(kind)
@@ -178,28 +214,32 @@ def group_of(kind: Kind) -> click.Group:
         await show_plan(target.client, kind, plan_id)
 
     if issubclass(kind.subject, StreamingPlans):
-        _add_steering(Commands(kind.subject, group), kind)
+        _add_steering(group, kind.subject, kind)
     return group
 
 
-def _add_steering(commands: Commands, kind: Kind) -> None:
-    named, noun = _id_argument(kind), kind.noun
+def _add_steering(group: click.Group, subject: type[StreamingPlans[Row, Status]], kind: Kind[Row, Status]) -> None:
+    commands, named, noun = Commands(subject, group), _id_argument(kind), kind.noun
     commands.write(
         "pause", StreamingPlans.pause, f"Pause a {noun} after its running games.",
-        "{id} is paused", example=_example(kind, "pause"), options=[named],
+        lambda done: f"{done['id']} is paused", example=_example(kind, "pause"), options=[named],
     )  # fmt: skip
     commands.write(
-        "resume", StreamingPlans.resume, f"Go on with a paused {noun}.", "{id} goes on",
-        example=_example(kind, "resume"), options=[named],
+        "resume", StreamingPlans.resume, f"Go on with a paused {noun}.",
+        lambda done: f"{done['id']} goes on",        example=_example(kind, "resume"), options=[named],
     )  # fmt: skip
-    commands.write(
-        "priority", StreamingPlans.set_priority, f"Give the games of a {noun} another priority, from 0 to 100.",
-        "{id} has the priority {priority}", example=f"{_example(kind, 'priority')} 70",
-        options=[named, click.argument("priority", type=click.IntRange(0, 100))],
-    )  # fmt: skip
+    about = f"Give the games of a {noun} another priority, from 0 to 100."
+
+    @group.command("priority", help=with_examples(about, f"{_example(kind, 'priority')} 70"))
+    @named
+    @click.argument("priority", type=click.IntRange(0, 100))
+    @cluster_command
+    async def set_priority(target: Target, plan_id: str, priority: int) -> None:
+        done = await subject(target.client).set_priority(plan_id, priority)
+        render(done, f"{done['id']} has the priority {priority}")
 
 
-def listing_group(kind: Kind) -> click.Group:
+def listing_group(kind: Kind[Row, Status]) -> click.Group:
     """Return the group of a kind of plan, with only the command ``list``."""
     name, noun = kind.subject.kind, kind.noun
     nouns = f"{noun}es" if noun.endswith("ch") else f"{noun}s"
@@ -212,46 +252,43 @@ def listing_group(kind: Kind) -> click.Group:
     @watchable
     async def list_plans(target: Target, limit: int, gates: bool = True) -> None:
         listed = kind.subject(target.client).all(limit) if gates else Gauntlets(target.client).tests(limit)
-        found = (await listed)[:limit]
-        columns = ("ID", "STATE", *kind.columns, "?AGE#", "ERROR~")
-        rows = (_row(kind, row) for row in found)
-        render({"items": found}, lambda _: print_table(columns, rows, empty=f"no {nouns}"))
-        if len(found) == limit:
+        rows: list[Any] = (await listed)[:limit]
+        render({"items": rows}, lambda _: print_rows(rows, _list_columns(kind), f"no {nouns}"))
+        if len(rows) == limit:
             note_limit(plural(limit, "row"))
 
     return group
 
 
-def start_help(kind: Kind) -> str:
+def start_help(kind: Kind[Row, Status]) -> str:
     text = f"Start a {kind.noun} and print its id.\n\n{kind.options}"
     return with_examples(text, f"{kind.subject.kind} start {kind.example}")
 
 
-def cancel_help(kind: Kind) -> str:
+def cancel_help(kind: Kind[Row, Status]) -> str:
     return with_examples(f"Cancel a {kind.noun} and its unfinished items.", _example(kind, "cancel"))
 
 
-def status_help(kind: Kind) -> str:
+def status_help(kind: Kind[Row, Status]) -> str:
     return with_examples(f"Show the progress and results of a {kind.noun}.", _example(kind, "status"))
 
 
-def _example(kind: Kind, command: str) -> str:
+def _example(kind: Kind[Row, Status], command: str) -> str:
     name = kind.subject.kind
     return f"{name} {command} {kind.example_id or f'{name}-3f9c2a71b0d4'}"
 
 
-def start_options(kind: Kind) -> Option:
+def start_options(kind: Kind[Row, Status]) -> Option:
     words = click.argument("words", nargs=-1, metavar=f"{kind.form} [KEY=VALUE]…", shell_complete=completion.configs)
     wait = click.option("--wait", is_flag=True, help="Show progress until it ends. Exit 3 if it fails or is cancelled.")
     return options([words, wait, WAIT_S])
 
 
-async def cancel_plan(client: Client, kind: Kind, before: Report) -> None:
+async def cancel_plan(client: Client, kind: Kind[Row, Status], before: Status) -> None:
     """Cancel the plan that has the status ``before``. Raises CommandFailed if it is not cancelled afterwards."""
-    await announce(lambda: losses.of_plan(client, before))
+    await announce(lambda: kind.loss(client, before))
     done = await kind.subject(client).cancel(before["id"])
-    title = kind.title(before) if kind.title else done["id"]
-    others = unfinished_text(before.get("unfinished_runs", ()))
+    title, others = kind.title(before), unfinished_text(kind.unfinished_runs(before))
     if done["status"] != "cancelled":
         problem = f"is already {done['status']}" if done["status"] in ENDED else "was not cancelled; try again"
         raise CommandFailed(ExitCode.ERROR, f"{title} {problem}{others}")
@@ -260,13 +297,14 @@ async def cancel_plan(client: Client, kind: Kind, before: Report) -> None:
     render(done, f"{title} {outcome}{more}{others}")
 
 
-async def show_plan(client: Client, kind: Kind, plan_id: str) -> None:
-    report = await with_problems(client, kind, await kind.subject(client).status(plan_id))
-    details = await kind.details(client, report) if kind.details and not wants_document() else {}
-    render(report, lambda _: _show(kind, {**report, **details}))
+async def show_plan(client: Client, kind: Kind[Row, Status], plan_id: str) -> None:
+    report = await kind.subject(client).status(plan_id)
+    problems = await kind.problems(client, report)
+    description = Description({}) if wants_document() else await kind.describe(client, report, problems or ())
+    render(with_problems(report, problems), lambda _: _show(report, description, problems))
 
 
-async def request_of(client: Client, kind: Kind, words: tuple[str, ...]) -> dict[str, Any]:
+async def request_of(client: Client, kind: Kind[Row, Status], words: tuple[str, ...]) -> dict[str, Any]:
     run, pairs = split_run(words)
     body = dict(parse_pairs(await expand_pairs(client, pairs, has_game=run is not None)))
     if run is not None:
@@ -276,67 +314,73 @@ async def request_of(client: Client, kind: Kind, words: tuple[str, ...]) -> dict
     return body
 
 
-async def start_plan(client: Client, kind: Kind, body: dict[str, Any], *, wait: bool, wait_s: float | None) -> int:
+async def start_plan(
+    client: Client, kind: Kind[Row, Status], body: dict[str, Any], *, wait: bool, wait_s: float | None
+) -> int:
     started = await kind.subject(client).start(body)
     await warn_of_missing_models(client, body)
-    warn(started.get("warnings", ()))
+    warn(started["warnings"])
     if not wait and wait_s is None:
         render(started, printed(started["id"]))
         return ExitCode.OK
-    report = await with_problems(client, kind, await follow(client, kind, started["id"], wait_s))
-    detailed = {**report, **(await kind.details(client, report) if kind.details else {})}
+    report = await follow(client, kind, started["id"], wait_s)
+    problems = await kind.problems(client, report)
+    description = await kind.describe(client, report, problems or ())
     state = report["state"]
     hidden = set() if state == "done" else {"why", "error"}
-    if kind.summary_of is not None and output_format() is not OutputFormat.WIDE:
-        hidden = kind.shown(detailed).keys() - {*BRIEF, *(one.member for one in kind.tables(detailed))}
-    render(report, lambda _: _show(kind, detailed, *hidden))
+    if description.summary is not None and output_format() is not OutputFormat.WIDE:
+        hidden = description.fields.keys() - BRIEF
+    render(with_problems(report, problems), lambda _: _show(report, description, problems, *hidden))
     if state != "done":
-        why = readable(report.get("why") or report["error"] or state)
+        why = readable(_why(report) or report["error"] or state)
         echo_err(f"{started['id']} " + (why if why.startswith(state) else f"{state}: {why}"))
-    for line in kind.summary_of(detailed) if kind.summary_of is not None else ():
+    for line in description.summary() if description.summary is not None else ():
         echo_err(line)
     return ExitCode.OK if state == "done" else ExitCode.WORK_FAILED
 
 
-def _show(kind: Kind, report: Report, *hidden: str) -> None:
+def _show(report: PlanStatus, description: Description, problems: Sequence[ListedProblem] | None, *hidden: str) -> None:
     """Print a status for people, with each error once and no empty table."""
     if wants_ids():
         print_ids([report["id"]])
         return
     why = report.get("why") or ""
-    hidden += tuple(key for key in ("error", "failed_error", "first_error") if (report.get(key) or "") in why)
-    fields = {key: value for key, value in kind.shown(report).items() if key not in (*hidden, "problems", NAMES)}
-    if fields.get("why"):
+    errors = {"error": report["error"], "first_error": report.get("first_error")}
+    hidden += tuple(name for name, error in errors.items() if (error or "") in why)
+    fields = {name: value for name, value in description.fields.items() if name not in (*hidden, "agent_names")}
+    if why and "why" in fields:
         fields["why"] = readable(why)
-    for table in kind.tables(report) if NAMES in report else ():
-        fields[table.member] = [{**row, NAMES: report[NAMES]} for row in fields.get(table.member, ())]
-    fields_and(*(one for one in kind.tables(report) if report.get(one.member)))(fields)
+    print_fields_and(fields, *(listing for listing in description.tables if listing.table))
     # They come last, because a long history would push them off the screen.
-    for one in report.get("problems", ()):
-        echo(problem_line(one))
+    for problem in problems or ():
+        echo(problem_line(problem))
 
 
-async def with_problems(client: Client, kind: Kind, report: Report) -> Report:
-    return {**report, "problems": await kind.problems(client, report)} if kind.problems else report
+def with_problems(report: PlanStatus, problems: Sequence[ListedProblem] | None) -> Mapping[str, object]:
+    """Return the document of a status."""
+    return report if problems is None else {**report, "problems": problems}
 
 
-def problem_line(problem: Report) -> str:
+def problem_line(problem: ListedProblem) -> str:
     return escape_controls(f"{problem['severity']}: {readable(problem['cause'])}; {problem['fix']}")
 
 
-def _row(kind: Kind, row: Report) -> tuple[Any, ...]:
-    own = (row.get(cell) if isinstance(cell, str) else cell(row) for cell in kind.columns.values())
-    return row["id"], row["state"], *own, age(row["created_at"]), error_cell(row)
+def _list_columns(kind: Kind[Row, Status]) -> Columns[Row]:
+    first: Columns[Row] = {"ID": lambda row: row["id"], "STATE": lambda row: row["state"]}
+    return {**first, **kind.columns, "?AGE#": lambda row: age(row["created_at"]), "ERROR~": error_cell}
 
 
-def error_cell(row: Report) -> str | None:
+def _why(report: Plan) -> str | None:
+    return report.get("why")
+
+
+def error_cell(row: Plan) -> str | None:
     why = None if row["state"] == "cancelled" else row.get("why") or row["error"]
     return readable(why) if why else None
 
 
-def setup_lines(report: Report) -> list[str]:
+def setup_lines(setups: Sequence[LoopSetup]) -> list[str]:
     """Return a line for each of a loop's longest setups, and one that counts the rest."""
-    setups = report.get("setups", ())
     lines = [
         f"on {setup['node_id']} for {format_duration(setup['ran_s'])}: {setup['last_line']}"
         for setup in setups[:SETUPS_SHOWN]
@@ -346,7 +390,7 @@ def setup_lines(report: Report) -> list[str]:
     return lines
 
 
-async def follow(client: Client, kind: Kind, plan_id: str, wait_s: float | None) -> Report:
+async def follow(client: Client, kind: Kind[Row, Status], plan_id: str, wait_s: float | None) -> Status:
     """Wait for a plan to end, and return its last status. On Ctrl-C or an error, say that the plan goes on."""
     echo_err(f"started {plan_id}, waiting")
     try:
@@ -374,8 +418,8 @@ def progress_bars() -> Progress:
 
 
 async def show_progress(
-    client: Client, kind: Kind, plan_id: str, bar: Progress, *, label: str = "", pause_s: float = 0.0
-) -> Report:
+    client: Client, kind: Kind[Row, Status], plan_id: str, bar: Progress, *, label: str = "", pause_s: float = 0.0
+) -> Status:
     """Show a plan's progress until it ends, and return its last status.
 
     A terminal gets a progress bar, and a log gets a line for each new activity and each minute of a setup. Both get a
@@ -389,20 +433,20 @@ async def show_progress(
     told: set[str] = set()
     logged_setup: tuple[str, int] | None = None
     figures_due_s, now_s = 0.0, asyncio.get_running_loop().time
-    report: Report
     async for report in kind.subject(client).follow(plan_id):
         if report["state"] in ENDED:
             continue  # This is the last one.
+        endless_games = kind.endless_games(report)
         if report["state"] == "running" and "items" in report:
             done, total, activity = kind.advance(report)
             items = report["items"]
             finished = sum(items.get(state, 0) for state in FINAL)
             detail = f"{activity}, {finished} of {sum(items.values())} items done"
-            detail = f"{activity}, {report['games']:,} games" if report.get("endless") else detail
+            detail = detail if endless_games is None else f"{activity}, {endless_games:,} games"
             figures = [escape_controls(line) for line in kind.figures(report)]
             detail = activity if figures else detail
-            if setups := report.get("setups"):
-                detail = f"{activity}, setup {setup_lines(report)[0]}"
+            if setups := kind.setups(report):
+                detail = f"{activity}, setup {setup_lines(setups)[0]}"
             bar.update(
                 task, completed=done, total=total, description="\n".join([escape_controls(label + detail), *figures])
             )
@@ -415,109 +459,111 @@ async def show_progress(
             setup_minute = (setups[0]["node_id"], setups[0]["ran_s"] // 60) if setups else None
             if setup_minute not in (None, logged_setup) and not console.is_terminal:
                 logged_setup = setup_minute
-                echo_err(escape_controls(f"{label}setup {setup_lines(report)[0]}"))
+                echo_err(escape_controls(f"{label}setup {setup_lines(setups)[0]}"))
         elif report["state"] == "paused":
             bar.update(task, description=f"{label}paused")
         # An endless loop has no pending items for ``warnings`` to find.
-        stuck = report.get("why") if report.get("endless") else None
+        stuck = _why(report) if endless_games is not None else None
         if stuck and stuck != said:
             echo_err(f"{label}warning: {escape_controls(readable(said := stuck))}")
         for warning in await warnings.new():
             echo_err(f"{label}warning: {escape_controls(warning)}")
         with outlasting_outages():
-            problems = await kind.problems(client, report) if kind.problems else ()
-        for one in problems:
-            if one["kind"] not in told:
-                told.add(one["kind"])
-                echo_err(label + problem_line(one))
+            problems = await kind.problems(client, report)
+        for problem in problems or ():
+            if problem["kind"] not in told:
+                told.add(problem["kind"])
+                echo_err(label + problem_line(problem))
         await asyncio.sleep(pause_s)
     bar.remove_task(task)
     return report
 
 
-def _fraction(done: str, total: str) -> Cell:
-    return lambda row: fraction(row.get(done, 0), row[total]) if total in row else None
+def _agent_text(report: NamedAgents, agent: str | None) -> str | None:
+    return agent_text(agent, _name_of(report, agent)) if agent else None
 
 
-def agent_cell(name: str) -> Cell:
-    name_of = _name_cell(name)
-    return lambda row: agent_text(str(row[name]), name_of(row)) if row.get(name) else None
+def _name_of(report: NamedAgents, agent: str) -> str | None:
+    return report.get("agent_names", {}).get(agent)
 
 
-def _name_cell(field: str) -> Callable[[Report], str | None]:
-    return lambda row: row.get(NAMES, {}).get(row.get(field))
+def _fraction(done: int, total: int | None) -> str | None:
+    return None if total is None else fraction(done, total)
 
 
-def _opponents_table(shown: Report) -> tuple[Rows, ...]:
-    if "opponents" not in shown:
-        return ()
-    columns: dict[str, Cell] = {
-        "OPPONENT": agent_cell("opponent"),
-        "!DECISION": "decision",
-        "GAMES#": "games",
-        "WINS#": "wins",
-        "DRAWS#": "draws",
-        "LOSSES#": "losses",
-        **interval_columns("!ELO#", "elo"),
-        **points_columns(shown.get("opponents", ())),
-        "+LLR#": "llr",
+def _opponents_table(report: Gauntlet) -> Listing:
+    opponents = report.get("opponents", [])
+    columns: Columns[Opponent] = {
+        "OPPONENT": lambda row: _agent_text(report, row["opponent"]),
+        "!DECISION": lambda row: row["decision"],
+        "GAMES#": lambda row: row["games"],
+        "WINS#": lambda row: row["wins"],
+        "DRAWS#": lambda row: row["draws"],
+        "LOSSES#": lambda row: row["losses"],
+        **interval_columns("!ELO#", lambda row: row["elo"]),
+        **points_columns(opponents, lambda row: row.get("points")),
+        "+LLR#": lambda row: row["llr"],
         "+DISTINCT#": lambda row: row.get("distinct"),
-        "+NAME": _name_cell("opponent"),
+        "+NAME": lambda row: _name_of(report, row["opponent"]),
         "+PENTANOMIAL": lambda row: _pentanomial_text(row) or None,
         "+GAMES LEFT#": lambda row: row.get("games_left"),
     }
-    if not _is_test(shown):
+    if not _is_test(report):
         del columns["!DECISION"], columns["+LLR#"], columns["+GAMES LEFT#"]
-    return (Rows("opponents", with_lead(columns, shown.get("opponents", ()), before="GAMES#")),)
+    return Rows(with_lead(columns, opponents, lambda row: lead_in(row.get("points")), before="GAMES#")).of(opponents)
 
 
-def _is_test(report: Report) -> bool:
+def _pentanomial_text(row: Opponent) -> str:
+    return " ".join(map(str, row.get("pentanomial", ())))
+
+
+def _is_test(report: Gauntlet | GauntletRow) -> bool:
     """A match has no sequential test, and that of a finished collapse check is told by its verdict."""
     return not report["id"].startswith(MATCH_PREFIX) and "verdict" not in report
 
 
-def _decision_cell(report: Report) -> str | None:
+def _decision_cell(report: GauntletRow) -> str | None:
     if "verdict" in report:
-        return str(report["verdict"]["answer"])
+        return report["verdict"]["answer"]
     return report.get("decision") if _is_test(report) else None
 
 
-def _pentanomial_text(row: Report) -> str:
-    return " ".join(map(str, row.get("pentanomial", ())))
-
-
-def _closest(report: Report) -> Report | None:
+def _closest(report: GauntletFigures) -> Opponent | None:
     """Return the row of the opponent that is furthest from letting the candidate pass."""
     rows = [row for row in report.get("opponents", ()) if row["games"] and "games_left" in row]
     return min(rows, key=lambda row: row["llr"], default=None)
 
 
-def _closest_cell(text_of: Callable[[Report], str]) -> Cell:
+def _closest_cell(text_of: Callable[[Opponent], str]) -> Callable[[GauntletRow], str | None]:
     return lambda report: None if (row := _closest(report)) is None else text_of(row) or None
 
 
-def _llr_cell(report: Report) -> str | None:
+def _llr_cell(report: GauntletRow) -> str | None:
     row = _closest(report)
     return f"{row['llr']:.2f}" if row is not None and _is_test(report) else None
 
 
-def _test_elo_text(row: Report) -> str:
-    value, low, high = (row["elo"][part] for part in ("value", "low", "high"))
-    return f"{value:+.1f} ({low:+.1f} to {high:+.1f})" if high - low < FINE_ELO_RANGE else elo_text(row["elo"], unit="")
+def _test_elo_text(row: Opponent) -> str:
+    """The candidate has played this opponent."""
+    elo = row["elo"]
+    assert elo is not None
+    if elo["high"] - elo["low"] < FINE_ELO_RANGE:
+        return f"{elo['value']:+.1f} ({elo['low']:+.1f} to {elo['high']:+.1f})"
+    return elo_text(elo, unit="")
 
 
-def _bounds_text(report: Report) -> str | None:
-    test = _is_test(report) and report.get("test")
+def _bounds_text(report: Gauntlet | GauntletRow) -> str | None:
+    test = report.get("test") if _is_test(report) else None
     return f"[{test['elo0']:g}, {test['elo1']:g}] in {test['elo_model']} Elo" if test else None
 
 
-def _params_text(report: Report) -> str | None:
+def _params_text(report: GauntletFigures | Tournament | Tuning) -> str | None:
     """A parameter that is empty, such as the clock of a test by nodes, is left out."""
     params = {name: value for name, value in report.get("params", {}).items() if value not in ("", None)}
     return ", ".join(builds.options_text({name: value}) for name, value in params.items()) or None
 
 
-def _test_fields(report: Report) -> dict[str, str]:
+def _test_fields(report: Gauntlet) -> dict[str, str]:
     """Describe the sequential test against the closest opponent."""
     if (row := _closest(report)) is None or not _is_test(report):
         return {}
@@ -526,7 +572,7 @@ def _test_fields(report: Report) -> dict[str, str]:
     if "llr_range" in row:
         fields["LLR"] += ", or {:.2f} to {:.2f} with the games that have no result".format(*row["llr_range"])
     if len(report["opponents"]) > 1:
-        fields = {"closest": agent_text(row["opponent"], report.get(NAMES, {}).get(row["opponent"])), **fields}
+        fields = {"closest": agent_text(row["opponent"], _name_of(report, row["opponent"])), **fields}
     if "pentanomial" in row:
         fields["pentanomial"] = _pentanomial_text(row)
     if report["state"] not in ENDED:
@@ -535,25 +581,24 @@ def _test_fields(report: Report) -> dict[str, str]:
     return fields
 
 
-def _gauntlet_progress(report: Report) -> tuple[int, int | None, str]:
+def _gauntlet_progress(report: Gauntlet) -> tuple[int, int | None, str]:
     games, rows = report.get("games", 0), report.get("opponents", ())
     left = sum(row.get("games_left", 0) for row in rows)
     return games, games + left if left else None, "playing"
 
 
-def _build_text(report: Report, name: str) -> str:
+def _build_text(build: Build, reported_signature: str | None = None) -> str:
     """Say what a build was made of."""
-    build = report["builds"][name]
     if "git" in build:
         origin = f"commit {describe_commit(build['git'])}"
     else:
         origin = f"source {short_agent(build['source'])}" if "source" in build else short_agent(build["agent"])
-    signature = build.get("signature") or report.get("signatures", {}).get(name)
-    files, options = (builds.options_text(build.get(field, {})) for field in ("files", "options"))
+    signature = build.get("signature") or reported_signature
+    files, options = builds.options_text(build.get("files", {})), builds.options_text(build.get("options", {}))
     return ", ".join(filter(None, (origin, signature and f"signature {signature}", files, options)))
 
 
-def _faults_text(report: Report) -> str | None:
+def _faults_text(report: Gauntlet | Tuning) -> str | None:
     by_agent = (
         f"{short_agent(agent)}: " + ", ".join(f"{count:,} {kind}" for kind, count in counts.items())
         for agent, counts in report.get("faults", {}).items()
@@ -561,42 +606,87 @@ def _faults_text(report: Report) -> str | None:
     return "; ".join(by_agent) or None
 
 
-def _builds_shown(report: Report) -> dict[str, Any]:
+def _builds_shown(report: Tournament | Tuning, faults: str | None = None) -> dict[str, object]:
     """Return a status with a line for its parameters, for its faults and for each build."""
-    shown = {key: value for key, value in report.items() if key not in ("builds", "signatures", "trace")}
-    shown |= {"params": _params_text(report), "faults": _faults_text(report)}
-    return shown | {f"build {name}": _build_text(report, name) for name in report.get("builds", {})}
+    shown = {key: value for key, value in report.items() if key not in ("builds", "trace")}
+    shown |= {"params": _params_text(report), "faults": faults}
+    return shown | {f"build {name}": _build_text(build) for name, build in report.get("builds", {}).items()}
 
 
-def _search_shown(report: Report) -> Report:
+def _estimate_text(report: Search | Tuning) -> str:
     """The estimate is one word that can follow an agent in a test."""
-    return _builds_shown(report) | {"estimate": builds.options_text(report.get("estimate", {})) or None}
+    return builds.options_text(report.get("estimate", {}))
 
 
-def _gauntlet_shown(report: Report) -> Report:
+def _tournament_shown(report: Tournament) -> Description:
+    columns: Columns[Standing] = {
+        "^RANK#": lambda row: row["rank"],
+        "=!AGENT": lambda row: _agent_text(report, row["agent"]),
+        "POINTS#": lambda row: row["points"],
+        "PLAYED#": lambda row: row["played"],
+        "WON#": lambda row: row["won"],
+        "+BUCHHOLZ#": lambda row: row["buchholz"],
+        "+NAME": lambda row: _name_of(report, row["agent"]),
+        "ELO#": lambda row: (elo := row.get("elo")) and elo_text(elo, unit=""),
+    }
+    return Description(_builds_shown(report), [Rows(columns).of(report.get("standings", []))])
+
+
+def _search_shown(report: Search) -> Description:
+    columns: Columns[SearchGeneration] = {
+        "^BEST SCORE#": lambda row: row["best"],
+        "MEAN SCORE#": lambda row: row["mean"],
+        "SIGMA#": lambda row: row["sigma"],
+    }
+    fields = {**report, "estimate": _estimate_text(report) or None}
+    return Description(fields, [Rows(columns).of(report.get("history", []))])
+
+
+def _tuning_shown(report: Tuning) -> Description:
+    columns: Columns[TunedParameter] = {
+        "PARAMETER": lambda row: row["name"],
+        "VALUE#": lambda row: row["value"],
+        "START#": lambda row: row["start"],
+        "MIN#": lambda row: row["min"],
+        "MAX#": lambda row: row["max"],
+    }
+    fields = _builds_shown(report, _faults_text(report)) | {"estimate": _estimate_text(report) or None}
+    return Description(fields, [Rows(columns).of(report.get("parameters", []))])
+
+
+def _gauntlet_shown(report: Gauntlet) -> Description:
     """Return a block to paste into a pull request. ``errors`` counts the void games, and those of failed items."""
-    rows, defined = report.get("opponents", []), report.get("builds", {})
-    shown = {key: report.get(key) for key in ("id", "state", "decision", "passed", "board_type")}
+    rows, signatures = report.get("opponents", []), report.get("signatures", {})
+    defined = {name: _build_text(build, signatures.get(name)) for name, build in report.get("builds", {}).items()}
+    shown: dict[str, object] = {
+        "id": report["id"],
+        "state": report["state"],
+        "decision": report.get("decision"),
+        "passed": report.get("passed"),
+        "board_type": report.get("board_type"),
+    }
     if not _is_test(report):
         shown |= dict.fromkeys(("decision", "passed"))
     if "verdict" in report:
-        shown["verdict"] = "{answer}. {detail}".format_map(report["verdict"])
+        shown["verdict"] = f"{report['verdict']['answer']}. {report['verdict']['detail']}"
     shown["params"] = _params_text(report)
     players = {"candidate": report.get("candidate", "")} | ({"opponent": rows[0]["opponent"]} if len(rows) == 1 else {})
     for role, agent in players.items():
-        shown[role] = f"{agent}: {_build_text(report, agent)}" if agent in defined else agent
+        shown[role] = f"{agent}: {defined[agent]}" if agent in defined else agent
         if not _is_test(report):
-            shown[role] = report.get(NAMES, {}).get(agent, agent)
-    shown |= {f"build {name}": _build_text(report, name) for name in defined if name not in players.values()}
+            shown[role] = _name_of(report, agent) or agent
+    shown |= {f"build {name}": text for name, text in defined.items() if name not in players.values()}
     shown |= {"bounds": _bounds_text(report), **_test_fields(report)}
     if "wins" in report:
-        shown["games"] = "{games:,} ({wins:,} won, {draws:,} drawn, {losses:,} lost)".format_map(report)
+        shown["games"] = (
+            f"{report['games']:,} ({report['wins']:,} won, {report['draws']:,} drawn, {report['losses']:,} lost)"
+        )
     shown["faults"] = _faults_text(report)
     hidden = {*shown, *HIDDEN_OF_TESTS, *(("priority",) if report["state"] in ENDED else ())}
     if defined and len(rows) == 1 and "points" not in rows[0] and output_format() is OutputFormat.TABLE:
         hidden.add("opponents")  # The table would only repeat these lines.
     shown |= {key: value for key, value in report.items() if key not in hidden}
-    if (name := _name_cell("candidate")(report)) not in (None, shown["candidate"]):
+    if (name := _name_of(report, report.get("candidate", ""))) not in (None, shown["candidate"]):
         shown["candidate's name"] = name
     shown["note"] = even_text(report.get("num_players")) or None
     if report.get("errors"):
@@ -604,54 +694,88 @@ def _gauntlet_shown(report: Report) -> Report:
         shown["without a result"] = plural(report["errors"], "game") + (workers and f" ({workers})")
     if (report.get("first_error") or "") not in (report.get("why") or ""):
         shown["first cause"] = report["first_error"]
-    return shown
+    return Description(shown, [] if "opponents" in hidden else [_opponents_table(report)])
 
 
-GAUNTLET = Kind(
-    Gauntlets, "gauntlet", "Test a model or a patch against opponents.",
+GAUNTLET: Kind[GauntletRow, Gauntlet] = Kind(
+    Gauntlets,
+    "gauntlet",
+    "Test a model or a patch against opponents.",
     "It plays until a sequential test decides whether the candidate is stronger. The candidate is that "
     "generation, or else the run's best model; after a bare GAME, candidate=AGENT names another. opponents is a list "
     f"of agents. {AGENTS} {builds.HELP}",
     "hex8@40 'opponents=[\"random\"]' --wait",
     _gauntlet_progress,
-    {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "!DECISION": _decision_cell, "GAMES#": "games",
-     "LLR#": _llr_cell, "ELO#": _closest_cell(_test_elo_text),
-     "?PARAMS": _params_text, "+OPPONENT": _closest_cell(lambda row: short_agent(row["opponent"])),
-     "+BOUNDS": _bounds_text, "+PENTANOMIAL": _closest_cell(_pentanomial_text)},
-    _opponents_table,
-    shown=_gauntlet_shown, form=FORM, add_run=_add_candidate,
+    {
+        "GAME": lambda row: row.get("board_type"),
+        "CANDIDATE": lambda row: _agent_text(row, row.get("candidate")),
+        "!DECISION": _decision_cell,
+        "GAMES#": lambda row: row.get("games"),
+        "LLR#": _llr_cell,
+        "ELO#": _closest_cell(_test_elo_text),
+        "?PARAMS": _params_text,
+        "+OPPONENT": _closest_cell(lambda row: short_agent(row["opponent"])),
+        "+BOUNDS": _bounds_text,
+        "+PENTANOMIAL": _closest_cell(_pentanomial_text),
+    },
+    shown=_gauntlet_shown,
+    form=FORM,
+    add_run=_add_candidate,
     figures=lambda report: [f"{name} {text}" for name, text in _test_fields(report).items()],
-)  # fmt: skip
+)
 gauntlet = group_of(GAUNTLET)
 gauntlet.add_command(gauntlet_games.games)
-tournament = group_of(Kind(
-    Tournaments, "tournament", "Play several agents against each other.",
-    f"The main keys are agents and format. {AGENTS} {builds.HELP}",
-    "hex8 'agents=[\"random\", \"mcts-16\"]' --wait",
-    lambda report: (report.get("played", 0), report.get("matches"), "playing matches"),
-    {"GAME": "board_type", "FORMAT": "format", "MATCHES#": _fraction("played", "matches")},
-    (Rows("standings", {"^RANK#": "rank", "=!AGENT": agent_cell("agent"), "POINTS#": "points", "PLAYED#": "played",
-                        "WON#": "won", "+BUCHHOLZ#": "buchholz", "+NAME": _name_cell("agent"),
-                        "ELO#": lambda row: row.get("elo") and elo_text(row["elo"], unit="")}),),
-    needs_game=False, shown=_builds_shown,
-))  # fmt: skip
-cmaes = group_of(Kind(
-    CmaesRuns, "CMA-ES search", "Tune heuristic weights with CMA-ES.",
-    "The main keys are generations and population, and parameters for weights with names and bounds.",
-    "generations=20 population=8",
-    lambda report: (done := report.get("generation", 0), report.get("generations"), f"generation {done + 1}"),
-    {"GAME": "board_type", "GENERATIONS#": _fraction("generation", "generations"), "POPULATION#": "population"},
-    (Rows("history", {"^BEST SCORE#": "best", "MEAN SCORE#": "mean", "SIGMA#": "sigma"}),),
-    form="[GAME]", needs_game=False, shown=_search_shown,
-))  # fmt: skip
-spsa = group_of(Kind(
-    Tunings, "tuning", "Tune an agent's options by games, with SPSA.",
-    "The main keys are candidate, parameters and num_games. parameters is JSON, or @FILE with lines of "
-    f"{spsa_lines.FORM}. {AGENTS} {builds.HELP}",
-    'uci_chess candidate=git:main \'parameters={"Margin": {"start": 90, "min": 0, "max": 300}}\'',
-    lambda report: (report.get("games", 0), report.get("num_games"), "playing"),
-    {"GAME": "board_type", "CANDIDATE": agent_cell("candidate"), "GAMES#": _fraction("games", "num_games")},
-    (Rows("parameters", {"PARAMETER": "name", "VALUE#": "value", "START#": "start", "MIN#": "min", "MAX#": "max"}),),
-    shown=_search_shown, figures=lambda report: [builds.options_text(report.get("estimate", {}))],
-    read_words=spsa_lines.with_parameters,
-))  # fmt: skip
+tournament = group_of(
+    Kind(
+        Tournaments,
+        "tournament",
+        "Play several agents against each other.",
+        f"The main keys are agents and format. {AGENTS} {builds.HELP}",
+        'hex8 \'agents=["random", "mcts-16"]\' --wait',
+        lambda report: (report.get("played", 0), report.get("matches"), "playing matches"),
+        {
+            "GAME": lambda row: row.get("board_type"),
+            "FORMAT": lambda row: row.get("format"),
+            "MATCHES#": lambda row: _fraction(row.get("played", 0), row.get("matches")),
+        },
+        needs_game=False,
+        shown=_tournament_shown,
+    )
+)
+cmaes = group_of(
+    Kind(
+        CmaesRuns,
+        "CMA-ES search",
+        "Tune heuristic weights with CMA-ES.",
+        "The main keys are generations and population, and parameters for weights with names and bounds.",
+        "generations=20 population=8",
+        lambda report: (done := report.get("generation", 0), report.get("generations"), f"generation {done + 1}"),
+        {
+            "GAME": lambda row: row.get("board_type"),
+            "GENERATIONS#": lambda row: _fraction(row.get("generation", 0), row.get("generations")),
+            "POPULATION#": lambda row: row.get("population"),
+        },
+        form="[GAME]",
+        needs_game=False,
+        shown=_search_shown,
+    )
+)
+spsa = group_of(
+    Kind(
+        Tunings,
+        "tuning",
+        "Tune an agent's options by games, with SPSA.",
+        "The main keys are candidate, parameters and num_games. parameters is JSON, or @FILE with lines of "
+        f"{spsa_lines.FORM}. {AGENTS} {builds.HELP}",
+        'uci_chess candidate=git:main \'parameters={"Margin": {"start": 90, "min": 0, "max": 300}}\'',
+        lambda report: (report.get("games", 0), report.get("num_games"), "playing"),
+        {
+            "GAME": lambda row: row.get("board_type"),
+            "CANDIDATE": lambda row: _agent_text(row, row.get("candidate")),
+            "GAMES#": lambda row: _fraction(row.get("games", 0), row.get("num_games")),
+        },
+        shown=_tuning_shown,
+        figures=lambda report: [_estimate_text(report)],
+        read_words=spsa_lines.with_parameters,
+    )
+)

@@ -24,16 +24,19 @@ from ringraft.cli.support.request import Cell, Rows
 from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.training import plans
 from ringraft.cli.training.loop_selection import Selection, argument_of
-from ringraft.cli.training.plans import Kind, Report
+from ringraft.cli.training.plans import Kind
 from ringraft.cli.work.warnings import warn_of_missing_models
 from ringraft.client import ApiError, ClientError
 from ringraft.client.plans import ENDED, Loops
+from ringraft.client.ratings import Ratings
 from ringraft.run_key import RunKey
 
 if TYPE_CHECKING:
     from rich.progress import Progress
 
     from ringraft.client import Client
+    from ringraft.responses.ratings import Verdict
+    from ringraft.responses.training import Loop, LoopRow
 
 LOOPS_READ = 200
 """The newest loops that a selection looks at. The unfinished and the failed ones are listed beyond that."""
@@ -44,6 +47,7 @@ SEED_EXISTS = "each existed already, and keeps its settings and its length; --al
 SEED_UNFINISHED = "each has an unfinished loop, which goes on as it is; continue it once that has ended"
 
 Row = dict[str, Any]
+Report = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +82,13 @@ def change_action(settings: Mapping[str, Any], arguments: Sequence[str]) -> Acti
 
 
 async def start(
-    client: Client, kind: Kind, selection: Selection, body: dict[str, Any], *, wait: bool, wait_s: float | None
+    client: Client,
+    kind: Kind[LoopRow, Loop],
+    selection: Selection,
+    body: dict[str, Any],
+    *,
+    wait: bool,
+    wait_s: float | None,
 ) -> int:
     """Start a loop for each run of the selection, and return the exit code.
 
@@ -129,7 +139,7 @@ async def start(
     return ExitCode.WORK_FAILED if any(row["state"] in ("failed", "cancelled") for row in rows) else ExitCode.OK
 
 
-async def _wait(client: Client, kind: Kind, rows: Sequence[Row]) -> list[ClientError]:
+async def _wait(client: Client, kind: Kind[LoopRow, Loop], rows: Sequence[Row]) -> list[ClientError]:
     """Follow all started loops at once, and write each one's end into its row. Returns the errors that ended a wait."""
     import asyncio
 
@@ -141,7 +151,7 @@ async def _wait(client: Client, kind: Kind, rows: Sequence[Row]) -> list[ClientE
         try:
             report = await plans.show_progress(client, kind, row["id"], bar, label=f"{row['run']}: ", pause_s=pause_s)
             row |= {"state": report["state"], "error": report.get("why") or report["error"]}
-            row["verdict"] = await _verdict(client, kind, report)
+            row["verdict"] = await _verdict(client, report)
         except ClientError as error:
             errors.append(error)
             row |= {"state": "unknown", "error": str(error)}
@@ -247,13 +257,14 @@ def _state_after(answer: Mapping[str, Any], state_before: str) -> str:
     return state_before if answer["status"] == "set" else str(answer["status"])
 
 
-async def show(client: Client, kind: Kind, selection: Selection, argument: RunKey) -> None:
+async def show(client: Client, kind: Kind[LoopRow, Loop], selection: Selection, argument: RunKey) -> None:
     """Print a row and the problems of each selected loop. A document has each one's whole status."""
-    reports, rows = [], []
+    reports = []
+    rows: list[Row] = []
     for loop in await _selected(client, selection, argument):
-        report = await plans.with_problems(client, kind, await Loops(client).status(loop["id"]))
-        reports.append(report)
-        rows.append({**report, "verdict": None if wants_document() else await _verdict(client, kind, report)})
+        report = await Loops(client).status(loop["id"])
+        reports.append(plans.with_problems(report, await kind.problems(client, report)))
+        rows.append({**reports[-1], "verdict": None if wants_document() else await _verdict(client, report)})
     columns: dict[str, Cell] = {"ID": "id", "STATE": "state", **kind.columns, "!STRONGER": _verdict_cell}
     table = Rows("", columns | {"ERROR~": plans.error_cell})
     problems = [f"{row['config']}: {plans.problem_line(problem)}" for row in rows for problem in row["problems"]]
@@ -347,8 +358,11 @@ def _warn_once(warnings_by_run: Mapping[str, Sequence[str]]) -> None:
     warn([f"{', '.join(runs)}: {warning}" for warning, runs in runs_by_warning.items()])
 
 
-async def _verdict(client: Client, kind: Kind, report: Report) -> Report | None:
-    return (await kind.details(client, report)).get("verdict") if kind.details else None
+async def _verdict(client: Client, report: Loop) -> Verdict | None:
+    if report.get("config") and report.get("history"):
+        with suppress(ClientError):
+            return (await Ratings(client).progress(report["config"]))["verdict"]
+    return None
 
 
 def _verdict_cell(row: Report) -> str | None:

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from ringraft.cli.support.exits import ExitCode
+from ringraft.responses.ratings import Leaderboard, RatedResult, Rating
 from ringraft.responses.training import Models, ModelsRow
 from tests.cli.fake_node import FakeNode
 from tests.cli.responses import whole
@@ -62,7 +63,10 @@ def test_the_ratings_of_a_game_name_its_other_variants(run_at, command, given, o
     with FakeNode() as node:
         node.answers["GET", "/training/configs"] = (200, {"items": [{"config": key} for key in known]})
         node.answers["GET", "/training/progress"] = (200, {"config": known[0], "best": None, "verdict": verdict})
-        node.answers["GET", "/elo/leaderboard"] = (200, {"items": [row], "warnings": ["uneven"]})
+        node.answers["GET", "/elo/leaderboard"] = (
+            200,
+            whole(Leaderboard, items=[whole(Rating, **row)], warnings=["uneven"]),
+        )
         code, _, err = run_at(node.address, "elo", command, given)
     assert code == 0 and err.partition("to see another, give ")[2].partition("\n")[0] == others
     assert ("warning: uneven" in err) == (command == "leaderboard")
@@ -130,7 +134,8 @@ def test_a_model_has_no_nodes_only_if_a_settled_leader_says_so(run_at, is_settle
 def test_gate_games_are_not_shown_as_rated(run_at):
     row = {"config": "a_2p", "at": None, "agents": ["a", "b"], "points": [1, 0], "is_rated": True, "work_id": "w"}
     with FakeNode() as node:
-        node.answers["GET", "/elo/history"] = (200, {"items": [row | {"is_gate": gate} for gate in (True, False)]})
+        rows = [whole(RatedResult, **row, names=[None, None], is_gate=gate) for gate in (True, False)]
+        node.answers["GET", "/elo/history"] = (200, {"items": rows, "next_cursor": None})
         lines = run_at(node.address, "elo", "history")[1].splitlines()[1:]
     assert [line.split()[-5:-1] for line in lines] == [["no", "w", "yes", "-"], ["yes", "w", "no", "-"]]
 

@@ -7,12 +7,14 @@ import pytest
 from ringraft.base.outcomes import outcome_of
 from ringraft.cli.work import warnings
 from ringraft.client import plans
+from ringraft.responses.training import PlanStarted, PlanStatus
 from ringraft.training.history.loops import is_overtaken
 from tests.cli.fake_node import FakeNode, item
 from tests.cli.kit import on_terminal
 from tests.wording import Naming
 
 YES = {"answer": "Yes", "detail": "Why."}
+TOO_EARLY = {"answer": "Too early", "detail": ""}
 WIDE = ("loop", "status", "l", "-o", "wide")
 START = ("loop", "start", "board_type=mine")
 
@@ -24,6 +26,7 @@ def node(monkeypatch):
     monkeypatch.setattr(warnings, "CHECK_EVERY_S", 0)
     reports = iter([{"state": "running"}] * 4)
     with FakeNode() as fake:
+        fake.shapes = {"/loop/start": PlanStarted, "/loop/status": PlanStatus, "/gauntlet/status": PlanStatus}
         fake.answers["POST", "/loop/start"] = (200, {"id": "l"})
         fake.answers["GET", "/loop/status"] = lambda *_: (200, next(reports, {"state": "done", "history": []}))
         yield fake
@@ -143,7 +146,7 @@ def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, r
         "games": 9, "busy_s": {"selfplay": 14},
     })  # fmt: skip
     assert "ringraft elo progress mine_2p:a" in run_at(node.address, *START, "--wait")[2]
-    verdict = {"stronger": YES | {"figure": "+199 Elo (+100 to +240) at generation 2"}}
+    verdict = {"stronger": YES | {"figure": "+199 Elo (+100 to +240) at generation 2"}, "trend": TOO_EARLY}
     node.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
     closing, status = run_at(node.address, *START, "--wait")[2], run_at(node.address, "loop", "status", "l")[1]
     assert node.requests[-1][2]["config"] == "mine_2p:a"
@@ -364,7 +367,7 @@ def test_a_status_does_not_say_that_all_games_were_trained_on(ungated, run_at):
 
 
 def test_the_loops_of_all_variants_end_with_their_verdicts(ruined, run_at):
-    verdict = {"stronger": YES | {"figure": "+149 Elo (+80 to +218) at generation 2"}}
+    verdict = {"stronger": YES | {"figure": "+149 Elo (+80 to +218) at generation 2"}, "trend": TOO_EARLY}
     ruined.answers["GET", "/loop/status"][1]["error"] = None
     ruined.answers["GET", "/training/progress"] = (200, {"verdict": verdict})
     ruined.answers["GET", "/games/mine"] = (200, {"name": "mine", "boards": {}, "variants": ["mine_2p", "mine_3p"]})

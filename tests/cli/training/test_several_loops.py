@@ -7,6 +7,7 @@ import pytest
 
 from ringraft.cli.training import several_loops
 from ringraft.client import plans
+from ringraft.responses.training import PlanStarted
 from tests.cli.fake_node import FakeNode
 from tests.cli.kit import start_process, stop_process
 from tests.waiting import HANG_S, eventually
@@ -23,6 +24,7 @@ class LoopsNode(FakeNode):
     def __init__(self):
         super().__init__()
         self.loops, self.refusals = {}, {}
+        self.shapes = {"/loop/start": PlanStarted}
         self.answers["GET", "/games/toy"] = (200, {"name": "toy", "boards": {"a": {}, "b": {}}, "variants": VARIANTS})
         self.answers["GET", "/loop/list"] = lambda *_: (200, {"items": list(self.loops.values())})
         self.answers["GET", "/loop/status"] = lambda query, _: (200, self.loop(query["id"]))
