@@ -34,6 +34,8 @@ from ringraft.data.download import Peer
 from ringraft.data.files import Files
 from ringraft.data.store import NAMES, Store
 from ringraft.data.transfer import Transfers
+from ringraft.responses.training import Window
+from ringraft.responses.work import ItemDataset
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.files.window import Listing, Windows
 
@@ -95,7 +97,20 @@ async def measure(directory: Path, options: argparse.Namespace) -> dict[str, Any
         listing = Listing(
             [(name, time_ms) for time_ms, name in enumerate(names)], (), dict.fromkeys(names, options.bytes)
         )
-        dataset = {"dataset": "go_2p", "window": {"born": 1, "end": len(names)}}
+        count = len(names)
+        window = Window(
+            items=count,
+            games=count,
+            rows=0,
+            files=count,
+            bytes=count * options.bytes,
+            born=1,
+            first=0,
+            end=count,
+            total_games=count,
+            total_rows=0,
+        )
+        dataset = ItemDataset(dataset="go_2p", name=None, window=window)
         with contextlib.closing(proxy), contextlib.closing(files), contextlib.ExitStack() as until:
             begun_s, begun_cpu_s = time.monotonic(), time.process_time()
             missing = await windows.stage(dataset, directory / "run", None, lambda _: None, until, listing)

@@ -105,7 +105,7 @@ class LightAttempt(Attempt):
             self._close()
 
     async def _play(self, games: int) -> bytes:
-        options, node_id = self.options, self._item["lease"]["node_id"]
+        options, node_id = self.options, self._item.node_id
         spread = game.SPREAD_PERCENT / 100
         duration_s = options.item_s * games / game.GAMES_PER_ITEM * random.uniform(1 - spread, 1 + spread)
         self.begun[node_id] += 1

@@ -13,7 +13,7 @@ import re
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from ringraft.base.schema import INTEGER_MAX, Anything, Array, Checker, Field, Integer, Map, Nullable, Object, String
 
@@ -44,12 +44,21 @@ _INPUTS: Final = Checker(
 )
 
 
+class NotedInputs(TypedDict, total=False):
+    """The line of inputs, as ``_INPUTS`` describes and checks it."""
+
+    version: int | None
+    filled: dict[str, Any]
+    positions: list[list[int]]
+    missing: list[str]
+    state: Sequence[str]
+
+
 @dataclass(frozen=True, slots=True)
 class Invocation:
     """What one attempt's program got. Of several commands, such as one for each game of a match, it has the last."""
 
-    inputs: Mapping[str, Any]
-    """As ``_INPUTS`` describes them."""
+    inputs: NotedInputs
     command: str | None = None
     seed: int | None = None
     request: str | None = None
@@ -58,7 +67,7 @@ class Invocation:
     """Those that a program of continuous self-play had played under earlier items."""
 
 
-def inputs_line(inputs: Mapping[str, Any]) -> str:
+def inputs_line(inputs: NotedInputs) -> str:
     """Return the line that is noted once, before an attempt's first command."""
     return f"ringraft: inputs: {json.dumps(inputs)}"
 
@@ -121,9 +130,9 @@ def _quote(argument: str) -> str:
     return f"$'{''.join(characters)}'"
 
 
-def _parse_inputs(text: str) -> Mapping[str, Any] | None:
+def _parse_inputs(text: str) -> NotedInputs | None:
     try:
-        inputs: Mapping[str, Any] = json.loads(text)
+        inputs: NotedInputs = json.loads(text)
     except (ValueError, RecursionError):
         return None
     return None if _INPUTS.faults(inputs) else inputs

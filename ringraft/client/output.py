@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.base.invocation import Invocation, parse
 from ringraft.client.cluster import Client
@@ -12,6 +12,9 @@ from ringraft.client.errors import ApiError
 from ringraft.client.items import Items
 from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import FINAL
+
+if TYPE_CHECKING:
+    from ringraft.responses.work import AttemptRow
 
 LONG_POLL_S: Final = 10.0
 POLL_S: Final = 0.5
@@ -38,8 +41,8 @@ async def read_resources(client: Client, work_id: str) -> dict[str, Any]:
 
 
 async def read_invocation(
-    client: Client, work_id: str, attempts: Sequence[Mapping[str, Any]]
-) -> tuple[Mapping[str, Any], Invocation] | None:
+    client: Client, work_id: str, attempts: Sequence[AttemptRow]
+) -> tuple[AttemptRow, Invocation] | None:
     """Return one of ``attempts`` and what its program got, or None if no log says that.
 
     It is the attempt that completed the item, or else the newest whose program was started.

@@ -8,7 +8,7 @@ import warnings
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from ringraft.base.rows import Commas
 from ringraft.client import artifacts, batches, comparison, output, reruns, runs, transfer
@@ -21,6 +21,9 @@ from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import Added, Event, ItemFields, Job, WorkItem
 from ringraft.client.transfer import Progress
 from ringraft.client.work import LEASE_S, Work
+
+if TYPE_CHECKING:
+    from ringraft.responses.work import AttemptRow
 
 logger = logging.getLogger(__name__)
 
@@ -113,7 +116,7 @@ class Queue:
         """Requeue a FAILED or CANCELLED item, or those of a group, with new attempts. Returns their number."""
         return int((await Items(self.client).retry(work_id, group=group))["count"])
 
-    async def attempts(self, work_id: str) -> list[dict[str, Any]]:
+    async def attempts(self, work_id: str) -> list[AttemptRow]:
         """The item's attempts, oldest first, each with its number (``attempt``), ``node_id`` and ``outcome``."""
         return list((await self.client.get(f"/work/item/{work_id}/attempts"))["items"])
 

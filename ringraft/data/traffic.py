@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any, Final
 
 from ringraft.client import Client, ClientError
+from ringraft.responses.work import WorkItem
 from ringraft.state.legacy.ids import loop_id_in
 from ringraft.state.traffic import LOOPS_MAX
 
@@ -21,11 +21,11 @@ CAUSE: ContextVar[str] = ContextVar("cause", default="")
 """The id of the loop for which the current task transfers files, if any."""
 
 
-def loop_id_of(item: Mapping[str, Any]) -> str:
-    """Return the loop of an item in the API's format, or an empty string. Those of release 0.4 have no origin."""
+def loop_id_of(item: WorkItem) -> str:
+    """Return the loop of an item, or an empty string. Those of release 0.4 have no origin."""
     if "origin" in item:
         return item["origin"]["loop"] or ""
-    is_made_by_cluster = (item.get("parent") or "campaign" in item) and "added_by" not in item
+    is_made_by_cluster = (item["parent"] or "campaign" in item) and "added_by" not in item
     return loop_id_in(item["work_id"].lower()) if is_made_by_cluster else ""
 
 

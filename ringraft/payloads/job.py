@@ -1,4 +1,4 @@
-"""The config of a ``ringraft run`` item, and the entries of any item's list of files.
+"""The configs of ``ringraft run`` and ``pool try``, and the entries of any item's list of files.
 
 A job's result is its program's own. ``base/run_config.py`` has the bounds and the documentation of the config.
 """
@@ -6,7 +6,7 @@ A job's result is its program's own. ``base/run_config.py`` has the bounds and t
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from ringraft.payloads.base import Payload
 
@@ -25,9 +25,23 @@ class JobConfig(Payload, frozen=True):
     values: Mapping[str, str] = {}
 
 
+class TrialConfig(Payload, frozen=True):
+    """The config of an item of ``pool try``. Only the step that plays a game has the fields after ``file``."""
+
+    step: str = ""
+    file: str = ""
+    games: int = 0
+    params: Mapping[str, Any] = {}
+    play_s: float = 0.0
+    worker: Mapping[str, Any] = {}
+    """Some of the pool's settings for its workers."""
+
+
 class StoredArtifact(TypedDict):
     """The entry of a file that a worker has stored. It stays a dict, because a program may add keys of its own."""
 
     name: str
-    sha256: str
-    bytes: int
+    sha256: NotRequired[str]
+    bytes: NotRequired[int]
+    not_kept: NotRequired[list[dict[str, Any]]]
+    """Marks the list of the files that were left out. Only its entry can lack ``sha256`` and ``bytes``."""

@@ -12,9 +12,11 @@ from typing import Any
 
 from ringraft.base import approval, pool_trial, run_config
 from ringraft.base.run_config import RUN_TYPE
+from ringraft.payloads.job import JobConfig, TrialConfig
 from ringraft.run import program, secrets
 from ringraft.worker.executors import Executor, Executors, Setup
 from ringraft.worker.inherited import for_installers
+from ringraft.worker.item import ProgramRun
 
 
 def with_run(executors: Executors, secret_files: Mapping[str, str], approved_dir: Path | None) -> Executors:
@@ -56,9 +58,12 @@ def with_trial(executors: Executors, secret_files: Mapping[str, str], digest: st
     return replace(executors, offered={**executors.offered, pool_trial.WORK_TYPE: executor})
 
 
-def _not_of_trial(digest: str, item: Mapping[str, Any]) -> str | None:
-    config = item["config"]
-    is_harmless = config.get("step") in (pool_trial.CUDA, pool_trial.FILE) and config.keys() <= {"step", "file"}
+def _not_of_trial(digest: str, item: ProgramRun) -> str | None:
+    config = item.config
+    is_harmless = TrialConfig.of(config).step in (pool_trial.CUDA, pool_trial.FILE) and config.keys() <= {
+        "step",
+        "file",
+    }
     return None if is_harmless or pool_trial.digest(config) == digest else "this machine was rented for another trial"
 
 
@@ -67,21 +72,20 @@ def _with_bundle(executor: Executor, config: Mapping[str, Any]) -> Executor:
 
     The worker caches a bundle after its setup, so each combination of bundle and setup gets its own cache key.
     """
-    if "bundle" not in config:
+    job = JobConfig.of(config)
+    if job.bundle is None:
         return executor
-    if not config.get("setup"):
-        return replace(executor, bundle=config["bundle"], setup=lambda _: None)
+    if not job.setup:
+        return replace(executor, bundle=job.bundle, setup=lambda _: None)
     # All items of an array share the setup, so it gets only the variables that they have in common.
     varying = run_config.values_of(config).keys()
-    shared = {
-        name: text for name, text in config.get("env", {}).items() if varying.isdisjoint(run_config.placeholders(text))
-    }
-    depends_on, names = tuple(config.get("setup_files", ())), tuple(config.get("secrets", ()))
-    setup = Setup(("sh", "-c", config["setup"]), shared, depends_on, names)
-    described = [config["setup"], shared, depends_on, sorted(names)]
+    shared = {name: text for name, text in job.env.items() if varying.isdisjoint(run_config.placeholders(text))}
+    depends_on, names = tuple(job.setup_files), tuple(job.secrets)
+    setup = Setup(("sh", "-c", job.setup), shared, depends_on, names)
+    described = [job.setup, shared, depends_on, sorted(names)]
     variant = hashlib.sha256(json.dumps(described, sort_keys=True).encode()).hexdigest()
     # Keep the key short. It is part of the paths in a virtual environment's #! lines, whose length is limited.
-    return replace(executor, bundle=f"{config['bundle']}-{variant[:20]}", setup=lambda _: setup)
+    return replace(executor, bundle=f"{job.bundle}-{variant[:20]}", setup=lambda _: setup)
 
 
 def _read_secrets(files: Mapping[str, Path], names: Sequence[str]) -> dict[str, str]:
@@ -89,8 +93,8 @@ def _read_secrets(files: Mapping[str, Path], names: Sequence[str]) -> dict[str, 
     return {name: secrets.read(name, files[name]) for name in names if name in files}
 
 
-def _unapproved(directory: Path, item: Mapping[str, Any]) -> str | None:
+def _unapproved(directory: Path, item: ProgramRun) -> str | None:
     """Return why the item may not run, or None if it or the schedule or campaign that created it is approved."""
-    why = approval.refusal(directory, run_config.digest(item["config"], item["work_id"]))
-    is_approved_for_any_id = approval.refusal(directory, run_config.digest(item["config"], None)) is None
+    why = approval.refusal(directory, run_config.digest(item.config, item.work_id))
+    is_approved_for_any_id = approval.refusal(directory, run_config.digest(item.config, None)) is None
     return None if is_approved_for_any_id else why

@@ -12,6 +12,7 @@ import msgpack
 
 from ringraft.base import bundle, pool_trial
 from ringraft.games import manifest
+from ringraft.payloads.job import TrialConfig
 from ringraft.pools.fit import FIXES, hardware_refusal, shares_of
 from ringraft.run.gpu_meter import GpuMeter
 from ringraft.state.matching import need_of
@@ -30,7 +31,9 @@ JUDGED_S_MIN: Final = 2.0
 
 
 def run(task: Task) -> dict[str, Any]:
-    return {pool_trial.CUDA: _cuda, pool_trial.FILE: _file, pool_trial.GAME: _game}[task.config["step"]](task)
+    return {pool_trial.CUDA: _cuda, pool_trial.FILE: _file, pool_trial.GAME: _game}[TrialConfig.of(task.config).step](
+        task
+    )
 
 
 def _cuda(task: Task) -> dict[str, Any]:
@@ -55,15 +58,15 @@ def _cuda(task: Task) -> dict[str, Any]:
 
 def _file(task: Task) -> dict[str, Any]:
     """The copy is reversed, because the cluster would not store the same file again."""
-    (task.output_dir / "reversed").write_bytes(task.file(task.config["file"]).read_bytes()[::-1])
+    (task.output_dir / "reversed").write_bytes(task.file(TrialConfig.of(task.config).file).read_bytes()[::-1])
     return _result([])
 
 
 def _game(task: Task) -> dict[str, Any]:
-    config, gpu_ids = task.config, given_gpus() or ()
+    config, gpu_ids = TrialConfig.of(task.config), given_gpus() or ()
     source = (task.run_dir or task.directory) / "game"  # The working directory's files would be uploaded.
-    bundle.unpack(task.file(config["file"]), source)
-    game, worker = manifest.load(source), config["worker"]
+    bundle.unpack(task.file(config.file), source)
+    game, worker = manifest.load(source), config.worker
     offered = resources.capabilities(worker.get("capabilities") or {}, detect({}))
     offered["gpus"] = offered["gpus"] or [{"name": ""} for _ in gpu_ids]
     game = game.with_optional_gpus(lambda requirements: bool(gpu_ids))
@@ -76,12 +79,12 @@ def _game(task: Task) -> dict[str, Any]:
         options = check.Options(
             on_step,
             _show,
-            config["games"],
-            config["params"],
+            config.games,
+            config.params,
             gpus=gpu_ids,
             passed_variables=tuple(worker.get("pass_environment") or ()),
             full_load=_full_load(game, offered, worker.get("slots"), gpu_ids),
-            full_load_s=config["play_s"],
+            full_load_s=config.play_s,
         )
         report = check.check(source, options)
     steps = [*report.steps, *(_gpu_steps(game, report, meter) if report.ok else ())]

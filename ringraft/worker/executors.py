@@ -13,14 +13,17 @@ import re
 from collections.abc import Callable, Collection, Coroutine, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from ringraft.base import schema
 from ringraft.base.item_fields import WORK_TYPE_ALIASES
+from ringraft.base.schema import Field
 from ringraft.data import sync
 from ringraft.games.builds import builds_of
 from ringraft.games.work_types import NO_SEARCH_STEPS
+from ringraft.requests.base import Request
 from ringraft.worker.inherited import find_program
+from ringraft.worker.item import ProgramRun, StoredItem
 from ringraft.worker.plan import Plan
 from ringraft.worker.reporting.reports import Cluster
 
@@ -32,34 +35,36 @@ TEXT_CHARS_MAX: Final = 4096
 ARRAY_ITEMS_MAX: Final = 4096
 FAULTS_SHOWN: Final = 5
 
-ARGUMENT: Final = schema.Object(
-    {
-        "type": schema.Field(schema.Choice(("string", "integer", "number", "boolean", "array", "any")), required=True),
-        "required": schema.Field(schema.Boolean()),
-        "choices": schema.Field(schema.Array(schema.String(TEXT_CHARS_MAX), ARRAY_ITEMS_MAX, 1)),
-        "minimum": schema.Field(schema.Number(-float(schema.INTEGER_MAX))),
-        "maximum": schema.Field(schema.Number(-float(schema.INTEGER_MAX))),
-        "max_chars": schema.Field(schema.Integer(1, TEXT_CHARS_MAX)),
-        "max_items": schema.Field(schema.Integer(1, ARRAY_ITEMS_MAX)),
-    }
-)
-DECLARATION: Final = schema.Checker(
-    schema.Object(
-        {
-            "command": schema.Field(schema.Array(schema.String(TEXT_CHARS_MAX, 1), 256, 1)),
-            "entry_point": schema.Field(schema.String(256, 3)),
-            "arguments": schema.Field(schema.Map(ARGUMENT, 256)),
-            "environment": schema.Field(schema.Map(schema.String(TEXT_CHARS_MAX), 256)),
-            "inputs": schema.Field(schema.Array(schema.String(256, 1), 256)),
-            "collect": schema.Field(schema.Boolean()),
-            "warm": schema.Field(schema.Boolean()),
-            "grace_s": schema.Field(schema.Number(0, 3600)),
-            "games": schema.Field(schema.Array(schema.ID, 256, 1)),
-        },
-        one_of=("command", "entry_point"),
-    )
-)
-"""The schema of one entry of ``worker.executors``."""
+
+class Argument(Request):
+    """One field of a declared executor's config."""
+
+    type: Annotated[str, Field(schema.Choice(("string", "integer", "number", "boolean", "array", "any")))]
+    required: Annotated[bool, Field(schema.Boolean())] = False
+    choices: Annotated[Sequence[str], Field(schema.Array(schema.String(TEXT_CHARS_MAX), ARRAY_ITEMS_MAX, 1))] = ()
+    minimum: Annotated[float | None, Field(schema.Number(-float(schema.INTEGER_MAX)))] = None
+    maximum: Annotated[float | None, Field(schema.Number(-float(schema.INTEGER_MAX)))] = None
+    max_chars: Annotated[int, Field(schema.Integer(1, TEXT_CHARS_MAX))] = TEXT_CHARS_MAX
+    max_items: Annotated[int, Field(schema.Integer(1, ARRAY_ITEMS_MAX))] = ARRAY_ITEMS_MAX
+
+
+class Declaration(Request):
+    """One entry of ``worker.executors``."""
+
+    ONE_OF = ("command", "entry_point")
+
+    command: Annotated[Sequence[str], Field(schema.Array(schema.String(TEXT_CHARS_MAX, 1), 256, 1))] = ()
+    entry_point: Annotated[str | None, Field(schema.String(256, 3))] = None
+    arguments: Annotated[dict[str, Argument] | None, Field(schema.Map(Argument.schema(), 256))] = None
+    environment: Annotated[Mapping[str, str], Field(schema.Map(schema.String(TEXT_CHARS_MAX), 256))] = {}
+    inputs: Annotated[Sequence[str], Field(schema.Array(schema.String(256, 1), 256))] = ()
+    collect: Annotated[bool, Field(schema.Boolean())] = False
+    warm: Annotated[bool, Field(schema.Boolean())] = False
+    grace_s: Annotated[float | None, Field(schema.Number(0, 3600))] = None
+    games: Annotated[Sequence[str], Field(schema.Array(schema.ID, 256, 1))] = ()
+
+
+DECLARATION: Final = schema.Checker(Declaration.schema())
 
 
 class ExecutorError(Exception):
@@ -126,7 +131,7 @@ class Executor:
     """The environment variable for the list of a training's window. Without one, the plan reads the list itself."""
     partial_input: str | None = None
     """The name of a list-valued input field. The program can run if at least one of its files is available."""
-    resolve: Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]] | None = None
+    resolve: Callable[[Cluster, StoredItem], Coroutine[Any, Any, Resolved]] | None = None
     """Fills in the config fields that the item omits, by reading from the cluster.
 
     Raises ArgumentError, ClientError.
@@ -137,7 +142,7 @@ class Executor:
     """If True, an item sees GPUs only if it requests them."""
     borrows_gpu: bool = False
     """If True, an item that requests no GPU borrows an unused one, if there is one."""
-    refusal: Callable[[Mapping[str, Any]], str | None] | None = None
+    refusal: Callable[[ProgramRun], str | None] | None = None
     """Returns the reason why an item must not run here, or None. Called before any of the item's files are fetched."""
     setup: Callable[[Path], Setup | None] | None = None
     """For executors of bundles: reads the setup command from an unpacked bundle. Raises ArgumentError."""
@@ -168,9 +173,9 @@ class Executor:
     continuous: Callable[[Path], bool] | None = None
     """Reads from the directory of the item's bundle whether the program is an engine (``process/continuous.py``)."""
 
-    def bundle_of(self, item: Mapping[str, Any]) -> str | None:
+    def bundle_of(self, item: ProgramRun) -> str | None:
         """The cache key of the bundle that the item runs in, if any."""
-        return item["game"]["bundle"] if self.runs_game_bundle else self.bundle
+        return item.game["bundle"] if self.runs_game_bundle and item.game else self.bundle
 
     def files(self, config: Mapping[str, Any]) -> list[str]:
         """The hashes of the input files that ``config`` names, without duplicates."""
@@ -288,34 +293,31 @@ class Executors:
             named[NO_SEARCH_STEPS] = []
         return {name: [] for name in self.bundled if name not in self.offered} | named
 
-    def for_item(self, item: Mapping[str, Any]) -> Executor | None:
+    def for_item(self, item: StoredItem) -> Executor | None:
         """The executor of an item. A bundle runs only on a worker that allows code."""
-        work_type = item["work_type"]
-        if item.get("runs_code"):
+        work_type = item.work_type
+        if item.runs_code:
             executor = self.bundled.get(work_type)
-            return executor.bind(executor, item["config"]) if executor is not None and executor.bind else None
-        return (self.for_games if has_code(item) else self.offered).get(work_type)
+            return executor.bind(executor, item.config) if executor is not None and executor.bind else None
+        return (self.for_games if item.has_code else self.offered).get(work_type)
 
 
-def has_code(item: Mapping[str, Any]) -> bool:
-    """Whether the item comes with uploaded code. Another worker may then be able to run it."""
-    return bool(item.get("runs_code") or item.get("game"))
-
-
-def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
+def declare(work_type: str, entry: Mapping[str, Any]) -> Executor:
     """Build the executor for one entry of ``worker.executors``. Raises ExecutorError."""
     where = f"worker.executors.{work_type}"
-    faults = DECLARATION.faults(_plain(declaration))
+    entry = _plain(entry)
+    faults = DECLARATION.faults(entry)
     if faults:
         raise ExecutorError("; ".join(f"{where}{f.pointer.replace('/', '.')} {f.message}" for f in faults))
-    arguments = declaration.get("arguments")
+    declaration = Declaration.of(entry)
+    arguments = declaration.arguments
     checker = None if arguments is None else schema.Checker(_object(arguments))
-    environment = dict(declaration.get("environment") or {})
+    environment = declaration.environment
     for name, value in environment.items():
         if not name or "=" in name or "\0" in name + value:
             raise ExecutorError(f"{where}.environment: {name!r} is empty or has = or NUL in it; write NAME: value")
-    games = tuple(declaration["games"]) if "games" in declaration else None
-    inputs = tuple(declaration.get("inputs") or ())
+    games = tuple(declaration.games) or None
+    inputs = tuple(declaration.inputs)
     for name in inputs:
         if arguments is not None and name not in arguments:
             raise ExecutorError(f"{where}.inputs names {name!r}, which is not in {where}.arguments; add it there")
@@ -325,19 +327,19 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
         environment=environment,
         games=games,
         inputs=inputs,
-        collect=declaration.get("collect") is True,
-        grace_s=declaration.get("grace_s"),
-        warm=declaration.get("warm") is True,
+        collect=declaration.collect,
+        grace_s=declaration.grace_s,
+        warm=declaration.warm,
         has_nested_inputs=False,
         takes_state=False,
         window_variable="RINGRAFT_FILES_LIST",
     )
-    entry_point = declaration.get("entry_point")
+    entry_point = declaration.entry_point
     if entry_point is not None:
         if not ENTRY_POINT.match(entry_point):
             raise ExecutorError(f"{where}.entry_point {entry_point!r} is not of the form module:function")
         return replace(common, entry_point=entry_point)
-    program, *rest = declaration["command"]
+    program, *rest = declaration.command
     found = find_program(program, environment)
     if found is None and os.sep in program and os.path.isfile(program):
         raise ProgramMissing(
@@ -350,20 +352,20 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
     return replace(common, command=(found, *rest))
 
 
-def _object(arguments: Mapping[str, Mapping[str, Any]]) -> schema.Object:
+def _object(arguments: Mapping[str, Argument]) -> schema.Object:
     return schema.Object(
-        {name: schema.Field(_type(a), required=a.get("required") is True) for name, a in arguments.items()}
+        {name: Field(_type(argument), required=argument.required) for name, argument in arguments.items()}
     )
 
 
-def _type(argument: Mapping[str, Any]) -> schema.Schema:
-    low, high = argument.get("minimum"), argument.get("maximum")
+def _type(argument: Argument) -> schema.Schema:
+    low, high = argument.minimum, argument.maximum
     limit = schema.INTEGER_MAX
-    match argument["type"]:
-        case "string" if argument.get("choices"):
-            return schema.Choice(tuple(argument["choices"]))
+    match argument.type:
+        case "string" if argument.choices:
+            return schema.Choice(tuple(argument.choices))
         case "string":
-            return schema.String(argument.get("max_chars", TEXT_CHARS_MAX))
+            return schema.String(argument.max_chars)
         case "integer":
             return schema.Integer(-limit if low is None else int(low), limit if high is None else int(high))
         case "number":
@@ -371,7 +373,7 @@ def _type(argument: Mapping[str, Any]) -> schema.Schema:
         case "boolean":
             return schema.Boolean()
         case "array":
-            return schema.Array(schema.Anything(), argument.get("max_items", ARRAY_ITEMS_MAX))
+            return schema.Array(schema.Anything(), argument.max_items)
     return schema.Anything()
 
 

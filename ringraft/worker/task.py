@@ -10,10 +10,10 @@ import json
 import os
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from ringraft.base.endings import ArgumentError as ArgumentError
 from ringraft.base.endings import Outcome as Outcome
@@ -35,6 +35,44 @@ has_warned: Final = threading.Event()
 
 class FileMissing(Exception):
     """A file that the item names is not on this node. Another attempt may find it."""
+
+
+class GangEntry(TypedDict):
+    rank: int
+    nodes: list[str]
+
+
+class BundleEntry(TypedDict):
+    directory: str
+    shared: list[str]
+
+
+class _OptionalEntries(TypedDict, total=False):
+    bundle: BundleEntry
+    gang: GangEntry
+    run_dir: str
+    workdir: str
+    environment: dict[str, str]
+    """Only the line for a warm entry point has this, ``run_dir`` and ``workdir``."""
+
+
+class ItemFile(_OptionalEntries):
+    """The content of ``item.json``, which describes the item to its program."""
+
+    work_id: str
+    work_type: str
+    attempt: int
+    token: int
+    config: dict[str, Any]
+    command: Sequence[str] | None
+    entry_point: str | None
+    scratch: str
+    output_dir: str
+    checkpoint_dir: str
+    files: str
+    inputs: dict[str, str]
+    reported: Any
+    campaign: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +199,7 @@ class Task:
         _warn_once(errors)
 
 
-def task_of(item: dict[str, Any], directory: Path) -> Task:
+def task_of(item: ItemFile, directory: Path) -> Task:
     """Build a ``Task`` from the contents of the item file."""
     return Task(
         work_id=item["work_id"],
@@ -174,10 +212,10 @@ def task_of(item: dict[str, Any], directory: Path) -> Task:
         files=Path(item["files"]),
         reported=item["reported"],
         gang=Gang(item["gang"]["rank"], tuple(item["gang"]["nodes"])) if "gang" in item else None,
-        campaign=item.get("campaign"),
+        campaign=item["campaign"],
         bundle=Path(item.get("workdir") or item["scratch"]) if "bundle" in item else None,
         inputs={sha256: Path(path) for sha256, path in item["inputs"].items()},
-        checkpoint_path=Path(item["checkpoint_dir"]) if "checkpoint_dir" in item else None,
+        checkpoint_path=Path(item["checkpoint_dir"]),
     )
 
 

@@ -13,6 +13,7 @@ from ringraft.run.executor import with_trial
 from ringraft.worker.executors import Executors
 from tests import forking
 from tests.run.gpu_game import game
+from tests.worker.cluster import leased
 
 CONFIG = {"step": "game", "file": "f", "games": 2, "params": {}, "play_s": 1, "worker": {"slots": 8}}
 PROGRAM = f"""
@@ -27,7 +28,7 @@ def test_a_worker_runs_only_the_game_that_its_settings_name():
     assert not with_trial(Executors(), {}, None).offered
     refusal = with_trial(Executors(), {}, pool_trial.digest(CONFIG)).offered[pool_trial.WORK_TYPE].refusal
     configs = (CONFIG, {"step": "cuda"}, CONFIG | {"file": "g"}, {"step": "cuda", "secrets": ["KEY"]})
-    assert [refusal({"config": config}) is None for config in configs] == [True, True, False, False]
+    assert [refusal(leased(config=config)) is None for config in configs] == [True, True, False, False]
 
 
 @pytest.mark.skipif(COMPILER is None, reason="needs a C compiler")

@@ -10,12 +10,25 @@ from typing import Any
 from aiohttp import web
 
 from ringraft.client import ApiError, ClientError, Unreachable
+from ringraft.worker.item import LeasedItem, read_leased
 
 POLL_S = 0.3
 
 
 def refusal(status: int, code: str, *, retryable: bool = False) -> ApiError:
     return ApiError(status, {"code": code, "detail": code, "retryable": retryable, "outcome": "not_applied"})
+
+
+def api_item(**fields: Any) -> dict[str, Any]:
+    """Return an item in the API's format, with every field that a worker needs."""
+    empty = {"config": {}, "requirements": {}, "history": [], "depends_on": []}
+    absent = dict.fromkeys(("lease", "timeout_s", "progress", "gang", "parent", "result"))
+    return {"work_id": "a", "work_type": "t", "attempt": 0, "max_attempts": 3, **empty, **absent, **fields}
+
+
+def leased(**fields: Any) -> LeasedItem:
+    lease = {"node_id": "w1", "token": 1, **fields.pop("lease", {})}
+    return read_leased(api_item(lease=lease, **fields))
 
 
 class FakeCluster:
@@ -56,16 +69,8 @@ class FakeCluster:
         self._changed = asyncio.Event()
 
     def add(self, work_id: str, work_type: str, config: dict[str, Any] | None = None, **fields: Any) -> None:
-        self.items[work_id] = {
-            "work_id": work_id,
-            "work_type": work_type,
-            "config": config or {},
-            "state": "PENDING",
-            "attempt": 0,
-            "lease": None,
-            "newest": 0,
-            **fields,
-        }
+        fields = {"state": "PENDING", "newest": 0, **fields}
+        self.items[work_id] = api_item(work_id=work_id, work_type=work_type, config=config or {}, **fields)
         self._changed.set()
 
     def grant(self, work_id: str, node_id: str) -> int:
@@ -162,7 +167,7 @@ class FakeCluster:
 
     async def _claim(self, body: dict[str, Any], key: str | None) -> dict[str, Any]:
         if key is not None and key in self._granted:
-            return {"items": self._granted[key]}
+            return {"items": self._granted[key], "reasons": {}}
         if self.is_draining:
             return {"items": [], "work": None, "reasons": {"node_draining": 0}}
         end_s = asyncio.get_running_loop().time() + min(POLL_S, body["wait_s"])
@@ -181,14 +186,15 @@ class FakeCluster:
         items = [{**item, "lease": dict(item["lease"])} for item in granted]
         if key is not None and items:
             self._granted[key] = items
-        return {"items": items, "work": items[0] if items else None}
+        return {"items": items, "work": items[0] if items else None, "reasons": {}}
 
     def _save(self, body: dict[str, Any]) -> dict[str, Any]:
         item = self.items[body["work_id"]]
         if body["token"] != item["newest"]:
             raise refusal(409, "stale_token")
         if "checkpoint" in body:
-            new, saves = body["checkpoint"] | {"token": body["token"]}, item.get("checkpoint", {}).get("saves", [])
+            new = {"rank": 0, "written_ms": 0, "is_last": False, **body["checkpoint"], "token": body["token"]}
+            saves = item.get("checkpoint", {}).get("saves", [])
             previous = saves[-1:] if new.get("replaces_newest") else saves[:1]
             item["checkpoint"] = item.get("checkpoint", {}) | new | {"saves": [new, *previous]}
         if "output" in body:

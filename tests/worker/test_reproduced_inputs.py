@@ -8,6 +8,7 @@ from ringraft.base import invocation
 from ringraft.training.stages.executors import built_in_executors
 from ringraft.worker.files.window import Windows
 from ringraft.worker.reproduce.inputs import InputsGone, Original, find_config, find_state, find_window
+from tests.worker.cluster import api_item
 
 BEST, OLDER = "ab" * 32, "cd" * 32
 ATTEMPT = {"attempt": 1, "token": 50}
@@ -22,7 +23,7 @@ class Answers:
 
 
 def item(work_type, config=None, window=None):
-    return {
+    return api_item() | {
         "work_type": work_type,
         "state": "FAILED",
         "config": {"board_type": "toy", **(config or {})},

@@ -122,6 +122,16 @@ async def test_a_worker_claims_only_what_it_has_slots_for(make: Start, cluster: 
     await until(lambda: len(cluster.reports["complete"]) == 5)
 
 
+@pytest.mark.parametrize("fields", [{"requirements": {"cpus": "many"}}, {"attempt": None}, {"checkpoint": {}}])
+async def test_an_item_that_cannot_be_read_fails_alone(make: Start, cluster: FakeCluster, fields: dict) -> None:
+    cluster.add("bad", "true", **fields)
+    cluster.add("good", "true", field_of_a_later_release=1)
+    await make(Config({"true": {"command": ["true"]}}, slots=2)).start()
+    await until(lambda: (cluster.state("bad"), cluster.state("good")) == ("FAILED", "COMPLETED"))
+    [report] = cluster.reports["fail"]
+    assert report["retryable"] and "cannot read the item" in report["error"]
+
+
 async def test_drained_worker_finishes_its_items_and_reports_that_it_is_drained(
     make: Start, cluster: FakeCluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

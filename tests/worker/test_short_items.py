@@ -9,7 +9,7 @@ from ringraft.worker.leases import backlog, speeds
 from ringraft.worker.leases.backlog import Backlog
 from ringraft.worker.leases.speeds import Speeds
 from tests.waiting import until
-from tests.worker.cluster import refusal
+from tests.worker.cluster import leased, refusal
 from tests.worker.kit import Config, alive, entry
 
 pytestmark = pytest.mark.process
@@ -156,7 +156,7 @@ async def test_claiming_ahead_follows_recent_completions_and_stops_when_the_queu
         waiting.note_completed("unknown")
         wanted.append(waiting.wanted())
     assert wanted == [0, 0, 0, 4, 5, 6, 7, 8, 9, 10]
-    waiting.add([{"work_type": "quick"}] * 6, asked=6, asked_s=now_s, free=0)
+    waiting.add([leased(work_type="quick")] * 6, asked=6, asked_s=now_s, free=0)
     assert waiting.wanted() == 0
     waiting.take(2)
     assert waiting.wanted() == 6

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -21,6 +21,7 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo, echo_err, log_text, print_fields, render, transfer_bar
 
 if TYPE_CHECKING:
+    from ringraft.responses.work import WorkItem
     from ringraft.worker.executors import Executor
 
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
@@ -58,7 +59,7 @@ async def reproduce(
 
     if code is not None:
         require_path(code, option="--code", kind="directory")
-    item = await items.read(target.client, work_id)
+    item = cast("WorkItem", await items.read(target.client, work_id))
     require_content(item)
     with _explained(item["work_id"]), local_files():
         executor = _executor_of(item, code)
@@ -112,7 +113,7 @@ def _explained(work_id: str) -> Iterator[None]:
         raise CommandFailed(ExitCode.ERROR, f"{start}: {error}") from None
 
 
-def _executor_of(item: items.Item, code: Path | None) -> Executor:
+def _executor_of(item: WorkItem, code: Path | None) -> Executor:
     """Return the executor that a worker has for the item, without a worker's secrets. Raises Refused."""
     from ringraft.games.work_types import STAGE_NAMES
     from ringraft.run.executor import with_run
@@ -120,14 +121,15 @@ def _executor_of(item: items.Item, code: Path | None) -> Executor:
     from ringraft.training.plan_item import WORK_TYPE
     from ringraft.training.stages.executors import built_in_executors
     from ringraft.worker.executors import Executors
+    from ringraft.worker.item import read_item
     from ringraft.worker.reproduce.inputs import Refused
 
     work_type = item["work_type"]
-    if item.get("gang"):
+    if item["gang"]:
         raise Refused(f"it runs on {item['gang']['size']} machines at once; read ringraft work logs with --rank")
     if item.get("runs_code"):
         config = {name: value for name, value in item["config"].items() if name != "secrets"}
-        executor = with_run(Executors(), {}, None).for_item({**item, "config": config})
+        executor = with_run(Executors(), {}, None).for_item(read_item({**item, "config": config}))
         assert executor is not None
         return executor
     if work_type == WORK_TYPE:
@@ -144,7 +146,7 @@ def _executor_of(item: items.Item, code: Path | None) -> Executor:
     return replace(executors.offered[work_type], warm=False, collect=True)
 
 
-def _directory(item: items.Item, to: Path | None) -> Path:
+def _directory(item: WorkItem, to: Path | None) -> Path:
     from ringraft.base.filenames import safe_name
 
     if to is not None:

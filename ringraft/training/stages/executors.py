@@ -20,9 +20,10 @@ from ringraft.training.planners.steps import OPTIMISER_FIELD
 from ringraft.training.stages import resolve
 from ringraft.worker.executors import Executor, Executors, Resolved
 from ringraft.worker.games.stage import with_stage
+from ringraft.worker.item import ProgramRun, StoredItem
 from ringraft.worker.reporting.reports import Cluster
 
-Resolver = Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]]
+Resolver = Callable[[Cluster, StoredItem], Coroutine[Any, Any, Resolved]]
 
 RESOLVERS: Final[Mapping[str, Resolver]] = {
     "selfplay": resolve.selfplay,
@@ -70,6 +71,7 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
     return Executors(offered, missing, bundled)
 
 
-def _unapproved(directory: Path, item: Mapping[str, Any]) -> str | None:
-    bundles = (item["game"]["bundle"], *sources_of(item["config"]).values())
+def _unapproved(directory: Path, item: ProgramRun) -> str | None:
+    assert item.game is not None
+    bundles = (item.game["bundle"], *sources_of(item.config).values())
     return next(filter(None, (approval.refusal(directory, sha256) for sha256 in bundles)), None)

@@ -15,6 +15,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from ringraft.base import invocation
 from ringraft.base.bundle import BundleError
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure
@@ -24,9 +26,10 @@ from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.setup_wait import LINE_CHARS_MAX, SetupWait
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
-from ringraft.data.traffic import CAUSE, loop_id_of
+from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed
 from ringraft.games.builds import sources_of
+from ringraft.payloads.job import StoredArtifact
 from ringraft.state.training.results import DIVERGED, SUSPECT
 from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables, wait_for_members
@@ -60,7 +63,7 @@ from ringraft.worker.attempt.waiting import GPU_WAIT, SETUP_EVERY_S, SETUP_FIRST
 from ringraft.worker.bundles import builds
 from ringraft.worker.bundles.cache import Bundles, SetupFailed
 from ringraft.worker.bundles.setup_failover import SetupFailover
-from ringraft.worker.executors import Executor, Resolved, SecretMissing, has_code
+from ringraft.worker.executors import Executor, Resolved, SecretMissing
 from ringraft.worker.files.artifacts import has_job_files
 from ringraft.worker.files.cache import Cache
 from ringraft.worker.files.checkpoint_choice import without_diverged
@@ -84,6 +87,7 @@ from ringraft.worker.files.staging import (
 from ringraft.worker.files.suspects import suspect_in
 from ringraft.worker.files.trainer_state import Restored, TrainerStates
 from ringraft.worker.files.window import Windows, why_empty, with_window
+from ringraft.worker.item import LeasedItem, Needs
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.machine.nvml import Gpu
 from ringraft.worker.process.continuous import ContinuousProgram, is_continuous
@@ -93,7 +97,6 @@ from ringraft.worker.process.meter import Meter
 from ringraft.worker.process.run_context import INPUTS_DIRECTORY, RunContext
 from ringraft.worker.process.run_files import (
     Finished,
-    attempt_of,
     fatal_signal,
     note_finished,
     read_progress,
@@ -131,8 +134,6 @@ AWAITED_TYPES: Final = frozenset({"training", "evaluation", "plan"})
 They keep their slot until they have reported, like any item that adds others. Otherwise self-play would take the slot
 first, and the next step would wait for it.
 """
-RESOURCES: Final = frozenset({"gpu", "cpus", "memory_gb"})
-"""The requirements that the cluster counts against a node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +175,7 @@ class Attempt:
 
     def __init__(
         self,
-        item: dict[str, Any],
+        item: LeasedItem,
         executor: Executor | None,
         services: Services,
         *,
@@ -190,17 +191,17 @@ class Attempt:
         ``on_slot_free`` is called with the token if the attempt gives up its slot before it is done. An item of
         continuous self-play gets its successor through ``slot``, and may take over an ``engine`` that runs.
         """
-        self.work_id: str = item["work_id"]
-        self.work_type: str = item["work_type"]
-        self.token: int = item["lease"]["token"]
+        self.work_id = item.work_id
+        self.work_type = item.work_type
+        self.token = item.token
         self.stretch = stretch
         """The lease lasts this many times ``worker.lease_s``."""
         self.state = State(
-            grace_s=item.get("grace_s", executor and executor.grace_s),
+            grace_s=executor.grace_s if item.grace_s is None and executor else item.grace_s,
             is_inline=bool(executor and executor.inline),
-            starts_once=item.get("max_attempts") == 1,
+            starts_once=item.max_attempts == 1,
         )
-        self.loop_id = loop_id_of(item)
+        self.loop_id = item.loop_id
         self.is_selfplay = self.work_type in TRAINING_DATA_TYPES
         self.inputs: list[str] = []
         """The hashes of the input files."""
@@ -214,7 +215,7 @@ class Attempt:
         self._claimed_s = self.started_s = self._loop.time()
         self._progress = Progress(self.work_id, services.staging)
         self._capture = services.uploader.capture(item)
-        self._masking = Masking(services.cluster, services.staging.files, is_job=item["work_type"] == RUN_TYPE)
+        self._masking = Masking(services.cluster, services.staging.files, is_job=item.work_type == RUN_TYPE)
         self._stopper = Stopper()
         self._process: Program | None = None
         self._code: int | None = None
@@ -255,7 +256,7 @@ class Attempt:
 
     @property
     def author(self) -> str | None:
-        return self._item.get("author")
+        return self._item.author
 
     @property
     def can_resume(self) -> bool:
@@ -290,7 +291,7 @@ class Attempt:
     @property
     def wants_lease(self) -> bool:
         """Whether the attempt would reclaim its lease, or report its outcome, if the lease expired."""
-        return self.state.stop is None and not self._has_lost_lease and not self._item.get("gang")
+        return self.state.stop is None and not self._has_lost_lease and not self._item.gang
 
     def renewal_refused(self, code: str) -> None:
         """Reclaim a lease that may only have expired. The attempt goes on meanwhile."""
@@ -337,11 +338,11 @@ class Attempt:
 
     async def _run(self) -> None:
         """Perform the steps until the attempt is done, within the item's trace."""
-        within, bundles = trace.span_context_of(self._item.get("traceparent")), self._services.bundles
+        within, bundles = trace.span_context_of(self._item.traceparent), self._services.bundles
         facts: trace.Attributes = {
             "ringraft.work_id": self.work_id,
             "ringraft.work_type": self.work_type,
-            "ringraft.attempt": attempt_of(self._item),
+            "ringraft.attempt": self._item.attempt,
         }
         name = trace.ATTEMPT_SPAN.format(work_type=self.work_type)
         span = trace.tracer.begin(name, "CONSUMER", facts, within=within, context=within)
@@ -402,7 +403,7 @@ class Attempt:
         return StepEnded(outcome)
 
     async def _check(self) -> Outcome | None:
-        item, executor, config = self._item, self._offered, self._item.get("config") or {}
+        item, executor, config = self._item, self._offered, self._item.config
         if await self._is_for_another_worker():
             return self._pass_on()
         if executor is None:
@@ -433,7 +434,7 @@ class Attempt:
         another capable worker has not tried it.
         """
         if self._bundle is None:
-            return self._offered is None and has_code(self._item)
+            return self._offered is None and self._item.has_code
         has_failed = self._services.bundles.has_failed(self._bundle) and self._services.failover.has_tried(self._item)
         return has_failed and await self._services.failover.should_release(self._item)
 
@@ -496,7 +497,7 @@ class Attempt:
         bundles, game, directories = self._services.bundles, self._context.bundle, {}
         if self._executor.build is None or self._bundle is None or game is None:
             return None
-        if not (sources := sources_of(self._item["config"])):
+        if not (sources := sources_of(self._item.config)):
             return None
         try:
             setup = await in_thread(self._executor.build, game.directory)
@@ -539,7 +540,7 @@ class Attempt:
         """Show on the item that the worker's slots wait for its upload, unless a reason is shown already."""
         if self.state.phase is Phase.UPLOADING and not self._is_upload_noted:
             self._is_upload_noted = True
-            node_id = self._item["lease"]["node_id"]
+            node_id = self._item.node_id
             self._log.note(Wait(f"waiting for upload: the uploads of {node_id} are behind, and its slots are idle"))
 
     async def _start(self) -> Outcome | None:
@@ -548,11 +549,11 @@ class Attempt:
         Only a started attempt counts against ``max_attempts``. So an item with a single attempt does wait, and so does
         one that has lost a lease before, which may be crashing its workers.
         """
-        is_new = all(entry["outcome"] == "released" for entry in self._item.get("history") or ())
-        may_run_ahead = is_new and self._item.get("max_attempts") != 1 and self._loop.time() < self._safe_until_s
+        is_new = all(entry["outcome"] == "released" for entry in self._item.history)
+        may_run_ahead = is_new and self._item.max_attempts != 1 and self._loop.time() < self._safe_until_s
         if may_run_ahead and self._is_short:
             self._services.batches.start(self.work_id, self.token, lambda: self.handle(Notice.START_UNCONFIRMED))
-        elif may_run_ahead and self.is_selfplay and not self._item.get("gang"):
+        elif may_run_ahead and self.is_selfplay and not self._item.gang:
             self.handle(Notice.START_UNCONFIRMED)
         elif not await self._send_start():
             return NO_REPORT
@@ -585,25 +586,25 @@ class Attempt:
 
     async def _fetch(self) -> Outcome | None:
         item, executor, services, note = self._item, self._executor, self._services, self._log.note
-        if (timeout_s := item.get("timeout_s")) is not None:
+        if (timeout_s := item.timeout_s) is not None:
             self._closers.append(self._loop.call_later(timeout_s, self.handle, Notice.TIMED_OUT).cancel)
         # The worker must not prepare a directory that another user can already write to.
         directories = Directories(services.spares if self._is_short and self._context.user is None else None)
         directory = await services.item_directories.take(self.work_id, self.token, directories)
         keeps_files = executor.collect and is_job(item)
         self._context = replace(self._context, checkpoint=directory, directories=directories, keeps_workdir=keeps_files)
-        if keeps_files and not self._rank:
+        if keeps_files and not self._item.rank:
             self._output = JobOutput(services.staging, self._context.sources, note)
         user, flush_metrics = self._context.user, self._capture.flush_metrics
         self._checkpoints = Checkpoints(
             item, directory, user, services.staging, self._masking, note, flush_metrics, self._output
         )
         self._closers.append(self._checkpoints.close)
-        self._resolved = Resolved(item.get("config") or {})
+        self._resolved = Resolved(item.config)
         if executor.resolve is not None:
             self._resolved = await executor.resolve(services.cluster, item)
-            self._given.note_config(item["config"], self._resolved.config)
-            self._item = item = {**item, "config": dict(self._resolved.config)}
+            self._given.note_config(item.config, self._resolved.config)
+            self._item = item = msgspec.structs.replace(item, config=dict(self._resolved.config))
         if self._resolved.completion is not None:
             return Outcome("complete", self._resolved.completion)
         self._gpus = await services.gpus.visible(item, executor)
@@ -615,15 +616,15 @@ class Attempt:
             gpu_name.set(model)
         self.inputs = executor.files(self._resolved.config)
         self._begin_input_check()
-        if self.inputs or item.get("progress"):
+        if self.inputs or item.progress:
             await self._stage_inputs(self.inputs)
         # An executor reads the files that the config lists, if it lists any.
-        if (item.get("game_dataset") or {}).get("window") and "files" not in item["config"]:
+        if item.window and "files" not in item.config:
             await self._stage_window()
-        if (item.get("game_dataset") or {}).get("has_state") and executor.takes_state:
+        if item.has_state and executor.takes_state:
             await self._restore_trainer_state()
         await self._checkpoints.restore()
-        if item.get("gang"):
+        if item.gang:
             variables = await gang_variables(services.cluster, item, note)
             self._context = replace(self._context, variables={**self._context.variables, **variables})
         return None
@@ -639,10 +640,10 @@ class Attempt:
     async def _stage_inputs(self, files: list[str]) -> None:
         staging, note = self._services.staging, self._log.note
         shared = self._services.shared_inputs
-        self._until_report().enter_context(staging.holding((*files, *named_files(self._item.get("progress")))))
+        self._until_report().enter_context(staging.holding((*files, *named_files(self._item.progress))))
         await shared.check(files)
-        dataset = self._item.get("game_dataset") or {}
-        find_gone = partial(self._services.windows.gone, dataset) if dataset.get("window") else None
+        dataset = self._item.game_dataset
+        find_gone = partial(self._services.windows.gone, dataset) if dataset and dataset["window"] else None
         missing = await staging.fetch(files, note, find_gone)
         if missing and not self._executor.can_do_without(self._resolved.config, missing):
             raise TransferFailed("; ".join(list(missing.values())[:FAULTS_SHOWN]))
@@ -651,7 +652,7 @@ class Attempt:
             note(f"continuing without file {name}")
             message = "continuing without an input file action=file_lacks work_id=%s sha256=%s"
             logger.warning(message, self.work_id, name)
-        for error in (await staging.fetch(named_files(self._item.get("progress")), note)).values():
+        for error in (await staging.fetch(named_files(self._item.progress), note)).values():
             # Without its checkpoint the item starts from the beginning.
             logger.warning("cannot fetch a checkpoint action=checkpoint_lost work_id=%s error=%s", self.work_id, error)
         if not self.state.is_inline:
@@ -665,9 +666,10 @@ class Attempt:
 
     async def _stage_window(self) -> None:
         item, context = self._item, self._context
-        listing = await self._services.windows.read(item["game_dataset"])
+        assert item.game_dataset is not None
+        listing = await self._services.windows.read(item.game_dataset)
         missing = await self._services.windows.stage(
-            item["game_dataset"], self.directory, context.user, self._log.note, self._until_report(), listing
+            item.game_dataset, self.directory, context.user, self._log.note, self._until_report(), listing
         )
         self._given.positions = listing.positions
         self._given.missing += missing
@@ -679,10 +681,12 @@ class Attempt:
 
     async def _restore_trainer_state(self) -> None:
         item, states = self._item, self._services.trainer_states
-        key = item["game_dataset"]["dataset"]
+        assert item.game_dataset is not None
+        key = item.game_dataset["dataset"]
         self._trainer_state = await states.restore(key, self._context.user, self._log.note, self._until_report())
         self._given.state = [] if self._trainer_state.packed is None else self._trainer_state.packed.files
-        self._item = {**item, "config": {**item["config"], "state": str(self._trainer_state.directory)}}
+        config = {**item.config, "state": str(self._trainer_state.directory)}
+        self._item = msgspec.structs.replace(item, config=config)
         if self._context.checks_inputs and not await states.has_new_games(self._trainer_state, item):
             self._services.input_checks.end(self.token)
             self._context = replace(self._context, checks_inputs=False)
@@ -716,8 +720,8 @@ class Attempt:
     def _announce_inputs(self) -> None:
         """Note in the log what the item does not say. That of any other program has only the program's output."""
         inputs = self._given.as_json()
-        if self._executor.runs_game_bundle:
-            inputs = {"version": self._item["game"].get("version"), **inputs}
+        if self._executor.runs_game_bundle and self._item.game is not None:
+            inputs = {"version": self._item.game["version"], **inputs}
             self._context = replace(self._context, logs_commands=True)
         if inputs and (self._executor.runs_game_bundle or self._executor.resolve is not None):
             self._log.announce(invocation.inputs_line(inputs))
@@ -793,19 +797,15 @@ class Attempt:
         )
 
     @property
-    def _rank(self) -> int:
-        return (self._item.get("gang") or {}).get("rank") or 0
-
-    @property
     def _awaits_members(self) -> bool:
-        return bool(self._item.get("gang")) and not self._rank and self._context.keeps_workdir
+        return bool(self._item.gang) and not self._item.rank and self._context.keeps_workdir
 
     async def _failure_with_cause(self, ending: AttemptFailure, *, was_signalled: bool) -> Outcome:
         """A training's report says that it has diverged, or which file of its window it may have failed on."""
         body: dict[str, Any] = {"error": ending.error, "retryable": ending.retryable}
         if self._has_diverged:
             body["cause"] = {"diverged": ending.error.removeprefix(DIVERGED)}
-        elif not was_signalled and (self._item.get("game_dataset") or {}).get("window"):
+        elif not was_signalled and self._item.window:
             output = f"{self._log.tail()}\n{ending.error}"
             suspect = await asyncio.to_thread(suspect_in, output, self.directory, self._services.windows.directory)
             body["cause"] = {}
@@ -834,8 +834,8 @@ class Attempt:
     @property
     def _is_counted(self) -> bool:
         """Whether the leader must hear of the program's exit. It counts resources and engines, and rank 0 waits."""
-        has_resources = not RESOURCES.isdisjoint(self._item.get("requirements") or ())
-        return (has_resources or self.is_continuous or self._rank > 0) and not self.has_successor
+        has_resources = self._item.needs != Needs()
+        return (has_resources or self.is_continuous or self._item.rank > 0) and not self.has_successor
 
     def _free_slot(self) -> None:
         assert self._process is not None
@@ -852,7 +852,7 @@ class Attempt:
         leases = [{"work_id": self.work_id, "token": self.token, "has_exited": True}]
         with contextlib.suppress(ClientError):
             await self._services.cluster.post(
-                "/work/renew", {"node_id": self._item["lease"]["node_id"], "leases": leases}, deadline_s=ANNOUNCE_S_MAX
+                "/work/renew", {"node_id": self._item.node_id, "leases": leases}, deadline_s=ANNOUNCE_S_MAX
             )
 
     @property
@@ -860,9 +860,9 @@ class Attempt:
         return self._output is not None and self._output.has_earlier_files
 
     @property
-    def _repeated_files(self) -> list[dict[str, Any]]:
+    def _repeated_files(self) -> list[StoredArtifact]:
         """The files of a job's earlier attempts, if this one has done their work again."""
-        return [] if self._output is None or self._has_earlier_files else self._item.get("partial_artifacts") or []
+        return [] if self._output is None or self._has_earlier_files else self._item.partial_artifacts
 
     async def _store(self) -> Outcome | None:
         assert self._process is not None
@@ -901,7 +901,7 @@ class Attempt:
         staging.release_fetched()
         return None
 
-    async def _name_not_kept(self, rows: Sequence[NotKept]) -> list[dict[str, Any]]:
+    async def _name_not_kept(self, rows: Sequence[NotKept]) -> list[StoredArtifact]:
         """Return the entry of the artifact that lists ``rows``, if there are any."""
         if not rows:
             return []
@@ -948,7 +948,7 @@ class Attempt:
         is_moving = self.state.is_draining or (stop is not None and (stop.release or "preempted" in stop.reason))
         # A job that only moves may have saved its output with its checkpoint. Games are simply played again.
         needs_files = not is_moving or self._checkpoints.lacks_output
-        if not self._rank and needs_files and not (self.is_selfplay and stop is not None):
+        if not self._item.rank and needs_files and not (self.is_selfplay and stop is not None):
             with self._saving():
                 await self._keep_partial()
         with self._saving():
@@ -987,7 +987,7 @@ class Attempt:
         self._close()
         if verb == "fail" and os.strerror(errno.ENOSPC) in self.state.outcome.body.get("error", ""):
             await asyncio.to_thread(services.cache.clear)
-        elif self._trainer_state is not None or (self._item.get("game_dataset") or {}).get("window"):
+        elif self._trainer_state is not None or self._item.window:
             services.cache.recount()
         is_reused = self._process is not None and self._process.release()
         is_batched = self._is_short and self._loop.time() - self.started_s <= BATCHED_S_MAX

@@ -6,17 +6,20 @@ import asyncio
 import contextlib
 import ipaddress
 import socket
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final
 from urllib.parse import urlsplit
 
 import psutil
 
 from ringraft.base.address import source_host
 from ringraft.client import ApiError, ClientError
+from ringraft.responses.cluster import Peer
+from ringraft.responses.work import WorkItem
 from ringraft.worker.attempt.states import NO_REPORT, Outcome
 from ringraft.worker.files.staging import Wait
 from ringraft.worker.inherited import inherited
+from ringraft.worker.item import LeasedItem
 from ringraft.worker.process.ports import PORTS
 from ringraft.worker.reporting.reports import Cluster
 
@@ -36,15 +39,16 @@ MEMBERS_POLL_S: Final = 0.25
 RANKS_SHOWN: Final = 10
 
 
-async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> dict[str, str]:
+async def gang_variables(cluster: Cluster, item: LeasedItem, note: Callable[[str], None]) -> dict[str, str]:
     """Return this gang member's variables. ``note`` writes to the item's output. Raises ClientError.
 
     Each member derives the port from rank 0's fencing token, so they need not negotiate it. If the port is in use, the
     next attempt has another token and so another port.
     """
-    gang = item["gang"]
-    rank, size, first = gang["rank"], len(gang["members"]), gang["members"][0]["node_id"]
-    first_token = item["lease"]["token"] - rank
+    assert item.gang is not None
+    members = item.gang["members"]
+    rank, size, first = item.rank, len(members), members[0]["node_id"]
+    first_token = item.token - rank
     variables = {"MASTER_PORT": str(PORTS[first_token * PORT_STEP % len(PORTS)])}
     variables |= dict.fromkeys(("NODE_RANK", "RANK"), str(rank)) | dict.fromkeys(("NNODES", "WORLD_SIZE"), str(size))
     hosts = await _hosts(cluster, first.lower())
@@ -61,7 +65,7 @@ async def gang_variables(cluster: Cluster, item: Mapping[str, Any], note: Callab
     return variables | torchrun | {"LOCAL_RANK": "0"}
 
 
-async def wait_for_members(cluster: Cluster, item: Mapping[str, Any], note: Callable[[str], None]) -> Outcome | None:
+async def wait_for_members(cluster: Cluster, item: LeasedItem, note: Callable[[str], None]) -> Outcome | None:
     """Hold rank 0's completion, which stops the other members, until they have stored their files.
 
     Returns None once all have, or else the outcome of the attempt.
@@ -70,10 +74,11 @@ async def wait_for_members(cluster: Cluster, item: Mapping[str, Any], note: Call
     began_s, is_shown = now_s(), False
     while True:
         with contextlib.suppress(ClientError):
-            current = await cluster.get(f"/work/item/{item['work_id']}", params={"consistency": "leader"})
-            if (current["lease"] or {}).get("token") != item["lease"]["token"]:
+            current: WorkItem = await cluster.get(f"/work/item/{item.work_id}", params={"consistency": "leader"})
+            lease, gang = current["lease"], current["gang"]
+            if lease is None or gang is None or lease["token"] != item.token:
                 return NO_REPORT
-            awaited = [member for member in current["gang"]["members"][1:] if not member["is_done"]]
+            awaited = [member for member in gang["members"][1:] if not member["is_done"]]
             if not awaited:
                 return None
             running = [str(member["rank"]) for member in awaited if not member["has_exited"]]
@@ -113,7 +118,7 @@ async def _hosts(cluster: Cluster, wanted: str) -> dict[str, str]:
     hosts: dict[str, str] = {}
     for _ in range(LOOKUPS_MAX):
         try:
-            peers = await cluster.get("/peers")
+            peers: list[Peer] = await cluster.get("/peers")
         except ApiError as error:
             if error.retryable:
                 raise

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ringraft.base.invocation import MISSING_MAX, RANGES_MAX
+from ringraft.base.invocation import MISSING_MAX, RANGES_MAX, NotedInputs
 from ringraft.games.manifest import TOTALS
 
 FILLED_FIELDS: Final = ("model", "candidate", "opponent", "files", *TOTALS)
@@ -26,9 +26,9 @@ class AttemptInputs:
         """Keep the fields in which the program's config differs from the item's ``own``."""
         self.filled = {name: resolved.get(name) for name in FILLED_FIELDS if resolved.get(name) != own.get(name)}
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> NotedInputs:
         """Return the fields of the log's line of inputs."""
-        inputs: dict[str, Any] = {}
+        inputs: NotedInputs = {}
         if self.filled:
             inputs["filled"] = self.filled
         if 0 < len(ranges := _ranges(self.positions)) <= RANGES_MAX:

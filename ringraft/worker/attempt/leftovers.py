@@ -10,10 +10,14 @@ import asyncio
 import contextlib
 import logging
 from dataclasses import replace
-from typing import Any
+from typing import Any, TypeGuard
+
+import msgspec
 
 from ringraft.client import ClientError
 from ringraft.data.transfer import TransferFailed
+from ringraft.payloads.job import StoredArtifact
+from ringraft.responses.work import Renewed, WorkItem
 from ringraft.state.model import WAITING_CHARS_MAX
 from ringraft.worker.attempt.driver import Services
 from ringraft.worker.attempt.masking import Masking
@@ -25,6 +29,7 @@ from ringraft.worker.files.job_output import keep_with_earlier
 from ringraft.worker.files.partial_artifacts import record_partial
 from ringraft.worker.files.scratch import remove_tree
 from ringraft.worker.files.staging import StoredArtifacts, storage_failure
+from ringraft.worker.item import read_item
 from ringraft.worker.process.run_files import Leftover, clear_leftovers
 from ringraft.worker.reporting.redaction import Redactor
 from ringraft.worker.reporting.reports import Cluster
@@ -56,10 +61,11 @@ class _Lease:
             lease["waiting"] = self.waiting
         try:
             body = {"node_id": self._node_id, "leases": [lease]}
-            [answer] = (await self._cluster.post("/work/renew", body, deadline_s=REQUEST_S))["leases"]
+            renewed: Renewed = await self._cluster.post("/work/renew", body, deadline_s=REQUEST_S)
         except ClientError as error:
             logger.warning("cannot renew a lease action=renew_failed work_id=%s error=%s", self._work_id, error)
             return
+        [answer] = renewed["leases"]
         if answer["ok"]:
             self.lost_code = "cancelled" if answer.get("cancel") else None
         elif answer["code"] in REQUEUED_CODES:
@@ -142,11 +148,15 @@ async def _upload(
 async def _add_to_ended_item(leftover: Leftover, artifacts: Any, services: Services, masking: Masking) -> None:
     """Keep the files for ``work download`` if the item was cancelled, or has failed while its worker was down."""
     listed = artifacts if isinstance(artifacts, list) else []
-    entries = [entry for entry in listed if isinstance(entry, dict) and {"name", "sha256", "bytes"} <= entry.keys()]
+    entries = [entry for entry in listed if _is_stored(entry)]
     with contextlib.suppress(ClientError):
-        item = await services.cluster.get(f"/work/item/{leftover.work_id}")
+        item: WorkItem = await services.cluster.get(f"/work/item/{leftover.work_id}")
         # An untrusted worker no longer sees the files of earlier attempts, and its list would replace them.
         hides_files = "withheld" in item and len(item["history"]) > 1
         if item["state"] != "COMPLETED" and not hides_files:
-            item = {**item, "lease": {"token": leftover.token}}
-            await record_partial(item, [*entries], services.staging, masking, logger.info)
+            ended = msgspec.structs.replace(read_item(item), token=leftover.token)
+            await record_partial(ended, entries, services.staging, masking, logger.info)
+
+
+def _is_stored(entry: object) -> TypeGuard[StoredArtifact]:
+    return isinstance(entry, dict) and entry.keys() >= {"name", "sha256", "bytes"}

@@ -6,10 +6,13 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from ringraft.client import ApiError
+from ringraft.payloads.job import JobConfig
+from ringraft.responses.secrets import SecretValues
 from ringraft.worker.executors import Executor, SecretMissing, Setup
+from ringraft.worker.item import StoredItem
 from ringraft.worker.machine.user import acting_as
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.reporting.reports import Cluster
@@ -17,24 +20,24 @@ from ringraft.worker.reporting.reports import Cluster
 VALUES_PATH: Final = "/work/secrets"
 
 
-def named_secrets(item: Mapping[str, Any], executor: Executor) -> Sequence[str]:
+def named_secrets(item: StoredItem, executor: Executor) -> Sequence[str]:
     """Return the names of the secrets that an item's program or its setup needs."""
     if executor.secrets is None:
         return ()
-    names: Sequence[str] = (item if executor.runs_game_bundle else item["config"]).get("secrets", ())
-    return names
+    return item.secrets if executor.runs_game_bundle else JobConfig.of(item.config).secrets
 
 
-async def read_secrets(item: Mapping[str, Any], executor: Executor, cluster: Cluster) -> dict[str, str]:
+async def read_secrets(item: StoredItem, executor: Executor, cluster: Cluster) -> dict[str, str]:
     """Return the item's secrets. Raises SecretMissing, or ClientError if the item is not at fault."""
     if executor.secrets is None or not (names := named_secrets(item, executor)):
         return {}
     values = await asyncio.to_thread(executor.secrets, names)
     if stored := [name for name in names if name not in values]:
-        body = {"work_id": item["work_id"], "token": item["lease"]["token"], "names": stored}
+        body = {"work_id": item.work_id, "token": item.token, "names": stored}
         try:
             # With an idempotency key, the client also retries on the other voters.
-            values |= (await cluster.post(VALUES_PATH, body, key="secrets"))["values"]
+            answer: SecretValues = await cluster.post(VALUES_PATH, body, key="secrets")
+            values |= answer["values"]
         except ApiError as error:
             if error.code not in ("forbidden", "not_found"):
                 raise

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Mapping
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from ringraft.client import ClientError
 from ringraft.reach.backoff import jittered_s
+from ringraft.responses.work import Successor, WorkItem
+from ringraft.worker.item import LeasedItem
 from ringraft.worker.process.continuous import Answer, Question
 from ringraft.worker.process.engine import Engine
 from ringraft.worker.reporting.reports import Cluster
@@ -27,27 +28,27 @@ class Slot(Protocol):
     @property
     def has_room_for_successor(self) -> bool: ...
 
-    def hand_over(self, token: int, successor: dict[str, Any], engine: Engine | None, asked_s: float) -> None: ...
+    def hand_over(self, token: int, successor: WorkItem, engine: Engine | None, asked_s: float) -> None: ...
 
 
 class Succession:
-    def __init__(self, item: Mapping[str, Any], cluster: Cluster, slot: Slot) -> None:
-        self._lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
+    def __init__(self, item: LeasedItem, cluster: Cluster, slot: Slot) -> None:
+        self._item = item
         self._cluster, self._slot = cluster, slot
         self._asked_s = 0.0
 
     async def ask(self, question: Question) -> Answer:
         """Return the cluster's answer. After a refusal the item goes on, because its renewals deal with its lease."""
         of_worker = {"has_room": self._slot.has_room_for_successor, "slots": self._slot.count}
-        body = self._lease | question._asdict() | of_worker
+        body = {"work_id": self._item.work_id, "token": self._item.token} | question._asdict() | of_worker
         key, is_unknown = secrets.token_hex(16), False
         self._asked_s = asyncio.get_running_loop().time()
         while True:
             try:
-                answer = await self._cluster.post("/work/successor", body, key=key)
+                answer: Successor = await self._cluster.post("/work/successor", body, key=key)
             except ClientError as error:
                 message = "cannot get the next item of an engine action=successor_failed work_id=%s error=%s"
-                logger.info(message, self._lease["work_id"], error)
+                logger.info(message, self._item.work_id, error)
                 # A successor may have been granted, which only the same request can tell.
                 is_refused = getattr(error, "status", 500) < 500 and not getattr(error, "retryable", True)
                 is_unknown = not is_refused and (is_unknown or error.outcome == "unknown")
@@ -57,5 +58,5 @@ class Succession:
             else:
                 return Answer(answer["item"], answer["why"] if answer["action"] == "stop" else None)
 
-    def hand_over(self, successor: dict[str, Any], engine: Engine | None) -> None:
-        self._slot.hand_over(self._lease["token"], successor, engine, self._asked_s)
+    def hand_over(self, successor: WorkItem, engine: Engine | None) -> None:
+        self._slot.hand_over(self._item.token, successor, engine, self._asked_s)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Mapping
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from ringraft.client import ApiError, ClientError
 from ringraft.client.work import UNFIT
 from ringraft.state.model import WAITING_CHARS_MAX
 from ringraft.worker.files.staging import Wait
+from ringraft.worker.item import LeasedItem
 from ringraft.worker.reporting.reports import Cluster
 
 RETRY_S: Final = 5.0
@@ -29,7 +29,7 @@ def upload_wait(error: Exception) -> Wait:
 class LeaseField:
     """Sends each new text with a renewal of its own, whose failure does no harm to the lease."""
 
-    def __init__(self, cluster: Cluster, item: Mapping[str, Any], name: Literal["waiting", "gpu_name"]) -> None:
+    def __init__(self, cluster: Cluster, item: LeasedItem, name: Literal["waiting", "gpu_name"]) -> None:
         self._cluster = cluster
         self._item = item
         self._name = name
@@ -49,11 +49,11 @@ class LeaseField:
             self._sending.cancel()
 
     async def _send(self) -> None:
-        lease, is_sure = self._item["lease"], True
+        is_sure = True
         while (text := self._text) != self._sent or not is_sure:
-            leases = [{"work_id": self._item["work_id"], "token": lease["token"], self._name: text}]
+            leases = [{"work_id": self._item.work_id, "token": self._item.token, self._name: text}]
             try:
-                await self._cluster.post("/work/renew", {"node_id": lease["node_id"], "leases": leases})
+                await self._cluster.post("/work/renew", {"node_id": self._item.node_id, "leases": leases})
             except ClientError as error:
                 if not (isinstance(error, ApiError) and error.status in UNFIT):
                     is_sure = False

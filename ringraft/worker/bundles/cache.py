@@ -34,6 +34,7 @@ from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.files.workdir import Prepared, changed_file, list_tree, populate, survey
 from ringraft.worker.inherited import find_program, for_installers
+from ringraft.worker.item import ProgramRun
 from ringraft.worker.machine.user import acting_as
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.run_files import boot_id
@@ -409,7 +410,7 @@ async def run_setup(setup: Setup, context: RunContext, output: ItemLog, timeout_
         return f"{name} is not executable; run chmod +x on it, or name its interpreter first"
     variables = {**IN_PROJECT, **for_installers(), **setup.environment, **setup.secret_values}
     executor = Executor("setup", command=(path, *arguments), environment=variables)
-    item = {"work_id": "setup", "work_type": "setup", "lease": {"token": 0}}
+    item = ProgramRun(work_id="setup", work_type="setup")
     try:
         program = await Program(executor, item, context, output).start()
         code = await program.wait_for(timeout_s)

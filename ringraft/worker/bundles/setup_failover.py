@@ -8,12 +8,13 @@ item soon ends as FAILED.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from ringraft.base.endings import SETUP_FAILED
 from ringraft.client import ApiError, ClientError
-from ringraft.worker.process.run_files import attempt_of
+from ringraft.responses.parts import Items
+from ringraft.responses.work import CapableWorker
+from ringraft.worker.item import StoredItem
 from ringraft.worker.reporting.reports import Cluster
 
 PAUSE_S: Final = 1.0
@@ -32,24 +33,24 @@ class SetupFailover:
         self._idle_since_s: dict[str, float] = {}
         """By work id, the time since when all other capable workers have been idle."""
 
-    def has_tried(self, item: Mapping[str, Any]) -> bool:
+    def has_tried(self, item: StoredItem) -> bool:
         """Whether this worker has already released the item or failed its setup."""
         return self._node_id in _tried_by(item)
 
-    async def should_release(self, item: Mapping[str, Any]) -> bool:
+    async def should_release(self, item: StoredItem) -> bool:
         """Whether the item is released to another worker rather than failed."""
-        is_recorded = any(SETUP_FAILED in (entry["reason"] or "") for entry in item.get("history") or ())
-        is_last = attempt_of(item) >= item.get("max_attempts", 1)
+        is_recorded = any(SETUP_FAILED in (entry["reason"] or "") for entry in item.history)
+        is_last = item.attempt >= item.max_attempts
         return (is_recorded or is_last or self.has_tried(item)) and await self._has_other_worker(item)
 
-    async def _has_other_worker(self, item: Mapping[str, Any]) -> bool:
-        work_id = item["work_id"]
+    async def _has_other_worker(self, item: StoredItem) -> bool:
+        work_id = item.work_id
         try:
-            capable = (await self._cluster.get(f"/work/capable/{work_id}"))["items"]
+            capable: Items[CapableWorker] = await self._cluster.get(f"/work/capable/{work_id}")
         except ClientError as error:
             return not isinstance(error, ApiError) or error.retryable
         tried = _tried_by(item) | {self._node_id}
-        others = [worker for worker in capable if worker["node_id"].lower() not in tried]
+        others = [worker for worker in capable["items"] if worker["node_id"].lower() not in tried]
         if not others or any(worker["leases"] for worker in others):
             self._idle_since_s.pop(work_id, None)
             return bool(others)
@@ -59,13 +60,13 @@ class SetupFailover:
         return now_s - self._idle_since_s.setdefault(work_id, now_s) < IDLE_TIMEOUT_S
 
 
-def _tried_by(item: Mapping[str, Any]) -> set[str]:
+def _tried_by(item: StoredItem) -> set[str]:
     """The workers that released the item or failed its setup.
 
     The item's history does not record why it was released, so every release counts as a failed setup.
     """
     return {
         entry["node_id"].lower()
-        for entry in item.get("history") or ()
+        for entry in item.history
         if entry["outcome"] == "released" or SETUP_FAILED in (entry["reason"] or "")
     }

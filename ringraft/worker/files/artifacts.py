@@ -88,6 +88,11 @@ class Artifact:
     size_bytes: int = 0
     is_listed: bool = True
 
+    @property
+    def name(self) -> str:
+        """Only an entry with a ``path`` is sure to have one."""
+        return str(self.entry["name"])
+
 
 @dataclass(slots=True)
 class Found:
@@ -126,11 +131,11 @@ def find_artifacts(
         if is_partial:
             found.artifacts = [replace(one, is_listed=False) for one in found.artifacts if one.path]
         if sources.collect:
-            listed_paths = {one.entry["name"]: one.path for one in found.artifacts if one.path}
-            named = {one.entry["name"] for one in found.artifacts if one.path and "path" not in one.entry}
+            listed_paths = {one.name: one.path for one in found.artifacts if one.path}
+            named = {one.name for one in found.artifacts if one.path and "path" not in one.entry}
             with found.excusing():
                 for one in _walk(sources.output, "", sources, found):
-                    found.artifacts += [] if one.entry["name"] in named else [one]
+                    found.artifacts += [] if one.name in named else [one]
             with found.excusing():
                 job = _add_job_files(sources, found, listed_paths)
         if sources.collect and not is_partial and os.path.lexists(sources.run / DATA_FILE):
@@ -182,15 +187,15 @@ def _add_job_files(sources: Sources, found: Found, listed_paths: Mapping[str, Pa
 
 def _rename_earlier(newest: Sequence[Artifact], earlier: Sequence[Artifact], uid: int | None) -> list[Artifact]:
     """Return the earlier files under their names in the result, without those that were written again unchanged."""
-    by_version = {(artifact.entry["name"], artifact.entry["sha256"]): artifact for artifact in earlier}
+    by_version = {(artifact.name, artifact.entry["sha256"]): artifact for artifact in earlier}
     versions, earlier_names = list(by_version), {name for name, _ in by_version}
     for artifact in newest:
-        if artifact.path is not None and artifact.entry["name"] in earlier_names:
+        if artifact.path is not None and artifact.name in earlier_names:
             with open_plain(artifact.path, uid) as file:
-                version = artifact.entry["name"], hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[call-overload]
+                version = artifact.name, hashlib.file_digest(file, "sha256").hexdigest()  # type: ignore[call-overload]
             versions.append(version)
             by_version.pop(version, None)
-    names = result_names(versions, (artifact.entry["name"] for artifact in newest if artifact.path is not None))
+    names = result_names(versions, (artifact.name for artifact in newest if artifact.path is not None))
     return [replace(artifact, entry={"name": names[version]}) for version, artifact in by_version.items()]
 
 
@@ -202,7 +207,7 @@ def _with_data_marked(artifacts: list[Artifact], sources: Sources) -> list[Artif
         except ValueError as error:
             raise BadArtifacts(f"{DATA_FILE} has an invalid pattern ({error}); do not write to it") from None
     return [
-        one if one.path is None or is_data(one.entry["name"]) else replace(one, entry=one.entry | {"data": False})
+        one if one.path is None or is_data(one.name) else replace(one, entry=one.entry | {"data": False})
         for one in artifacts
     ]
 
@@ -214,8 +219,7 @@ def _with_marks(artifacts: list[Artifact], sources: Sources) -> list[Artifact]:
         except msgspec.DecodeError as error:
             raise BadArtifacts(f"{MARKS_FILE} is invalid ({error}); do not write to it") from None
     return [
-        replace(one, entry=one.entry | marks[one.entry["name"]]) if one.path and one.entry["name"] in marks else one
-        for one in artifacts
+        replace(one, entry=one.entry | marks[one.name]) if one.path and one.name in marks else one for one in artifacts
     ]
 
 
@@ -333,7 +337,7 @@ def _pack_smaller_files(found: Found, sources: Sources, room: int) -> None:
         is_full = is_full or used + _entry_bytes(artifact) > LISTED_SHARE * PAYLOAD_BYTES_MAX
         if is_full:
             with found.excusing():
-                members.append(read_member(artifact.entry["name"], artifact.path, sources.uid))
+                members.append(read_member(artifact.name, artifact.path, sources.uid))
         else:
             kept.append(artifact)
             used += _entry_bytes(artifact)
@@ -362,7 +366,7 @@ def _pack_overflow(found: Found, sources: Sources) -> None:
     model = _model_name(sources)
 
     def rank(one: Artifact) -> tuple[bool, bool, bool, int]:
-        name = "" if one.is_listed else one.entry["name"]
+        name = "" if one.is_listed else one.name
         return not one.is_listed, name != model, name != VIEWER_FILE, -one.size_bytes
 
     for artifact in sorted(found.artifacts, key=rank):
@@ -392,7 +396,7 @@ def _archive(packed: list[Artifact], sources: Sources) -> Path:
         for artifact in packed:
             assert artifact.path is not None
             with open_plain(artifact.path, sources.uid) as content:
-                member = tarfile.TarInfo(artifact.entry["name"])
+                member = tarfile.TarInfo(artifact.name)
                 member.size = os.fstat(content.fileno()).st_size
                 archive.addfile(member, content)
     return path

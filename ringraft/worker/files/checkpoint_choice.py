@@ -10,13 +10,16 @@ from __future__ import annotations
 import re
 import stat
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
+
+import msgspec
 
 from ringraft.base.endings import SETUP_FAILED
+from ringraft.responses.work import RankSave
 from ringraft.state.training.results import DIVERGED
 from ringraft.worker.files.checkpoint_files import Tree
+from ringraft.worker.item import LeasedItem
 
-Save = Mapping[str, Any]
 LOG: Final = re.compile(
     r"(^|/)(logs?|lightning_logs|wandb)/(?!.*\.(ckpt|pth?|safetensors)$)"
     r"|\.(log|lock|pid)$|(^|/)(events\.out\.tfevents[^/]*|hparams\.yaml|log\.txt)$"
@@ -30,7 +33,7 @@ SAME_STEP_SHARE: Final = 0.25
 
 
 class Choice(NamedTuple):
-    saves: Mapping[int, Save]
+    saves: Mapping[int, RankSave]
     """By rank."""
     skipped: frozenset[int] = frozenset()
     """The ranks whose newest save is passed over."""
@@ -41,56 +44,53 @@ class Choice(NamedTuple):
     """True in the last attempt, if there is only one save and an attempt has failed on it."""
 
 
-def without_diverged(item: dict[str, Any]) -> dict[str, Any]:
+def without_diverged(item: LeasedItem) -> LeasedItem:
     """A granted item without what was saved up to its last attempt that diverged. No save of those can be trusted."""
-    history = item.get("history") or []
-    tokens = [entry["token"] for entry in history if (entry.get("reason") or "").startswith(DIVERGED)]
+    tokens = [entry["token"] for entry in item.history if (entry["reason"] or "").startswith(DIVERGED)]
     if not tokens:
         return item
-    saved = item.get("checkpoint")
-    saves = [] if saved is None else saved.get("saves") or [saved]
-    saves = [save for save in saves if save.get("token", 0) > tokens[-1]]
+    saves = [save for save in item.saves if save["token"] > tokens[-1]]
     # The attempt that diverged empties its progress, but that request may have failed.
-    progress = None if history[-1]["token"] == tokens[-1] else item.get("progress") or None
-    return item | {"checkpoint": {**saves[0], "saves": saves} if saves else None, "progress": progress}
+    progress = None if item.history[-1]["token"] == tokens[-1] else item.progress or None
+    return msgspec.structs.replace(item, saves=saves, output_listing=None, progress=progress)
 
 
-def choose(item: Mapping[str, Any]) -> Choice:
+def choose(item: LeasedItem) -> Choice:
     """The saves to restore for a granted item that has a checkpoint."""
-    by_rank: dict[int, list[Save]] = {}
-    for save in item["checkpoint"].get("saves") or [item["checkpoint"]]:
-        by_rank.setdefault(save.get("rank", 0), []).append(save)
+    by_rank: dict[int, list[RankSave]] = {}
+    for save in item.saves:
+        by_rank.setdefault(save["rank"], []).append(save)
     newest = {rank: saves[0] for rank, saves in by_rank.items()}
     older = frozenset(rank for rank, saves in by_rank.items() if len(saves) > 1)
-    failures = _failures(item, max(save.get("token", 0) for save in newest.values()))
+    failures = _failures(item, max(save["token"] for save in newest.values()))
     ahead = frozenset(rank for rank in older if _is_ahead(rank, by_rank))
     steps = list(dict.fromkeys((ahead, older, frozenset[int]())))
     step = failures % (len(steps) + 1)
-    is_last = item["attempt"] + 1 >= item.get("max_attempts", 1) > 1
+    is_last = item.attempt >= item.max_attempts > 1
     may_start_over = is_last and failures > 0 and not older
     if step == len(steps) or may_start_over:
         return Choice(newest, frozenset(), failures, True, may_start_over)
     return Choice({rank: saves[rank in steps[step]] for rank, saves in by_rank.items()}, steps[step], failures)
 
 
-def _failures(item: Mapping[str, Any], token: int) -> int:
+def _failures(item: LeasedItem, token: int) -> int:
     nodes = [
         entry["node_id"]
-        for entry in item.get("history") or ()
+        for entry in item.history
         if entry["outcome"] == "failed" and entry["token"] > token and SETUP_FAILED not in (entry["reason"] or "")
     ]
     # ``work retry`` begins with the newest again, unless the item has no second attempt in which to fall back.
-    if item.get("max_attempts", 1) > 1:
-        nodes = nodes[max(0, len(nodes) - item["attempt"]) :]
-    here = item["gang"]["members"][0]["node_id"] if item.get("gang") else item["lease"]["node_id"]
+    if item.max_attempts > 1:
+        nodes = nodes[max(0, len(nodes) - (item.attempt - 1)) :]
+    here = item.gang["members"][0]["node_id"] if item.gang else item.node_id
     # The first failure may be its machine's fault, so another machine tries the newest too if attempts are left.
-    has_spare = len(nodes) > 1 or item["attempt"] + 1 < item.get("max_attempts", 1)
+    has_spare = len(nodes) > 1 or item.attempt < item.max_attempts
     return len(nodes) - (has_spare and len(set([*nodes, here][:2])) > 1)
 
 
-def _is_ahead(rank: int, by_rank: Mapping[int, list[Save]]) -> bool:
+def _is_ahead(rank: int, by_rank: Mapping[int, list[RankSave]]) -> bool:
     """Whether another rank's newest save belongs to this rank's previous one, because the gang died between the two."""
-    newest, previous = (save.get("written_ms", 0) for save in by_rank[rank][:2])
+    newest, previous = (save["written_ms"] for save in by_rank[rank][:2])
     return bool(previous) and any(
         not saves[0]["is_last"] and abs(saves[0]["written_ms"] - previous) < SAME_STEP_SHARE * (newest - previous)
         for other, saves in by_rank.items()

@@ -41,6 +41,7 @@ from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import Origin
 from ringraft.data.store import NoSuchFile, StoreError
 from ringraft.data.transfer import TransferFailed
+from ringraft.responses.work import CheckpointSaved
 from ringraft.worker.files.checkpoint_choice import Choice, choose, last_numbered, state_files
 from ringraft.worker.files.checkpoint_files import (
     APPENDED,
@@ -56,6 +57,7 @@ from ringraft.worker.files.checkpoint_files import (
 from ringraft.worker.files.job_output import JobOutput
 from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging, Wait, named_files
+from ringraft.worker.item import LeasedItem
 from ringraft.worker.machine.user import User
 from ringraft.worker.reporting.reports import Cluster
 
@@ -93,7 +95,7 @@ class Checkpoints:
 
     def __init__(
         self,
-        item: Mapping[str, Any],
+        item: LeasedItem,
         directory: Path,
         user: User | None,
         staging: Staging,
@@ -103,14 +105,14 @@ class Checkpoints:
         output: JobOutput | None = None,
     ) -> None:
         self._item = item
-        self._lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
+        self._lease = {"work_id": item.work_id, "token": item.token}
         self._directory = directory
         self._user = user
         self._staging = staging
         self._cluster = cluster
         self._note = note
         self._flush_metrics = flush_metrics
-        self._rank: int = (item.get("gang") or {}).get("rank") or 0
+        self._rank = item.rank
         self._borrowed: Tree = {}
         self._restored_state: Tree = {}
         """The restored files that are not logs, until the first save."""
@@ -132,7 +134,7 @@ class Checkpoints:
         self._at_sigterm: tuple[Tree, list[str]] | None = None
         """The directory, and its files that were open for writing, when the program got SIGTERM."""
         self._noted: str | None = None
-        self._has_checkpoint = item.get("checkpoint") is not None
+        self._has_checkpoint = bool(item.saves)
         self._output = output
         self._can_store_output = False
         """Whether the voters are known to be new enough."""
@@ -153,7 +155,7 @@ class Checkpoints:
         If the checkpoint cannot be fetched, the attempt fails, because starting over would overwrite it. Only the
         item's last attempt starts without it.
         """
-        if self._item.get("checkpoint") is None:
+        if not self._item.saves:
             return
         choice = choose(self._item)
         files = [name for save in choice.saves.values() for name in save["files"]]
@@ -164,7 +166,7 @@ class Checkpoints:
             except NoSuchFile as error:
                 missing["output"] = str(error)
             self._recorded_output = self._output.files
-        if missing and self._item["attempt"] + 1 < self._item.get("max_attempts", 1):
+        if missing and self._item.attempt < self._item.max_attempts:
             raise TransferFailed(f"the checkpoint cannot be fetched: {next(iter(missing.values()))}")
         if missing:
             self._note(f"ringraft: starting without the checkpoint: {next(iter(missing.values()))}")
@@ -176,10 +178,11 @@ class Checkpoints:
         for line in notes:
             self._note(f"ringraft: {line}")
         self._restored_s = time.monotonic()
-        logger.info("restored a checkpoint action=checkpoint_restored work_id=%s", self._item["work_id"])
+        logger.info("restored a checkpoint action=checkpoint_restored work_id=%s", self._item.work_id)
 
     def _unpack(self, choice: Choice, notes: list[str]) -> None:
-        directory, own = self._directory, choice.saves.get(self._rank, {"files": [""]})["files"]
+        directory = self._directory
+        own = choice.saves[self._rank]["files"] if self._rank in choice.saves else [""]
         others = [save["files"][0] for rank, save in sorted(choice.saves.items()) if rank != self._rank]
         self._packed = packed = unpack(self._staging.files.store, own[0], directory, self._user, others)
         self._borrowed, self._delivered = packed.borrowed, set(own)
@@ -222,7 +225,7 @@ class Checkpoints:
 
     def _pause_s(self, every_s: float) -> float:
         """The members of a gang look at their directories at the same times, so that they store the same step."""
-        return every_s - time.time() % every_s if self._item.get("gang") else every_s
+        return every_s - time.time() % every_s if self._item.gang else every_s
 
     def _begin_saving(self, every_s: float) -> None:
         self._saving = asyncio.create_task(self._save_periodically(every_s))
@@ -246,7 +249,7 @@ class Checkpoints:
         patience_s, began_s, late_rounds = PATIENCE * QUIET_S, time.monotonic(), 0
         noted_s = began_s
         while before and before != self._recorded:
-            is_late = time.monotonic() - began_s >= patience_s and not self._item.get("gang")
+            is_late = time.monotonic() - began_s >= patience_s and not self._item.gang
             await asyncio.sleep(QUIET_S / 2 ** (late_rounds // ROUNDS_PER_HALVING % (HALVINGS_MAX + 1)))
             late_rounds += is_late
             tree, writing = await asyncio.to_thread(self._inspect)
@@ -307,7 +310,7 @@ class Checkpoints:
 
         Call this method when the lease has ended.
         """
-        if self._holding is None and (not self._rank or self._item.get("grace_s") or self.has_files()):
+        if self._holding is None and (not self._rank or self._item.grace_s or self.has_files()):
             self._holding = asyncio.create_task(self._hold())
 
     async def _hold(self) -> None:
@@ -358,7 +361,7 @@ class Checkpoints:
         except ClientError as error:
             logger.warning(
                 "cannot store an item's final progress action=progress_lost work_id=%s error=%s",
-                self._item["work_id"],
+                self._item.work_id,
                 error,
             )
 
@@ -420,13 +423,13 @@ class Checkpoints:
         self._recorded, self._recorded_output = tree, self._output_files
         self._has_checkpoint = self._is_packed_recorded = True
         self._restored_state, self._has_skipped_newest = {}, False
-        logger.info("stored a checkpoint action=checkpoint_stored work_id=%s bytes=%d", self._item["work_id"], size)
+        logger.info("stored a checkpoint action=checkpoint_stored work_id=%s bytes=%d", self._item.work_id, size)
 
     async def _save_output(self, *, is_periodic: bool = False) -> None:
         """Store what the program has written since the newest checkpoint, such as the model of that step."""
         if self._output is None:
             return
-        if not self._has_checkpoint and self._item.get("gang") and self._output.has_own_files():
+        if not self._has_checkpoint and self._item.gang and self._output.has_own_files():
             await self._ask_voters()  # Another rank may have saved.
         if not self._has_checkpoint:
             return
@@ -480,7 +483,7 @@ class Checkpoints:
 
     def _next_origin(self) -> Origin:
         self._serial += 1
-        return Origin(self._item["work_id"], self._lease["token"], self._serial)
+        return Origin(self._item.work_id, self._item.token, self._serial)
 
     async def _deliver(self) -> None:
         """Send the newest save's files to the voters, except those that they have."""
@@ -493,20 +496,23 @@ class Checkpoints:
     def _circumstances(self, tree: Tree) -> dict[str, Any]:
         """What a later attempt needs to know in order to choose among the saves."""
         found: dict[str, Any] = {"replaces_newest": True} if self._has_skipped_newest else {}
-        if self._item.get("gang"):
+        if self._item.gang:
             written_ns = max((entry.modified_ns for entry in state_files(tree).values()), default=0)
             found["written_ms"] = max(0, written_ns // 1_000_000)
             found["is_last"] = self._at_sigterm is not None and tree != self._at_sigterm[0]
         return found
 
-    async def _post(self, body: Mapping[str, Any]) -> Any:
+    async def _post(self, body: Mapping[str, Any]) -> CheckpointSaved:
         # The request is idempotent. With an idempotency key, the client retries after a lost response.
-        return await self._cluster.post(SAVE_PATH, {**self._lease, **body}, key="checkpoint", deadline_s=REQUEST_S)
+        saved: CheckpointSaved = await self._cluster.post(
+            SAVE_PATH, {**self._lease, **body}, key="checkpoint", deadline_s=REQUEST_S
+        )
+        return saved
 
     def _warn(self, reason: str, *, is_waiting: bool = False) -> None:
         """With ``is_waiting``, the running item shows the reason, until the next note."""
         logger.warning(
-            "cannot store a checkpoint action=checkpoint_failed work_id=%s error=%s", self._item["work_id"], reason
+            "cannot store a checkpoint action=checkpoint_failed work_id=%s error=%s", self._item.work_id, reason
         )
         if reason != self._noted:
             self._noted = reason

@@ -13,14 +13,14 @@ import asyncio
 import os
 import re
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base import not_kept, saved_output
 from ringraft.base.filenames import safe_name
 from ringraft.base.run_config import RUN_TYPE
-from ringraft.base.saved_output import EARLIER, Listing, Piece, SavedFile, listing_hash
+from ringraft.base.saved_output import EARLIER, Listing, Piece, SavedFile
 from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import Origin
 from ringraft.data.store import NoSuchFile
@@ -30,6 +30,7 @@ from ringraft.worker.files.artifacts import Artifact, Sources, has_job_files
 from ringraft.worker.files.output_packs import MayBeCut, OutputPacker, PackedOutput
 from ringraft.worker.files.scratch import has_entries, in_thread, remove_tree
 from ringraft.worker.files.staging import FETCH_RETRY_S, TRANSFERS_MAX, Staging, StoredArtifacts, Wait
+from ringraft.worker.item import StoredItem, read_item
 from ringraft.worker.reporting.reports import Cluster
 
 GAME_TYPES: Final = frozenset({"selfplay", "training", "evaluation"})
@@ -37,15 +38,14 @@ NOTES_MAX: Final = 20
 """An attempt's log names at most this many files that cannot be stored."""
 NOTHING: Final = PackedOutput(Listing((), {}))
 
-Item = Mapping[str, Any]
 Note = Callable[[str], None]
 
 
-def is_job(item: Item) -> bool:
+def is_job(item: StoredItem) -> bool:
     """Return whether the item's files are only its user's result, so that the cluster counts none of them."""
-    if item["work_type"] == RUN_TYPE:
+    if item.work_type == RUN_TYPE:
         return True
-    return item["work_type"] not in GAME_TYPES and not item.get("game") and not item.get("campaign")
+    return item.work_type not in GAME_TYPES and not item.game and not item.campaign
 
 
 class JobOutput:
@@ -77,10 +77,10 @@ class JobOutput:
         """Whether this attempt has anything to store."""
         return has_entries(self.directory) or has_job_files(self._sources)
 
-    async def restore(self, item: Item) -> None:
+    async def restore(self, item: StoredItem) -> None:
         """Read the list of what earlier attempts have stored. Raises NoSuchFile, OSError."""
         listing = await _fetch_listing(item, self._staging, self._note)
-        self._packed, self.has_earlier_files = PackedOutput(listing, listing_hash(item)), bool(listing.files)
+        self._packed, self.has_earlier_files = PackedOutput(listing, item.output_listing), bool(listing.files)
         self.inherited_files = {*self.files, *listing.packs}
 
     async def pack(self, origin: Origin, may_be_cut: MayBeCut) -> None:
@@ -126,21 +126,21 @@ async def keep_with_earlier(
                 earlier = await _unpack(files, directory, sources.uid, staging, note)
                 break
             except NoSuchFile:
-                tried = listing_hash(item)
+                tried = item.output_listing
                 item, has_waited = await _read_item(work_id, cluster, note)
-                if listing_hash(item) == tried and not has_waited:
+                if item.output_listing == tried and not has_waited:
                     raise
         return await staging.keep(listed, sources, note, earlier)
     finally:
         await in_thread(remove_tree, directory)
 
 
-async def _read_item(work_id: str, cluster: Cluster, note: Note) -> tuple[Item, bool]:
+async def _read_item(work_id: str, cluster: Cluster, note: Note) -> tuple[StoredItem, bool]:
     """Return the item, and whether that took several tries. Raises NoSuchFile."""
     has_waited = False
     while True:
         try:
-            return await cluster.get(f"/work/item/{work_id}"), has_waited
+            return read_item(await cluster.get(f"/work/item/{work_id}")), has_waited
         except ClientError as error:
             if isinstance(error, ApiError) and error.status == 404:
                 raise NoSuchFile(str(error)) from error
@@ -150,9 +150,9 @@ async def _read_item(work_id: str, cluster: Cluster, note: Note) -> tuple[Item, 
         await asyncio.sleep(FETCH_RETRY_S)
 
 
-async def _fetch_listing(item: Item, staging: Staging, note: Note) -> Listing:
-    if (sha256 := listing_hash(item)) is None:
-        return _listing_of_artifacts(item.get("partial_artifacts"))
+async def _fetch_listing(item: StoredItem, staging: Staging, note: Note) -> Listing:
+    if (sha256 := item.output_listing) is None:
+        return _listing_of_artifacts(item.partial_artifacts)
     await _fetch([sha256], staging, note)
     return await asyncio.to_thread(saved_output.read_listing, staging.files.store.path(sha256))
 

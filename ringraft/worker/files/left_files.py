@@ -30,6 +30,7 @@ from ringraft.base.byte_sizes import format_bytes
 from ringraft.base.filenames import FileName, safe_name
 from ringraft.base.not_kept import NotKept
 from ringraft.data.store import Store, StoreError
+from ringraft.payloads.job import StoredArtifact
 from ringraft.worker.files.artifacts import CLASH_PREFIX, FILES_MAX, JOB_FILE, BadArtifacts, JobFiles, Sources
 from ringraft.worker.files.exclusions import Exclusions
 from ringraft.worker.files.folders import cut_folders, find_large, folder_of, folders_above
@@ -383,11 +384,11 @@ def _listed_paths(listed: Any, workdir: Path) -> list[Path]:
     return [Path(os.path.realpath(workdir / path)) for path in existing]
 
 
-def store_list(rows: Sequence[NotKept], store: Store) -> dict[str, Any]:
+def store_list(rows: Sequence[NotKept], store: Store) -> StoredArtifact:
     """Store the list of what is not kept, and return its entry among the artifacts. Blocks on the disk."""
     rows = [row._replace(name=_safe_path(row.name)) for row in rows]
     shown = [row._replace(name=row.name[-NAME_CHARS_MAX:]).as_json() for row in summarize(rows, ROWS_SHOWN)]
-    entry: dict[str, Any] = {"name": not_kept.FILE_NAME, not_kept.FIELD: shown}
+    entry = StoredArtifact(name=not_kept.FILE_NAME, not_kept=shown)
     text = "".join(f"{row.text}\n" for row in summarize(rows, ROWS_STORED)).encode(errors="replace")
     with contextlib.suppress(StoreError, OSError):  # A full disk may be the very reason for the list.
         name = not_kept.FILE_NAME

@@ -69,7 +69,7 @@ def scan(sources: Sources) -> tuple[dict[Source, Entry], list[str]]:
     """Return the files of the output directory, and a note for each one that cannot be stored."""
     found, entries = collected_files(sources), {}
     for artifact in found.artifacts:
-        name = artifact.entry["name"]
+        name = artifact.name
         if artifact.path is not None and not any(part.endswith(TEMPORARY_SUFFIXES) for part in name.split("/")):
             with found.excusing():
                 entries[Source(name, artifact.path)] = _entry(artifact.path.lstat())

@@ -13,10 +13,12 @@ import contextlib
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from ringraft.client import ClientError
 from ringraft.data.traffic import CAUSE
+from ringraft.responses.parts import Items
+from ringraft.responses.training import Models
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.reporting.reports import Cluster
 
@@ -31,12 +33,12 @@ class Candidates:
     def __init__(self) -> None:
         self._was_best: dict[str, bool] = {}
 
-    def worth_fetching(self, row: Mapping[str, Any]) -> list[str]:
+    def worth_fetching(self, row: Models) -> list[str]:
         """The candidate in a row of ``/models``, if at least half of those before it became the best."""
-        newest = list(row.get("trained", ())[-1:])
+        newest = row["trained"][-1:]
         for model in newest:
             self._was_best.setdefault(model, False)
-        if row["model"] in self._was_best:
+        if row["model"] and row["model"] in self._was_best:
             self._was_best[row["model"]] = True
         self._was_best = dict(list(self._was_best.items())[-CANDIDATES_KEPT - 1 :])
         before = [was_best for model, was_best in self._was_best.items() if model not in newest]
@@ -55,7 +57,7 @@ async def prefetch_models(
 
     The cluster is asked only if ``tag`` has changed, or is None.
     """
-    rows: list[dict[str, Any]] = []
+    rows: list[Models] = []
     rows_tag: str | None = None
     variant_of: dict[str, str] = {}
     """By model in use. The cluster stops listing a model some time after it is replaced."""
@@ -66,23 +68,22 @@ async def prefetch_models(
         if not (used := in_use()):
             continue
         try:
-            if (current := tag()) is None:
-                rows = (await cluster.get("/models"))["items"]
-            elif current != rows_tag:
-                rows = (await cluster.get("/models?holders=false"))["items"]
+            if (current := tag()) is None or current != rows_tag:
+                listed: Items[Models] = await cluster.get("/models" if current is None else "/models?holders=false")
+                rows = listed["items"]
             rows_tag = current
         except ClientError as error:
             logger.debug("cannot list the models action=prefetch_failed error=%s", error)
             continue
-        variant_of |= {model: row["config"] for row in rows for model in (row["model"], *row.get("trained", ()))}
+        variant_of |= {model: row["config"] for row in rows for model in (row["model"], *row["trained"]) if model}
         variant_of = {model: variant for model, variant in variant_of.items() if model in used}
         played = [row for row in rows if row["config"] in variant_of.values()]
-        wanted = {row["model"]: row["config"] for row in played}
+        wanted = {row["model"]: row["config"] for row in played if row["model"]}
         wanted |= {new: row["config"] for row in played for new in candidates[row["config"]].worth_fetching(row)}
         loop_of = {variant: used[model] for model, variant in variant_of.items()}
         fetched.intersection_update(wanted)
         for model, variant in wanted.items():  # One at a time, so that a candidate does not delay a best model.
             CAUSE.set(loop_of[variant])
             with contextlib.suppress(OSError):  # An item that needs the model reports the error.
-                if model and model not in fetched and not await staging.try_fetch([model]):
+                if model not in fetched and not await staging.try_fetch([model]):
                     fetched.add(model)

@@ -261,7 +261,7 @@ class Staging:
                         artifact.path, sources.uid, is_disposable=sources.is_disposable(artifact.path)
                     )
                 except StoreError as error:
-                    raise StoreError(f"{entry['name']}: {error}") from error
+                    raise StoreError(f"{artifact.name}: {error}") from error
                 if not sources.collect and artifact.path.is_relative_to(sources.output):
                     await self.files.on_disk(mark, artifact.path)
                 self._hold_for_task([stored.sha256])

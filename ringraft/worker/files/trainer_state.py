@@ -13,7 +13,7 @@ import contextlib
 import os
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -24,10 +24,12 @@ from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import state_origin
 from ringraft.data.store import Store, StoreError
 from ringraft.data.transfer import TransferFailed
+from ringraft.responses.training import Dataset, TrainerState
 from ringraft.worker.files.artifacts import BadArtifacts
 from ringraft.worker.files.checkpoint_files import STATE, Changed, Packed, Packer, Tree, scan, unpack
 from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging
+from ringraft.worker.item import StoredItem, read_item
 from ringraft.worker.machine.user import User
 from ringraft.worker.reporting.reports import Cluster
 
@@ -84,7 +86,7 @@ class TrainerStates:
         until.callback(self._locks[key].release)
         root = Path(await asyncio.to_thread(os.path.realpath, self._staging.root / DIRECTORY))
         state = await self._state_of(key)
-        directory, files, known = root / _name(key), list(state.get("files", ())), self._packed.pop(key, None)
+        directory, files, known = root / _name(key), state["files"] if state else [], self._packed.pop(key, None)
         await in_thread(self._prune, root, user)
         if known is None or known.files[:1] != files[:1] or not await in_thread(_holds, directory, known.tree):
             if missing := await self._staging.fetch(files, note):
@@ -96,7 +98,7 @@ class TrainerStates:
             known = await in_thread(_unpacked, self._staging.files.store, files, directory, user)
         if known is not None:
             self._packed[key] = known
-        return Restored(key, directory, known, state.get("work_id"))
+        return Restored(key, directory, known, state["work_id"] if state else None)
 
     def release(self, wanted_bytes: float) -> None:
         """Delete the working copies that no training has. The next one restores its own. Blocks on the disk."""
@@ -112,26 +114,28 @@ class TrainerStates:
     def _in_use(self) -> list[str]:
         return [_name(key) for key, lock in self._locks.copy().items() if lock.locked()]
 
-    async def has_new_games(self, restored: Restored, item: Mapping[str, Any]) -> bool:
+    async def has_new_games(self, restored: Restored, item: StoredItem) -> bool:
         """Whether a training is known to get games that the training which left its state did not get."""
         if restored.packed is None or not restored.packed.tree:
             return True
+        if not restored.work_id:
+            return False
         try:
-            earlier = restored.work_id and await self._cluster.get(f"/work/item/{restored.work_id}")
+            earlier = read_item(await self._cluster.get(f"/work/item/{restored.work_id}"))
         except ClientError:
             return False
-        old, new = ((one.get("game_dataset") or {}).get("window") for one in (earlier or {}, item))
+        old, new = earlier.window, item.window
         return bool(old and new and old["end"] < new["end"])
 
-    async def _state_of(self, key: str) -> Mapping[str, Any]:
-        """The dataset's state, or {}. The read is linearizable, so it is at least as new as the lease."""
+    async def _state_of(self, key: str) -> TrainerState | None:
+        """The dataset's state, if it has one. The read is linearizable, so it is at least as new as the lease."""
         try:
-            state = (await self._cluster.get(f"/datasets/{key}"))["state"]
+            dataset: Dataset = await self._cluster.get(f"/datasets/{key}")
         except ApiError as error:
             if error.status != 404:
                 raise
-            return {}
-        return state or {}
+            return None
+        return dataset["state"]
 
     async def save(self, restored: Restored, token: int, uid: int | None) -> Saved:
         """Pack the directory into this node's store. Raises StoreError."""

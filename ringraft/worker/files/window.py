@@ -20,7 +20,9 @@ import time
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
 
 from ringraft.base.clock import wall_s
 from ringraft.base.filenames import OVERFLOW_NAME, FileName
@@ -29,10 +31,14 @@ from ringraft.client.small_files import SMALL_FILE_BYTES_MAX
 from ringraft.data.store import SHA256, NoRoom, Store, StoreError
 from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed
+from ringraft.responses.parts import Items
+from ringraft.responses.training import DatasetItems, DatasetRow
+from ringraft.responses.work import ItemDataset
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.files.workdir import copy_file
+from ringraft.worker.item import StoredItem
 from ringraft.worker.machine.user import User
 from ringraft.worker.reporting.reports import Cluster
 from ringraft.worker.task import WINDOW_FILE, ArgumentError
@@ -63,6 +69,7 @@ NO_GAMES: Final = (
     "exclusions with ringraft dataset show {0}"
 )
 
+ItemT = TypeVar("ItemT", bound=StoredItem)
 Files = Sequence[tuple[str, int]]
 """(SHA-256, time of play in ms), oldest first."""
 
@@ -77,19 +84,19 @@ class Listing(NamedTuple):
     """The sizes of the files that can be fetched many at once."""
 
 
-def with_window(item: Mapping[str, Any], missing: Sequence[str]) -> dict[str, Any]:
+def with_window(item: ItemT, missing: Sequence[str]) -> ItemT:
     """Return a training whose config has what a plan must know of the window that was staged for it."""
-    config = {**item["config"], "files_missing": missing}
-    if item["game_dataset"].get("is_default_window"):
+    config = {**item.config, "files_missing": missing}
+    if item.game_dataset is not None and item.game_dataset.get("is_default_window"):
         config["is_default_window"] = True
-    return {**item, "config": config}
+    return msgspec.structs.replace(item, config=config)
 
 
-def why_empty(item: Mapping[str, Any]) -> str | None:
+def why_empty(item: StoredItem) -> str | None:
     """The error of a training whose config lists the files of its window, if there are none."""
-    dataset = item.get("game_dataset") or {}
-    is_empty = dataset.get("window") and (item.get("config") or {}).get("files") == []
-    return NO_GAMES.format(dataset["dataset"]) if is_empty else None
+    if item.game_dataset is not None and item.window and item.config.get("files") == []:
+        return NO_GAMES.format(item.game_dataset["dataset"])
+    return None
 
 
 class Windows:
@@ -114,7 +121,7 @@ class Windows:
         return Path(os.path.abspath(self._staging.root / DIRECTORY))
 
     async def stage(
-        self, dataset: Mapping[str, Any], run: Path, user: User | None, note: Callable[[str], None],
+        self, dataset: ItemDataset, run: Path, user: User | None, note: Callable[[str], None],
         until: contextlib.ExitStack, listing: Listing | None = None,
     ) -> list[str]:  # fmt: skip
         """Write the paths of an item's window to ``run/WINDOW_FILE``. They stay valid until ``until`` closes.
@@ -122,7 +129,8 @@ class Windows:
         ``dataset`` is the item's ``game_dataset``. Without ``listing``, the window is read now. Returns the files that
         no node has. Raises ArgumentError, ClientError, TransferFailed, StoreError, OSError.
         """
-        key = dataset["dataset"]
+        key, window = dataset["dataset"], dataset["window"]
+        assert window is not None
         files, _, small = listing or await self.read(dataset)
         if not files:
             raise ArgumentError(NO_GAMES.format(key))
@@ -130,9 +138,9 @@ class Windows:
         until.callback(self._running[key].remove, files[0][1])
         directory = self._staging.root / DIRECTORY / key
         async with self._locks[key]:
-            if self._born.get(key) != dataset["window"]["born"]:
+            if self._born.get(key) != window["born"]:
                 self._recent[key].clear()
-            self._born[key] = dataset["window"]["born"]
+            self._born[key] = window["born"]
             self._recent[key].append(files[0][1])
             in_use = {name for name, starts in self._running.items() if starts}
             oldest_ms = min(*self._running[key], *self._recent[key])
@@ -149,7 +157,6 @@ class Windows:
             missing = await self._staging.fetch([sha256 for sha256, _ in new], note, lambda: self.gone(dataset))
             for some in _steps([file for file in new if file[0] not in missing]):
                 paths |= await in_thread(_placed, self._staging, directory, some)
-        window = dataset["window"]
         self._followed[key] = window["end"], window["born"], time.monotonic() + FOLLOWED_S, CAUSE.get()
         if not paths:
             reason = next(iter(missing.values()), "it was deleted")
@@ -194,7 +201,7 @@ class Windows:
         root = self._staging.root / DIRECTORY
         if not (copied := await in_thread(os.listdir, root)):
             return
-        listed = await self._cluster.get("/datasets", params={"consistency": "linearizable"})
+        listed: Items[DatasetRow] = await self._cluster.get("/datasets", params={"consistency": "linearizable"})
         for key in set(copied).difference(row["dataset"] for row in listed["items"]):
             async with self._locks[key]:
                 if not self._running[key]:
@@ -208,13 +215,15 @@ class Windows:
         first, born, until_s, loop_id = known = self._followed[key]
         CAUSE.set(loop_id)
         try:
-            page = await self._cluster.get(f"/datasets/{key}/items", params={"first": str(first), "born": str(born)})
+            page: DatasetItems = await self._cluster.get(
+                f"/datasets/{key}/items", params={"first": str(first), "born": str(born)}
+            )
         except ApiError as error:
             if error.status != 404:
                 raise
-            page, until_s = {"items": [], "next": None}, 0.0
-        if page.get("trainer") not in (None, self._node_id):
-            page, until_s = {"items": [], "next": None}, 0.0
+            page, until_s = {"items": [], "next": None, "trainer": None}, 0.0
+        if page["trainer"] not in (None, self._node_id):
+            page, until_s = {"items": [], "next": None, "trainer": None}, 0.0
         await self._staging.try_fetch([file["sha256"] for item in page["items"] for file in item["files"]])
         if self._followed[key] is known:
             # Excluded items are not listed.
@@ -237,7 +246,7 @@ class Windows:
         with self._evicting:  # From here on, ``release`` sees that this training runs.
             return _prune(self._staging.files.store, directory, oldest_ms, in_use, user)
 
-    async def read(self, dataset: Mapping[str, Any], only: Container[int] | None = None) -> Listing:
+    async def read(self, dataset: ItemDataset, only: Container[int] | None = None) -> Listing:
         """Return the window's files. Raises ArgumentError, ClientError.
 
         With ``only``, it has the items at these positions, whether they are excluded or not.
@@ -249,30 +258,30 @@ class Windows:
         options = {} if only is None else {"excluded": "true"}
         async for page in self._pages(dataset, **options):
             for item in page["items"]:
-                if only is not None and item.get("position") not in only:
+                if only is not None and item["position"] not in only:
                     continue
-                if "position" in item:
-                    positions.append(item["position"])
+                positions.append(item["position"])
                 for time_ms, file in enumerate(item["files"], item["time_ms"]):
                     times.setdefault(file["sha256"], time_ms)
                     if file["bytes"] <= SMALL_FILE_BYTES_MAX:
                         small[file["sha256"]] = file["bytes"]
         return Listing(list(times.items()), positions, small)
 
-    async def gone(self, dataset: Mapping[str, Any]) -> list[str]:
+    async def gone(self, dataset: ItemDataset) -> list[str]:
         """The window's files that no wait brings back. A rollback or an exclusion can reach games that have expired."""
         try:
             return [sha256 async for page in self._pages(dataset, gone="true") for sha256 in page.get("gone", ())]
         except ClientError:
             return []
 
-    async def _pages(self, dataset: Mapping[str, Any], **options: str) -> AsyncIterator[Mapping[str, Any]]:
+    async def _pages(self, dataset: ItemDataset, **options: str) -> AsyncIterator[DatasetItems]:
         window = dataset["window"]
+        assert window is not None
         first = window["first"] if window["files"] else None
         while first is not None:
             query = {"first": str(first), "end": str(window["end"]), "born": str(window["born"]), **options}
             try:
-                page = await self._cluster.get(f"/datasets/{dataset['dataset']}/items", params=query)
+                page: DatasetItems = await self._cluster.get(f"/datasets/{dataset['dataset']}/items", params=query)
             except ApiError as error:
                 if error.status != 404:
                     raise

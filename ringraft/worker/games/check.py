@@ -43,6 +43,7 @@ from ringraft.worker.games.check_directory import check_directory
 from ringraft.worker.games.scripts import Launch, write_scripts
 from ringraft.worker.games.slot import Slot
 from ringraft.worker.games.timing import Timing
+from ringraft.worker.item import Needs, ProgramRun
 from ringraft.worker.machine.local_gpus import local_gpus
 from ringraft.worker.plan import UNREAD_INPUTS
 from ringraft.worker.process.environment import thread_counts
@@ -582,9 +583,12 @@ class _Trial:
         contexts = [self._stage_context("selfplay") for _ in slots]
 
         async def play(slot: Slot, context: RunContext) -> Finished | AttemptFailure:
-            item = {"work_id": f"load-{context.run.name}", "work_type": "selfplay", "config": dict(config)}
+            needs = Needs.of(declared.requirements)
+            item = ProgramRun(
+                work_id=f"load-{context.run.name}", work_type="selfplay", config=dict(config), needs=needs
+            )
             with self._log() as log:
-                return await slot.run({**item, "requirements": declared.requirements}, context, log, timeout_s)
+                return await slot.run(item, context, log, timeout_s)
 
         started = time.monotonic()
         endings = await asyncio.gather(*map(play, slots, contexts))
@@ -808,7 +812,8 @@ class _Trial:
             "num_games": self._match_games if stage_name == "match" else self._options.num_games,
             "params": self._overrides(declared),
         }
-        item = {"work_id": name, "work_type": work_type, "config": {**common, **config}}
+        needs = Needs.of(declared.requirements)
+        item = ProgramRun(work_id=name, work_type=work_type, config={**common, **config}, needs=needs)
         self._options.on_step(name)
         originals = {}
         if self._keeps_files:
@@ -914,10 +919,10 @@ class _Trial:
             return fault and ": ".join(filter(None, (fault, log.last_line(1000))))
 
     async def _attempt(
-        self, item: dict[str, Any], declared: manifest.Stage, context: RunContext, gpus: tuple[str, ...] | None
+        self, item: ProgramRun, declared: manifest.Stage, context: RunContext, gpus: tuple[str, ...] | None
     ) -> Finished | AttemptFailure:
         with self._log() as log:
-            return await attempt(item | {"requirements": declared.requirements}, context, log, declared.timeout_s, gpus)
+            return await attempt(item, context, log, declared.timeout_s, gpus)
 
     def _explained(self, error: str, command: tuple[str, ...]) -> str:
         """Return the error, with a hint if it or the command names files that the bundle lacks."""
@@ -936,14 +941,14 @@ class _Trial:
 
 
 async def attempt(
-    item: Mapping[str, Any],
+    item: ProgramRun,
     context: RunContext,
     log: ItemLog,
     timeout_s: float | None = None,
     gpus: tuple[str, ...] | None = None,
 ) -> Finished | AttemptFailure:
     """Run one item's stage under the worker's supervisor, with ``gpus`` as in ``Slot``. Nothing stays running."""
-    slot = Slot(item["work_type"], gpus)
+    slot = Slot(item.work_type, gpus)
     try:
         return await slot.run(item, context, log, timeout_s)
     finally:

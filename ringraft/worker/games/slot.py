@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from ringraft.base.endings import AttemptFailure
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.matching import gpu_count
 from ringraft.worker.executors import Executor
 from ringraft.worker.games import stage
+from ringraft.worker.item import ProgramRun
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.continuous import ContinuousProgram, is_continuous
 from ringraft.worker.process.launcher import Launcher
@@ -38,19 +38,19 @@ class Slot:
         self._launcher = Launcher()
 
     async def run(
-        self, item: Mapping[str, Any], context: RunContext, log: ItemLog, timeout_s: float | None
+        self, item: ProgramRun, context: RunContext, log: ItemLog, timeout_s: float | None
     ) -> Finished | AttemptFailure:
-        gpus, count = self._gpus, math.ceil(gpu_count((item.get("requirements") or {}).get("gpu")))
+        gpus, count = self._gpus, math.ceil(gpu_count(item.needs.gpu))
         count = max(count, self._executor.borrows_gpu)
         if gpus is not None or not count:
             gpus = (gpus or ())[:count]
         context = replace(context, launcher=self._launcher)
         kind = ContinuousProgram if await is_continuous(self._executor, context) else Program
-        program = kind(self._executor, {**item, "lease": {"token": 0}}, context, log, gpus)
+        program = kind(self._executor, item, context, log, gpus)
         try:
             await program.start(self._pool)
             if await program.wait_for(timeout_s) is None:
-                name = STAGE_NAMES.get(item["work_type"], "the command")
+                name = STAGE_NAMES.get(item.work_type, "the command")
                 return AttemptFailure(f"{name} ran longer than its timeout_s of {timeout_s:g}", True)
             return program.ending()
         finally:

@@ -15,8 +15,9 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from ringraft.worker.item import LeasedItem
 from ringraft.worker.leases.speeds import Speeds
 
 AHEAD_S: Final = 0.25
@@ -32,7 +33,7 @@ WAIT_S_MAX: Final = 0.5
 class Claimed:
     """A claimed item that has not started."""
 
-    item: dict[str, Any]
+    item: LeasedItem
     asked_s: float
     """The loop's time when the claim was sent. The lease began no earlier."""
     granted_s: float
@@ -43,7 +44,7 @@ class Claimed:
 class Backlog:
     """The claimed items that wait for a slot, oldest first."""
 
-    def __init__(self, speeds: Speeds, release: Callable[[list[dict[str, Any]]], None]) -> None:
+    def __init__(self, speeds: Speeds, release: Callable[[list[LeasedItem]], None]) -> None:
         self._speeds = speeds
         self._release = release
         self._waiting: deque[Claimed] = deque()
@@ -69,7 +70,7 @@ class Backlog:
         target = len(self._completed_s)
         return target - len(self._waiting) if target >= AHEAD_MIN and 2 * len(self._waiting) <= target else 0
 
-    def add(self, items: Sequence[dict[str, Any]], *, asked: int, asked_s: float, free: int, stretch: int = 1) -> None:
+    def add(self, items: Sequence[LeasedItem], *, asked: int, asked_s: float, free: int, stretch: int = 1) -> None:
         """Add the items from a claim for ``asked`` items. The first ``free`` of them can start at once."""
         now_s = asyncio.get_running_loop().time()
         self._round_trip_s = min(now_s - asked_s, ROUND_TRIP_S_MAX)
@@ -78,10 +79,10 @@ class Backlog:
                 self._completed_s.popleft()
         surplus = []
         for index, item in enumerate(items):
-            is_short = self._speeds.is_short(item["work_type"])
+            is_short = self._speeds.is_short(item.work_type)
             if not is_short:
                 self._completed_s.clear()
-            if item.get("gang"):  # Its other members are waiting, and a release would break up the gang.
+            if item.gang:  # Its other members are waiting, and a release would break up the gang.
                 self._waiting.appendleft(Claimed(item, asked_s, now_s, stretch))
             elif is_short or index < free:
                 self._waiting.append(Claimed(item, asked_s, now_s, stretch))

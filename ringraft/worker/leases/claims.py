@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from ringraft.client import ClientError
 from ringraft.membership.pace import Advice
 from ringraft.reach.backoff import jittered_s
+from ringraft.responses.work import Claimed
 from ringraft.state.model import HELD_ITEMS_MAX
 from ringraft.worker.attempt.driver import Services
 from ringraft.worker.bundles.setup_failover import PAUSE_S
@@ -97,7 +98,7 @@ class Claims:
             asked_s = node.clock.monotonic_s()
             started_s = asyncio.get_running_loop().time()
             try:
-                answer = await node.cluster.post("/work/claim", body, key=key, wait_s=wait_s)
+                answer: Claimed = await node.cluster.post("/work/claim", body, key=key, wait_s=wait_s)
             except ClientError as error:
                 logger.warning("cannot claim work; retrying action=claim_failed error=%s", error)
                 await asyncio.sleep(jittered_s(node.poll_s))
@@ -105,8 +106,8 @@ class Claims:
                     continue  # the claim may have succeeded, so retry with the same key
                 return
             node.note_contact(asked_s)
-            items: list[dict[str, Any]] = answer["items"]
-            self._note_drained("node_draining" in (answer.get("reasons") or {}))
+            items = slots.read_granted(answer["items"])
+            self._note_drained("node_draining" in answer["reasons"])
             if not items and asyncio.get_running_loop().time() - started_s < wait_s / 2:
                 await asyncio.sleep(node.poll_s)  # the long poll ended early
             self.claimed += len(items)

@@ -13,6 +13,7 @@ import ringraft
 from ringraft.base.clock import Clock
 from ringraft.client import ClientError
 from ringraft.reach.backoff import jittered_s
+from ringraft.responses.cluster import Registered
 from ringraft.worker.executors import Executors
 from ringraft.worker.machine import resources
 from ringraft.worker.machine.gpu_checks import GpuChecks
@@ -98,17 +99,16 @@ class Registration:
         self.last_contact_s = self._last_asked_s = self.clock.monotonic_s()
         self.is_due = False
         self.on_registered(answer)
-        freed = answer.get("freed") if isinstance(answer, dict) else None
-        logger.info("the worker has registered action=registered incarnation=%d freed=%s", incarnation, freed)
+        logger.info("the worker has registered action=registered incarnation=%d freed=%s", incarnation, answer["freed"])
 
-    async def _send_registration(self, body: dict[str, Any]) -> Any:
+    async def _send_registration(self, body: dict[str, Any]) -> Registered:
         """Register with the games, slots and price. Raises ClientError."""
         offer = {"games": self.executors.games(), "allow_code": bool(self.executors.bundled), "slots": self.slots}
         if self.executors.secrets:
             offer["secrets"] = list(self.executors.secrets)
         if self.allow_secrets:
             offer["allow_secrets"] = list(self.allow_secrets)
-        answer = await self.cluster.post("/nodes/register", {**body, **offer, **self.price})
+        answer: Registered = await self.cluster.post("/nodes/register", {**body, **offer, **self.price})
         if refused := [name for name in self.allow_secrets if name not in answer["allow_secrets"]]:
             message = "worker.allow_secrets needs a trusted token, or a pool that lists %s action=secrets_refused"
             logger.warning(message, ", ".join(refused))

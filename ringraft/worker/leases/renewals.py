@@ -10,6 +10,7 @@ from typing import Any, Final
 from ringraft.client import ApiError, ClientError
 from ringraft.client.work import UNFIT
 from ringraft.reach.backoff import jittered_s
+from ringraft.responses.work import Renewed
 from ringraft.worker.attempt.driver import Attempt
 from ringraft.worker.attempt.states import Notice, Stop
 from ringraft.worker.leases.registration import Registration
@@ -57,8 +58,10 @@ async def renew_leases(
 async def _renew(attempts: list[Attempt], node: Registration, reports: Reports, timeout_s: float) -> None:
     """If the cluster rejects the progress, renew again without it. Raises ClientError."""
 
-    async def ask(leases: list[dict[str, Any]]) -> Any:
-        return await node.cluster.post("/work/renew", {"node_id": node.node_id, "leases": leases}, deadline_s=timeout_s)
+    async def ask(leases: list[dict[str, Any]]) -> Renewed:
+        body = {"node_id": node.node_id, "leases": leases}
+        renewed: Renewed = await node.cluster.post("/work/renew", body, deadline_s=timeout_s)
+        return renewed
 
     latest = await reports.on_disk(lambda: [read_progress(attempt.directory) for attempt in attempts])
     leases = [attempt.renewal(progress) for attempt, progress in zip(attempts, latest, strict=True)]

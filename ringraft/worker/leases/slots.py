@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections.abc import Sequence
 from typing import Any, Final
 
+from ringraft.base.endings import ERROR_CHARS_MAX
 from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S, ENGINE_UPLOAD_S, GRACE_DEFAULT_S
+from ringraft.responses.work import WorkItem
 from ringraft.worker.attempt.driver import Attempt, Services
 from ringraft.worker.attempt.states import Drain, Phase, Stop
 from ringraft.worker.executors import Executor, Executors
 from ringraft.worker.files.checkpoints import FINAL_TRIES
+from ringraft.worker.item import LeasedItem, UnreadableItem, read_leased
 from ringraft.worker.leases.backlog import Backlog
 from ringraft.worker.leases.speeds import Speeds
 from ringraft.worker.process.engine import Engine
@@ -59,6 +63,19 @@ class Slots:
         """The number of items that may start now."""
         return min(self.count + len(self._exited), ATTEMPTS_PER_SLOT * self.count) - len(self.attempts)
 
+    def read_granted(self, granted: Sequence[WorkItem]) -> list[LeasedItem]:
+        """Return the items that can be read, and fail the others."""
+        items = []
+        for item in granted:
+            try:
+                items.append(read_leased(item))
+            except UnreadableItem as error:
+                logger.error("cannot read an item action=bad_item work_id=%s error=%s", item.get("work_id"), error)
+                with contextlib.suppress(KeyError, TypeError):  # Without a token, the lease can only expire.
+                    if (lease := item["lease"]) is not None:
+                        self._fail(item["work_id"], lease["token"], str(error))
+        return items
+
     def dispatch(self) -> None:
         """Start claimed items in the free slots."""
         taken, services = self.backlog.take(self.free), self._services
@@ -66,7 +83,7 @@ class Slots:
         services.gpus.admit(items)
         for claimed, (item, executor) in zip(taken, items, strict=True):
             # A gang's lease may be from an earlier claim.
-            stretch = 1 if item.get("gang") else claimed.stretch
+            stretch = 1 if item.gang else claimed.stretch
             self._begin(item, executor, claimed.asked_s + stretch * self._renew_s, stretch)
 
     @property
@@ -74,13 +91,18 @@ class Slots:
         """Whether an engine may go on to its next item. It may not while earlier ones wait for their uploads."""
         return len(self.attempts) < ATTEMPTS_PER_SLOT * self.count and not self._is_draining
 
-    def hand_over(self, token: int, successor: dict[str, Any], engine: Engine | None, asked_s: float) -> None:
+    def hand_over(self, token: int, granted: WorkItem, engine: Engine | None, asked_s: float) -> None:
         """Begin the item that takes over an attempt's slot, GPUs and engine. Without an engine, release it."""
+        successors = self.read_granted([granted])
         if engine is None:
-            self._release([successor])
+            self._release(successors)
             return
+        if not successors:
+            self._services.processes.end_other(engine.end())
+            return
+        [successor] = successors
         stretch, self.attempts[token].has_successor = self.attempts[token].stretch, True
-        self._services.gpus.pass_on(token, successor["lease"]["token"])
+        self._services.gpus.pass_on(token, successor.token)
         self._begin(successor, self._executors.for_item(successor), asked_s + stretch * self._renew_s, stretch, engine)
 
     def selfplay_inputs(self) -> dict[str, str]:
@@ -150,14 +172,14 @@ class Slots:
 
     def _begin(
         self,
-        item: dict[str, Any],
+        item: LeasedItem,
         executor: Executor | None,
         safe_until_s: float,
         stretch: int,
         engine: Engine | None = None,
     ) -> None:
         services = self._services
-        is_short = self.speeds.is_short(item["work_type"]) and services.batches.is_available and not item.get("gang")
+        is_short = self.speeds.is_short(item.work_type) and services.batches.is_available and not item.gang
         attempt = Attempt(
             item,
             executor,
@@ -222,15 +244,22 @@ class Slots:
             message = "an attempt failed with an internal error action=run_broke work_id=%s"
             logger.error(message, attempt.work_id, exc_info=task.exception())
 
-    def _release(self, items: list[dict[str, Any]]) -> None:
+    def _release(self, items: list[LeasedItem]) -> None:
         """Return prefetched items, which have not started, to the queue."""
+        logger.info("releasing prefetched items action=backlog_released items=%d", len(items))
+        self._report_unstarted("release", [(item.work_id, item.token) for item in items], {})
 
-        async def release() -> None:
-            for item in items:
-                await self._services.batches.report("release", item["work_id"], item["lease"]["token"], {})
+    def _fail(self, work_id: str, token: int, fault: str) -> None:
+        """Fail an item that cannot be read. A worker of another release may be able to run it."""
+        error = f"this worker cannot read the item ({fault}); give it the release of the voters"
+        self._report_unstarted("fail", [(work_id, token)], {"error": error[:ERROR_CHARS_MAX], "retryable": True})
+
+    def _report_unstarted(self, verb: str, leases: Sequence[tuple[str, int]], body: dict[str, Any]) -> None:
+        async def report() -> None:
+            for work_id, token in leases:
+                await self._services.batches.report(verb, work_id, token, body)
             self._services.batches.flush()
 
-        logger.info("releasing prefetched items action=backlog_released items=%d", len(items))
-        task = asyncio.create_task(release(), name="release")
+        task = asyncio.create_task(report(), name=verb)
         self._releasing.add(task)
         task.add_done_callback(self._releasing.discard)

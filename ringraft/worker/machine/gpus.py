@@ -20,6 +20,7 @@ from ringraft.state.matching import (
     of_model,
 )
 from ringraft.worker.executors import Executor
+from ringraft.worker.item import LeasedItem
 
 EMPTY_SHARE: Final = 0.1
 """A GPU counts as empty while others hold less than this share of its memory, as the driver or a desktop does."""
@@ -80,20 +81,20 @@ class Gpus:
         """Note how much of a GPU's memory is in use while no program of this worker is on it."""
         self._foreign_gb[name] = used_gb
 
-    def admit(self, items: Sequence[tuple[Mapping[str, Any], Executor | None]]) -> None:
+    def admit(self, items: Sequence[tuple[LeasedItem, Executor | None]]) -> None:
         """Assign GPUs to the items of one claim.
 
         Items that request GPUs come first. An item that requests none may then borrow a free GPU, if its executor
         allows that. The loan ends when another item leases the GPU.
         """
-        self._gangs |= {item["lease"]["token"] for item, _ in items if item.get("gang")}
-        for item, _ in sorted(items, key=lambda pair: bool(pair[0].get("gang"))):
+        self._gangs |= {item.token for item, _ in items if item.gang}
+        for item, _ in sorted(items, key=lambda pair: bool(pair[0].gang)):
             self.reserve(*_request(item))
         for item, executor in items if self._offered else ():
             held = {name for hold in self._holds.values() for name in hold.ids} | {*self._lent.values()}
             free = [name for name in self._offered if name not in held]
             if free and not self._waiting and self._borrows(item, executor):
-                self._lent[item["lease"]["token"]] = max(free, key=self._free_gb)
+                self._lent[item.token] = max(free, key=self._free_gb)
 
     def not_lent(self) -> list[Mapping[str, Any]] | None:
         """Return the GPUs to offer in the next claim: all except those in use by items that requested no GPU.
@@ -102,7 +103,7 @@ class Gpus:
         """
         return [gpu for name, gpu in self._offered.items() if name not in self._lent.values()] if self._lent else None
 
-    async def visible(self, item: Mapping[str, Any], executor: Executor) -> tuple[str, ...] | None:
+    async def visible(self, item: LeasedItem, executor: Executor) -> tuple[str, ...] | None:
         """The ids of the GPUs that a claimed item's program may see. None means all that the worker sees."""
         token, wanted, shared_gpu = _request(item)
         if wanted is not None:
@@ -113,7 +114,7 @@ class Gpus:
             return None  # Without pynvml, the machine may have GPUs that cannot be leased.
         return () if self._isolate or executor.isolates_gpus else None
 
-    def _borrows(self, item: Mapping[str, Any], executor: Executor | None) -> bool:
+    def _borrows(self, item: LeasedItem, executor: Executor | None) -> bool:
         may_borrow = executor is not None and executor.borrows_gpu and not self._isolate
         return may_borrow and _request(item)[1] is None
 
@@ -153,7 +154,7 @@ class Gpus:
             return (self._lent[token],)
         return self._holds[token].ids if token in self._holds else ()
 
-    def chosen_model(self, item: Mapping[str, Any]) -> str:
+    def chosen_model(self, item: LeasedItem) -> str:
         """The name of an item's GPUs, or of each if they differ. Empty if it could have got no other model."""
         token, wanted, _ = _request(item)
         if wanted is None:
@@ -163,7 +164,7 @@ class Gpus:
         names = chosen[0] if len(set(chosen)) == 1 else MODELS_SEPARATOR.join(chosen)
         return names if all(chosen) and len(set(fitting.values())) > 1 and len(names) <= MODELS_CHARS_MAX else ""
 
-    def has_lost(self, item: Mapping[str, Any]) -> bool:
+    def has_lost(self, item: LeasedItem) -> bool:
         """Whether an item lacks a GPU because that was withdrawn after the grant."""
         if len(self._ever_offered) == len(self._offered):
             return False
@@ -272,9 +273,9 @@ class Gpus:
         return float(self._offered[name].get("vram_gb") or 0)
 
 
-def _request(item: Mapping[str, Any]) -> tuple[int, Wanted, int | None]:
+def _request(item: LeasedItem) -> tuple[int, Wanted, int | None]:
     """A claimed item's fencing token, the GPUs that it asks for, and the id of the GPU that it shares, if any."""
-    lease, wanted = item["lease"], (item.get("requirements") or {}).get("gpu")
-    if wanted is not None and "gpu_name" in lease:
-        wanted = of_model(wanted, lease["gpu_name"])
-    return lease["token"], wanted, lease.get("shared_gpu")
+    wanted = item.needs.gpu
+    if wanted is not None and item.gpu_name is not None:
+        wanted = of_model(wanted, item.gpu_name)
+    return item.token, wanted, item.shared_gpu

@@ -21,10 +21,12 @@ from typing import Any, Final, NamedTuple, Protocol
 from ringraft.base import invocation
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed, raised
 from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S
+from ringraft.responses.work import WorkItem
 from ringraft.state.training.results import UNPLAYED_GAMES
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.scratch import in_thread
 from ringraft.worker.files.staging import Wait
+from ringraft.worker.item import ProgramRun
 from ringraft.worker.machine.user import acting_as
 from ringraft.worker.plan import Command, Output, Stream
 from ringraft.worker.process.announcements import fill_item
@@ -67,7 +69,7 @@ class Question(NamedTuple):
 
 
 class Answer(NamedTuple):
-    successor: dict[str, Any] | None = None
+    successor: WorkItem | None = None
     stop: str | None = None
     """Why the engine must stop. With neither field, the item goes on."""
 
@@ -77,7 +79,7 @@ class Succession(Protocol):
 
     async def ask(self, question: Question) -> Answer: ...
 
-    def hand_over(self, successor: dict[str, Any], engine: Engine | None) -> None:
+    def hand_over(self, successor: WorkItem, engine: Engine | None) -> None:
         """Begin the successor with the engine. Without one, release it."""
 
 
@@ -86,9 +88,9 @@ def silence_limit_s(longest_silence_s: float | None) -> float:
     return FIRST_SILENCE_S if longest_silence_s is None else max(SILENCE_S_MIN, SILENCE_FACTOR * longest_silence_s)
 
 
-def report_interval_s(item: Mapping[str, Any], stream: Stream) -> float:
+def report_interval_s(item: ProgramRun, stream: Stream) -> float:
     """Return the length of a report. Games without a model are fast, and a loop wants few, so it hears sooner."""
-    if stream.model is not None or not (item.get("origin") or {}).get("loop"):
+    if stream.model is not None or not item.is_of_loop:
         return stream.report_s
     return min(stream.report_s, max(EARLY_REPORT_S_MIN, stream.report_s / EARLY_REPORTS))
 
@@ -112,7 +114,7 @@ class ContinuousProgram(Program):
     def __init__(
         self,
         executor: Executor,
-        item: Mapping[str, Any],
+        item: ProgramRun,
         context: RunContext,
         log: ItemLog,
         gpus: Sequence[str] | None,
@@ -125,7 +127,7 @@ class ContinuousProgram(Program):
         self._pool: WarmPool | None = None
         self._loop = asyncio.get_running_loop()
         self._stopper = Stopper()
-        self._is_report = succession is not None and item.get("campaign") is not None
+        self._is_report = succession is not None and item.campaign is not None
         self._asking: asyncio.Task[Answer] | None = None
         self._hang: AttemptFailure | None = None
         self._why_stopped: str | None = None
@@ -179,7 +181,7 @@ class ContinuousProgram(Program):
         assert self._engine is not None and self._command is not None and self._command.stream is not None
         engine = self._engine
         if engine.session is not None:
-            engine.session.child.requested_gb = (self._item.get("requirements") or {}).get("memory_gb") or 0
+            engine.session.child.requested_gb = self._item.needs.memory_gb or 0
         try:
             successor = await self._fill(engine, self._command.stream)
             fault = self._fault_of(engine)
@@ -213,7 +215,7 @@ class ContinuousProgram(Program):
     @property
     def _is_of_loop(self) -> bool:
         """Whether more items of the same kind follow. A single item fails, and keeps its files as partial artifacts."""
-        return self._is_report or bool((self._item.get("origin") or {}).get("loop"))
+        return self._is_report or self._item.is_of_loop
 
     @property
     def _num_games(self) -> int:
@@ -222,7 +224,7 @@ class ContinuousProgram(Program):
 
     def _expect_model(self) -> None:
         assert self._engine is not None
-        if (model := self._item["config"].get("model")) is not None:
+        if (model := self._item.config.get("model")) is not None:
             self._engine.expect_model(model)
 
     async def _launch(self) -> None:
@@ -243,10 +245,10 @@ class ContinuousProgram(Program):
         if self._is_signalled:
             engine.terminate()
 
-    async def _fill(self, engine: Engine, stream: Stream) -> dict[str, Any] | None:
+    async def _fill(self, engine: Engine, stream: Stream) -> WorkItem | None:
         """Wait until the item has a successor, which is returned, or the engine has exited."""
         begun_s, due_since_s = self._loop.time(), math.inf
-        limit_s = TIMEOUT_SHARE * (self._item.get("timeout_s") or math.inf)
+        limit_s = TIMEOUT_SHARE * (self._item.timeout_s or math.inf)
         report_s = min(report_interval_s(self._item, stream), limit_s / 2) if self._is_report else math.inf
         # A loop has the rest of an item played later, so its engine can give way before the item has its games.
         ask_s = stream.report_s if self._is_of_loop and self._succession and not self._is_report else report_s
@@ -317,13 +319,13 @@ class ContinuousProgram(Program):
 
     @property
     def _grace_s(self) -> float:
-        if (grace_s := self._item.get("grace_s")) is not None:
-            return float(grace_s)
+        if (grace_s := self._item.grace_s) is not None:
+            return grace_s
         return ENGINE_GRACE_DEFAULT_S if self._hang is None else HUNG_GRACE_S
 
     def _check_silence(self, engine: Engine) -> None:
         """The time limits of its items do not end a hung engine, because each new model begins another item."""
-        timeout_s = self._item.get("timeout_s")
+        timeout_s = self._item.timeout_s
         limit_s = timeout_s or silence_limit_s(None if engine.first_games_s is None else engine.longest_silence_s)
         if engine.silence_s > limit_s:
             fix = "raise its timeout_s" if timeout_s else "give its stage a timeout_s"

@@ -22,7 +22,7 @@ from ringraft.base.atomic_file import write_durably
 from ringraft.base.endings import ArgumentError, completion, exit_code, raised
 from ringraft.base.payload import NotStorable, check_size
 from ringraft.worker.process.fork_server import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE, become, set_death_signal
-from ringraft.worker.task import PAYLOAD_BYTES_MAX, Task, task_of
+from ringraft.worker.task import PAYLOAD_BYTES_MAX, ItemFile, Task, task_of
 
 EXIT_S: Final = 5
 """Time allowed for ``atexit`` functions and the interpreter's shutdown after the function has ended."""
@@ -56,11 +56,12 @@ def enter(user: str) -> None:
         sys.path.append(beside)
 
 
-def run(item: dict[str, Any], directory: Path) -> dict[str, Any] | int:
+def run(item: ItemFile, directory: Path) -> dict[str, Any] | int:
     """Call the item's entry point.
 
     Returns the fields for ``/work/complete``, or an exit code after recording an error.
     """
+    assert item["entry_point"] is not None
     pid = os.getpid()
     # Training code often calls ``parse_args()``, which must not see this module's arguments.
     sys.argv = [item["entry_point"]]

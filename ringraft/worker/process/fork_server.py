@@ -32,7 +32,7 @@ import socket
 import struct
 import sys
 import termios
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn, TypedDict
 
 ITEM_FILE: Final = "item.json"
 RESULT_FILE: Final = "result.json"
@@ -65,6 +65,18 @@ _libc: Final = ctypes.CDLL(None, use_errno=True)
 _prctl: Final = _libc.prctl if sys.platform.startswith("linux") else None
 _unblock_signals: Final = functools.partial(_libc.sigprocmask, int(signal.SIG_SETMASK), bytes(128), None)
 """``signal.pthread_sigmask`` would turn each signal of the old mask into an enum, which copies many pages."""
+
+
+class SpawnRequest(TypedDict):
+    """A program to start. See ``Launcher.spawn``."""
+
+    command: list[str]
+    variables: dict[str, str]
+    directory: str
+    user: str | None
+    groups: list[str]
+    is_of_plan: bool
+    has_terminal: bool
 
 
 def serve(channel: socket.socket) -> None:
@@ -153,7 +165,7 @@ def _fork_to_execute() -> int:
     return pid
 
 
-def _next_request(channel: socket.socket) -> tuple[dict[str, Any], list[int]]:
+def _next_request(channel: socket.socket) -> tuple[SpawnRequest, list[int]]:
     """Read a request and its descriptors. Raises EOFError at the end of the stream."""
     header, descriptors, _, _ = socket.recv_fds(channel, REQUEST.size, 3)
     if len(header) < REQUEST.size:
@@ -166,7 +178,7 @@ def _next_request(channel: socket.socket) -> tuple[dict[str, Any], list[int]]:
     return json.loads(body), descriptors
 
 
-def _refuse(channel: socket.socket, request: dict[str, Any], descriptors: list[int], error: OSError) -> None:
+def _refuse(channel: socket.socket, request: SpawnRequest, descriptors: list[int], error: OSError) -> None:
     """Answer a request for which no process could be forked."""
     with contextlib.suppress(OSError):
         os.write(descriptors[2], f"{CANNOT_START}{request['command'][0]}: {error.strerror}\n".encode(errors="replace"))
@@ -176,7 +188,7 @@ def _refuse(channel: socket.socket, request: dict[str, Any], descriptors: list[i
 
 
 def _become_program(
-    channel: socket.socket, request: dict[str, Any], descriptors: list[int], parent_pid: int, launcher_pid: int
+    channel: socket.socket, request: SpawnRequest, descriptors: list[int], parent_pid: int, launcher_pid: int
 ) -> NoReturn:
     """Execute the program in the forked child. It does as little as possible, because touched pages are copied."""
     command, errors = request["command"], descriptors[2]

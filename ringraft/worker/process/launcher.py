@@ -244,8 +244,16 @@ class Launcher:
         A command that cannot be executed prints the reason and exits with ``fork_server.CANNOT_EXECUTE``. Unless it
         ``is_of_plan``, it leads its session, and a script without a ``#!`` line is given to ``sh``, as a shell does.
         """
-        request = {"command": command, "variables": variables, "directory": directory, "user": user, "groups": groups}
-        body = json.dumps(request | {"is_of_plan": is_of_plan, "has_terminal": has_terminal}, default=str).encode()
+        request = fork_server.SpawnRequest(
+            command=list(command),
+            variables=dict(variables),
+            directory=str(directory),
+            user=user,
+            groups=[str(group) for group in groups],
+            is_of_plan=is_of_plan,
+            has_terminal=has_terminal,
+        )
+        body = json.dumps(request, default=str).encode()
         child = Child(leads_session=not is_of_plan)
         # Reading notices a process that has just died.
         if self._channel is not None:

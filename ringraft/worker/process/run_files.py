@@ -30,6 +30,7 @@ from ringraft.worker.executors import Executor
 from ringraft.worker.files.item_directories import SUFFIX, checkpoint_path
 from ringraft.worker.files.scratch import remove_short_links, remove_tree
 from ringraft.worker.files.staging import named_files
+from ringraft.worker.item import ProgramRun
 from ringraft.worker.machine.user import owner
 from ringraft.worker.process import divergence
 from ringraft.worker.process.answers import parse_json
@@ -42,7 +43,14 @@ from ringraft.worker.process.run_context import (
     RunContext,
 )
 from ringraft.worker.reporting.logs import printable
-from ringraft.worker.task import CHECKPOINT_DIRECTORY, METRICS_FILE, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
+from ringraft.worker.task import (
+    CHECKPOINT_DIRECTORY,
+    METRICS_FILE,
+    PAYLOAD_BYTES_MAX,
+    PROGRESS_FILE,
+    SURROUNDINGS_FILE,
+    ItemFile,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -81,11 +89,6 @@ class Finished:
         return {name: part for name, part in parts.items() if part is not None}
 
 
-def attempt_of(item: Mapping[str, Any]) -> int:
-    """The number of the current attempt, starting at 1."""
-    return int(item.get("attempt") or 0) + 1
-
-
 def prepare_process(context: RunContext) -> None:
     """Create the directories that a process needs: its working directory, ``TMPDIR`` and ``HOME``."""
     make_directories(context, (TEMPORARY_DIRECTORY, 0o700))
@@ -108,7 +111,7 @@ def make_directories(context: RunContext, *more: tuple[str, int]) -> None:
 
 
 async def prepare_item(
-    executor: Executor, item: Mapping[str, Any], context: RunContext, surroundings: Mapping[str, Any] | None
+    executor: Executor, item: ProgramRun, context: RunContext, surroundings: Mapping[str, Any] | None
 ) -> None:
     """Create the item's output directory and remaining files, and give the program's user access to them."""
     try:
@@ -119,7 +122,7 @@ async def prepare_item(
     if surroundings is not None:
         await asyncio.to_thread(write_surroundings, context.run, surroundings)
     if context.user is not None:
-        for name in (*executor.files(item.get("config") or {}), *named_files(item.get("progress"))):
+        for name in (*executor.files(item.config), *named_files(item.progress)):
             await asyncio.to_thread(context.user.grant_read, context.files / name[:2] / name)
         # In this order: once the user owns the run directory, it could replace the output directory by a link.
         os.chown(context.output, context.user.uid, context.user.gid)
@@ -132,15 +135,14 @@ def write_surroundings(directory: Path, surroundings: Mapping[str, Any]) -> None
     (directory / SURROUNDINGS_FILE).write_text(json.dumps(surroundings))
 
 
-def describe(executor: Executor, item: Mapping[str, Any], context: RunContext) -> dict[str, Any]:
-    """Return the content of ``item.json``, which describes the item to its program."""
-    config = item.get("config") or {}
-    description: dict[str, Any] = {
-        "work_id": item["work_id"],
-        "work_type": item["work_type"],
-        "attempt": attempt_of(item),
-        "token": item["lease"]["token"],
-        "config": config,
+def describe(executor: Executor, item: ProgramRun, context: RunContext) -> ItemFile:
+    """Return the content of ``item.json``."""
+    description: ItemFile = {
+        "work_id": item.work_id,
+        "work_type": item.work_type,
+        "attempt": item.attempt,
+        "token": item.token,
+        "config": item.config,
         "command": executor.command,
         "entry_point": executor.entry_point,
         "scratch": str(context.scratch),
@@ -148,14 +150,14 @@ def describe(executor: Executor, item: Mapping[str, Any], context: RunContext) -
         "checkpoint_dir": str(context.checkpoint_dir),
         "files": str(context.files),
         "inputs": {sha256: str(path) for sha256, path in context.inputs.items()},
-        "reported": item.get("progress"),
-        "campaign": item.get("campaign"),
+        "reported": item.progress,
+        "campaign": item.campaign,
     }
     if context.bundle is not None:
         description["bundle"] = {"directory": str(context.bundle.directory), "shared": sorted(context.bundle.shared)}
-    gang = item.get("gang")
+    gang = item.gang
     if gang is not None:
-        description["gang"] = {"rank": gang["rank"], "nodes": [member["node_id"] for member in gang["members"]]}
+        description["gang"] = {"rank": item.rank, "nodes": [member["node_id"] for member in gang["members"]]}
     return description
 
 

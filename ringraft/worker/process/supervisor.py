@@ -27,6 +27,7 @@ from ringraft.worker.files.left_files import Survey, survey
 from ringraft.worker.files.opened import OpenedFiles
 from ringraft.worker.files.scratch import has_entries, in_thread
 from ringraft.worker.files.workdir import populate
+from ringraft.worker.item import ProgramRun
 from ringraft.worker.machine.user import acting_as
 from ringraft.worker.plan import UNREAD_INPUTS, Command, Output, Steps
 from ringraft.worker.process import divergence
@@ -65,12 +66,12 @@ class Program:
     def __init__(
         self,
         executor: Executor,
-        item: Mapping[str, Any],
+        item: ProgramRun,
         context: RunContext,
         log: ItemLog,
         gpus: Sequence[str] | None = None,
     ) -> None:
-        """``item`` is in the API's format. ``gpus`` are the ids of the visible GPUs, or None for all."""
+        """``gpus`` are the ids of the visible GPUs, or None for all."""
         self.context = context
         """Its ``scratch`` is the working directory, which relative paths in the result refer to."""
         self.may_linger = False
@@ -81,7 +82,7 @@ class Program:
         """With ``keeps_workdir``: the working directory as the first command got it."""
         self._executor = executor
         self._item = item
-        self._is_training = item["work_type"] == divergence.TRAINING_TYPE
+        self._is_training = item.work_type == divergence.TRAINING_TYPE
         self._log = log
         self._gpus = gpus
         self._description = describe(executor, item, context)
@@ -191,7 +192,7 @@ class Program:
             asyncio.get_running_loop().run_in_executor(None, self._opened.close)
         self._opened = None
         if (warm := self._warm) is not None:
-            is_sound = self._may_reuse and not self._is_signalled and not self._item.get("gang")
+            is_sound = self._may_reuse and not self._is_signalled and not self._item.gang
             self._keeps_directory = warm.release(self.context if is_sound else None)
             self._warm = self._session = None
         return self._keeps_directory
@@ -214,7 +215,7 @@ class Program:
             self._session = await Session.start(executor, command, self.context, self._variables(own), stdin, self._log)
         else:
             self._session = await warm.run(command, self._variables(None), self._request(), self._log)
-        self._session.child.requested_gb = (self._item.get("requirements") or {}).get("memory_gb") or 0
+        self._session.child.requested_gb = self._item.needs.memory_gb or 0
         if self._is_signalled:  # The signal came while the process started, so it has nothing to save.
             self._session.kill()
 
@@ -234,26 +235,28 @@ class Program:
         """Return the builder of the environment. Without ``own`` it is for a warm process, and names no item's file."""
 
         def variables(context: RunContext, link: Path | None) -> dict[str, str]:
-            requirements = self._item.get("requirements") or {}
-            found = environment(self._executor, context, self._gpus, cpus=requirements.get("cpus"), link=link)
+            found = environment(self._executor, context, self._gpus, cpus=self._item.needs.cpus, link=link)
             if own is not None:
                 found |= {**file_variables(context), **own}
             elif not self._executor.collect:
                 found["RINGRAFT_OUTPUT_DIR"] = str(context.output)
             if self._command is not None:
                 found |= self._command.variables
-            return with_gpu_share(found, requirements.get("gpu"))
+            return with_gpu_share(found, self._item.needs.gpu)
 
         return variables
 
     def _request(self) -> bytes:
         """The item's line for a warm process."""
-        line, variables = dict(self._description), file_variables(self.context)
+        description, variables = self._description.copy(), file_variables(self.context)
         del variables["RINGRAFT_ITEM_FILE"]
         if self._executor.entry_point is not None:
-            line |= {"run_dir": str(self.context.run), "workdir": str(self.context.scratch)}
-            line["environment"] = variables | input_variables(self._executor, line["config"], self.context) | traced()
-        else:
+            description["run_dir"] = str(self.context.run)
+            description["workdir"] = str(self.context.scratch)
+            inputs = input_variables(self._executor, self._item.config, self.context)
+            description["environment"] = variables | inputs | traced()
+        line = dict(description)
+        if self._executor.entry_point is None:
             line |= {name.lower(): value for name, value in traced().items()}
             for name in ("progress_file", "metrics_file", "checkpoint_dir"):
                 line[name] = variables[f"RINGRAFT_{name.upper()}"]
@@ -270,7 +273,7 @@ class Program:
             code = await session.wait()
             self.may_linger |= not session.is_gone
             if self._warm is not None and (answers := session.take_answers()):
-                answer = interpret(answers, self._item["work_id"])
+                answer = interpret(answers, self._item.work_id)
                 # A process is reusable after an error that it reported itself, but not after a protocol error.
                 self._may_reuse = isinstance(answer, dict) or [answer.error] == [one.get("error") for one in answers]
                 return int(isinstance(answer, AttemptFailure)), answer
@@ -296,7 +299,7 @@ class Program:
 
     async def _judged(self, outcome: Finished | AttemptFailure) -> Finished | AttemptFailure:
         """The outcome of a declared executor, without the worker's own key, or a failure if it has diverged."""
-        if self._item["work_type"] not in CHECKED_TYPES or not isinstance(outcome, Finished):
+        if self._item.work_type not in CHECKED_TYPES or not isinstance(outcome, Finished):
             return outcome
         if isinstance(outcome.result, dict):
             outcome.result.pop(UNREAD_INPUTS, None)
@@ -331,7 +334,7 @@ class Program:
         except (ArgumentError, ProgramFailed, FileMissing, StoreError, OSError) as error:
             found = raised(error)
         except Exception as error:
-            logger.exception("a plan failed unexpectedly action=plan_broke work_id=%s", self._item["work_id"])
+            logger.exception("a plan failed unexpectedly action=plan_broke work_id=%s", self._item.work_id)
             found = raised(error)
         if isinstance(found, Command) and self._is_signalled:
             found = AttemptFailure(f"{found.name} was stopped by SIGTERM", True)
@@ -358,7 +361,7 @@ class Program:
             populate(self.context.scratch, bundle)
         command = None
         if self._executor.plan is not None:
-            task = task_of(self._description | {"scratch": self.context.scratch}, self.context.run)
+            task = task_of(self._description | {"scratch": str(self.context.scratch)}, self.context.run)
             self._steps = self._executor.plan(task, self._notes.append)
             command = next(self._steps)
         if self.context.keeps_workdir:
@@ -372,7 +375,7 @@ class Program:
         assert self._steps is not None and self._command is not None and self._session is not None
         name, last_line = self._command.name, last_line[:LAST_LINE_CHARS_MAX]
         # Self-play may say how many games it has written. Its plan decides whether they count.
-        has_stopped_early = self._is_signalled and code == 0 and self._item["work_type"] == "selfplay"
+        has_stopped_early = self._is_signalled and code == 0 and self._item.work_type == "selfplay"
         if (self._is_signalled or answer is None) and not has_stopped_early:
             check_exit(self._command, code, last_line, is_stopped=self._is_signalled)
         if isinstance(answer, AttemptFailure):

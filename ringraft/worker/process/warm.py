@@ -16,18 +16,19 @@ import logging
 import os
 import secrets
 import stat
-from collections.abc import Callable, Coroutine, Hashable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.client import ApiError, ClientError
 from ringraft.client.plans import ENDED
-from ringraft.data.traffic import loop_id_of
+from ringraft.responses.training import Loop
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.directories import Directories
 from ringraft.worker.files.opened import OpenedFiles
 from ringraft.worker.files.scratch import remove_if_small, remove_tree
+from ringraft.worker.item import ProgramRun
 from ringraft.worker.machine import container
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.machine.resources import GIB
@@ -140,7 +141,7 @@ class WarmPool:
     async def admit(
         self,
         executor: Executor,
-        item: Mapping[str, Any],
+        item: ProgramRun,
         context: RunContext,
         gpus: Sequence[str] | None,
         *,
@@ -150,18 +151,17 @@ class WarmPool:
 
         ``program`` identifies its warm program, for whose process a directory is returned. It is None if there is none.
         """
-        requirements = item.get("requirements") or {}
         if program is None:
-            await self._make_room(gpus, requirements.get("memory_gb"), None)
+            await self._make_room(gpus, item.needs.memory_gb, None)
             return None
-        threads, share = max(1, int(requirements.get("cpus") or 1)), self._gpus.share_of(item["lease"]["token"])
+        threads, share = max(1, int(item.needs.cpus or 1)), self._gpus.share_of(item.token)
         # A process keeps its bundle alive, so that id stays unique.
         key = (program, id(context.bundle), gpus, share, threads, tuple(context.variables.items()))
-        loop_id = loop_id_of(item)
+        loop_id = item.loop_id
         for other in self._idle:
             if other.loop_id == loop_id and other.context.bundle is not context.bundle:
                 other.loop_id = ""  # The loop has gone on to another version of its game.
-        await self._make_room(gpus, requirements.get("memory_gb"), key)
+        await self._make_room(gpus, item.needs.memory_gb, key)
         if (process := self._take(key)) is None:
             directory = context.run.with_name(f"warm-{secrets.token_hex(6)}.process")
             own = replace(context, run=directory, checkpoint=None, directories=Directories())
@@ -287,7 +287,7 @@ class WarmPool:
 async def _has_ended(cluster: Cluster, loop_id: str) -> bool:
     """A loop outlasts an outage of the cluster, and so do its processes."""
     try:
-        status = await cluster.get(f"/loop/status?id={loop_id}")
+        status: Loop = await cluster.get(f"/loop/status?id={loop_id}")
     except ApiError as error:
         return not error.retryable
     except ClientError:

@@ -13,7 +13,7 @@ import os
 import sys
 import time
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import BinaryIO, Final
 
 from ringraft.worker import task
 from ringraft.worker.process import entry
@@ -30,7 +30,7 @@ def main(user: str) -> int:
     variables: dict[str, str] = {}
     try:
         for line in requests:
-            item = json.loads(line)
+            item: task.ItemFile = json.loads(line)
             for name in variables.keys() - item["environment"].keys():
                 os.environ.pop(name, None)
             variables = item["environment"] | {"PWD": item["workdir"]}
@@ -46,7 +46,7 @@ def main(user: str) -> int:
         entry.stop_waiting()
 
 
-def _run(item: dict[str, Any]) -> bytes | int:
+def _run(item: task.ItemFile) -> bytes | int:
     """Run one item. Returns its answer, or the code to exit with."""
     directory, begun_s = Path(item["run_dir"]), time.monotonic()
     os.chdir(item["workdir"])

@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, Protocol
 
 from ringraft.client import ApiError, ClientError
+from ringraft.responses.parts import Items
+from ringraft.responses.work import Completion
 from ringraft.telemetry.trace import serving, trace_headers, traced_request
 from ringraft.worker.reporting.reports import Reports
 from ringraft.worker.reporting.spool import Spooled
@@ -145,7 +147,7 @@ class Batches:
         self._call(spooled.report.verb, spooled.report.request() | trace_headers(spooled.report.trace), answered)
 
     def _send_completions(self, spooled: list[Spooled]) -> None:
-        def answered(answer: Any) -> None:
+        def answered(answer: Items[Completion] | None) -> None:
             with serving(""):
                 for index, one in enumerate(spooled):
                     is_accepted = answer is not None and answer["items"][index]["status"] == "completed"

@@ -11,10 +11,11 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from ringraft.client import ClientError
 from ringraft.data.output import HEAD_BYTES, TAIL_BYTES, Position, Update, kept_ranges
+from ringraft.worker.item import ProgramRun
 from ringraft.worker.reporting.logs import ItemLog
 from ringraft.worker.reporting.metrics import MetricsReader, Sample
 from ringraft.worker.reporting.reports import Cluster
@@ -197,9 +198,9 @@ class Uploader:
         """The time between two periodic uploads."""
         return max(UPLOAD_S, self._pace_s())
 
-    def capture(self, item: dict[str, Any]) -> Capture:
+    def capture(self, item: ProgramRun) -> Capture:
         """Return a new buffer for a claimed item's output and metrics."""
-        return Capture(self, item["work_id"], item["lease"]["token"], (item.get("gang") or {}).get("rank") or 0)
+        return Capture(self, item.work_id, item.token, item.rank)
 
     def notice(self, capture: Capture) -> None:
         """Include an attempt's new output and metrics in the next upload."""

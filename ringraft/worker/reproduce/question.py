@@ -10,29 +10,31 @@ from ringraft.base import run_config
 from ringraft.base.invocation import shell_line
 from ringraft.games.manifest import Manifest
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.payloads.job import JobConfig
+from ringraft.worker.item import ProgramRun
 
 
 def about_command(config: Mapping[str, Any]) -> str:
     """Return the question for a ``ringraft run`` item."""
-    values = run_config.values_of(config)
-    has_setup = "bundle" in config and config.get("setup")
+    job, values = JobConfig.of(config), run_config.values_of(config)
     return _question(
         "a command",
         {
-            "setup": shell_line(["sh", "-c", config["setup"]]) if has_setup else "",
-            "command": shell_line([run_config.fill(argument, values) for argument in config["command"]]),
+            "setup": shell_line(["sh", "-c", job.setup]) if job.bundle and job.setup else "",
+            "command": shell_line([run_config.fill(argument, values) for argument in job.command]),
         },
-        {name: run_config.fill(text, values) for name, text in config.get("env", {}).items()},
-        config.get("secrets", ()),
+        {name: run_config.fill(text, values) for name, text in job.env.items()},
+        job.secrets,
     )
 
 
-def about_game(item: Mapping[str, Any], game: Manifest) -> str:
+def about_game(item: ProgramRun, game: Manifest) -> str:
     """Return the question for a stage. ``game`` is from the bundle that would run."""
-    stage = game.stages.get(STAGE_NAMES.get(item["work_type"], ""))
-    params = item["config"].get("params")
+    assert item.game is not None
+    stage = game.stages.get(STAGE_NAMES.get(item.work_type, ""))
+    params = item.config.get("params")
     return _question(
-        f"version {item['game']['version']} of the game {item['game']['name']}",
+        f"version {item.game['version']} of the game {item.game['name']}",
         {
             "setup": shell_line(game.setup or ()),
             "command": shell_line(stage.command if stage else ()),

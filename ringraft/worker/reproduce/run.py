@@ -12,6 +12,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from ringraft.base import bundle
 from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
 from ringraft.base.endings import AttemptFailure
@@ -20,6 +22,7 @@ from ringraft.config import inherited_environment
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.games import manifest
+from ringraft.payloads.job import JobConfig
 from ringraft.worker.attempt.secrets import named_secrets
 from ringraft.worker.bundles.cache import run_setup
 from ringraft.worker.executors import Executor, Setup
@@ -28,6 +31,7 @@ from ringraft.worker.files.staging import Staging
 from ringraft.worker.files.window import Windows, with_window
 from ringraft.worker.games.scripts import Launch, allow_removal, write_scripts
 from ringraft.worker.games.slot import Slot
+from ringraft.worker.item import StoredItem, read_item
 from ringraft.worker.machine.local_gpus import local_gpus
 from ringraft.worker.process.run_context import COLLECTED_DIRECTORY, INPUTS_DIRECTORY, Recording, RunContext
 from ringraft.worker.process.run_files import Finished
@@ -68,6 +72,7 @@ class Reproduction:
         """Create the run's directory. Raises OSError."""
         self._client = client
         self._original = original
+        self._item = read_item(original.item)
         self._executor = executor
         self._options = options
         self.root = _new_directory(options.directory)
@@ -76,7 +81,7 @@ class Reproduction:
         self._staging = Staging(self._files)
         self._recording = Recording()
         self._originals: dict[Path, Path] = {}
-        self._secret_names: Sequence[str] = () if executor.stage_secrets else named_secrets(original.item, executor)
+        self._secret_names: Sequence[str] = () if executor.stage_secrets else named_secrets(self._item, executor)
         run = self.root / "run"
         self._context = RunContext(run, run / COLLECTED_DIRECTORY, self._staging.root)
         self.launch: Launch | None = None
@@ -91,7 +96,7 @@ class Reproduction:
 
         Raises Refused, InputsGone, SetupFault, ClientError, and the errors of bundles, checkpoints and the disk.
         """
-        requirements, may_borrow = self._original.item.get("requirements"), self._executor.borrows_gpu
+        requirements, may_borrow = self._item.requirements, self._executor.borrows_gpu
         gpus, warning = await asyncio.to_thread(local_gpus, requirements, may_borrow=may_borrow)
         slot = Slot(self._executor.work_type, gpus, self._executor)
         try:
@@ -109,7 +114,7 @@ class Reproduction:
                 context = replace(
                     self._context, variables=secrets, recording=self._recording, logs_commands=self._is_game
                 )
-                ending = await slot.run(item, context, log, item.get("timeout_s"))
+                ending = await slot.run(item, context, log, item.timeout_s)
                 if isinstance(ending, Finished):
                     return replace(ending, result=log.redactor.value(ending.result))
                 return replace(ending, error=log.redactor.text(ending.error))
@@ -127,9 +132,9 @@ class Reproduction:
 
     async def _question(self) -> str | None:
         """Return what the user must agree to, or None if all code is from this machine."""
-        item = self._original.item
-        if item.get("runs_code"):
-            return question.about_command(item["config"])
+        item = self._item
+        if item.runs_code:
+            return question.about_command(item.config)
         if (code := self._own_bundle()) is None:
             return None
         await download(self._client, self._files, [Wanted("the item's code", [code])], self._options.progress_bar)
@@ -137,7 +142,7 @@ class Reproduction:
             await asyncio.to_thread(bundle.unpack, self._files.store.path(code), Path(scratch, "code"))
             return question.about_game(item, manifest.load(Path(scratch, "code")))
 
-    async def _stage(self) -> dict[str, Any]:
+    async def _stage(self) -> StoredItem:
         """Download and place every input, and return the item as its program gets it."""
         original, executor, run = self._original, self._executor, self._context.run
         config = await find_config(self._client, original, executor)
@@ -146,17 +151,17 @@ class Reproduction:
                 f"the program failed after {games:,} games, so it now plays up to {config['num_games']:,}; "
                 "it gets only this item's model, so a fault in the change of models will not show"
             )
-        item, dataset = {**original.item, "config": config}, original.item.get("game_dataset") or {}
-        missing = original.noted("missing") or []
+        item = msgspec.structs.replace(self._item, config=config, token=0, progress=None)
+        missing = original.noted.get("missing") or []
         windows, listing, state = Windows(self._staging, self._client, ""), None, None
         wanted = self._named_inputs(config, missing)
         named_files = [sha256 for sha256 in executor.files(config) if sha256 not in missing]
-        if dataset.get("has_state") and executor.takes_state:
+        if item.has_state and executor.takes_state:
             state = await find_state(self._client, original)
             wanted.append(Wanted("the trainer's state", state))
-        if dataset.get("window") and "files" not in config:
+        if item.window and "files" not in config:
             listing = await find_window(windows, original)
-            wanted.append(Wanted("the window", [sha256 for sha256, _ in listing.files], dataset["window"]["bytes"]))
+            wanted.append(Wanted("the window", [sha256 for sha256, _ in listing.files], item.window["bytes"]))
         checkpoint, code = self._checkpoint_files(), self._own_bundle()
         wanted += [Wanted("the checkpoint", checkpoint), Wanted("the item's code", [code] if code else [])]
         await download(self._client, self._files, wanted, self._options.progress_bar)
@@ -166,19 +171,19 @@ class Reproduction:
         ordered = config.get(executor.partial_input or "") or ()
         inputs = await self._staging.stage(named_files, run / INPUTS_DIRECTORY, None, ordered)
         self._context = replace(self._context, inputs=inputs)
-        if listing is not None:
+        if listing is not None and item.game_dataset is not None:
             with contextlib.ExitStack() as until:
-                await windows.stage(dataset, run, None, lambda text: None, until, listing)
+                await windows.stage(item.game_dataset, run, None, lambda text: None, until, listing)
             item = with_window(item, missing)
         if state is not None:
             await asyncio.to_thread(self._restore, state, self.root / "state")
-            item["config"] = {**item["config"], "state": str(self.root / "state")}
+            item = msgspec.structs.replace(item, config={**item.config, "state": str(self.root / "state")})
         if checkpoint:
             self._context = replace(self._context, checkpoint=self.root / "checkpoint")
             await asyncio.to_thread(self._restore, checkpoint, self._context.checkpoint_dir)
         if original.attempt is not None:
-            item["attempt"] = original.attempt["attempt"] - 1
-        return item | {"progress": None}
+            item = msgspec.structs.replace(item, attempt=original.attempt["attempt"])
+        return item
 
     def _named_inputs(self, config: Mapping[str, Any], missing: Sequence[str]) -> list[Wanted]:
         wanted = []
@@ -199,22 +204,22 @@ class Reproduction:
 
     def _own_bundle(self) -> str | None:
         """Return the SHA-256 of the item's code, or None if it has none or the user's replaces it."""
-        item = self._original.item
+        item = self._item
         if self._options.code is not None:
             return None
-        if not self._is_game:
-            return str(item["config"]["bundle"]) if self._executor.bundle else None
-        version = self._original.noted("version")
-        if version not in (None, item["game"]["version"]):
+        if not self._is_game or item.game is None:
+            return JobConfig.of(item.config).bundle if self._executor.bundle else None
+        version = self._original.noted.get("version")
+        if version not in (None, item.game["version"]):
             raise InputsGone(f"the attempt ran version {version} of the game, which the item has left; give --code DIR")
-        return str(item["game"]["bundle"])
+        return item.game["bundle"]
 
     def _pack(self, source: Path) -> None:
         """Pack a directory as its upload would. Raises Refused, ManifestError, BundleError."""
-        item = self._original.item
-        if self._is_game and (name := manifest.load(source).name) != item["game"]["name"]:
-            raise Refused(f"--code {source} has the game {name}, and the item is of {item['game']['name']}")
-        left_out = [*item["config"].get("inputs", ())]
+        item = self._item
+        if self._is_game and item.game and (name := manifest.load(source).name) != item.game["name"]:
+            raise Refused(f"--code {source} has the game {name}, and the item is of {item.game['name']}")
+        left_out = [*JobConfig.of(item.config).inputs]
         if self._options.directory.is_relative_to(source := source.resolve()):
             if self._options.directory == source:
                 raise Refused("--to and --code are the same directory; name another with --to")

@@ -16,6 +16,7 @@ from ringraft.state.commands import Configure
 from ringraft.state.model import Command
 from ringraft.training.planners.planning import outcome_of
 from ringraft.training.stages import resolve
+from ringraft.worker.item import read_item
 from tests.api.fake_node import ApiClient, FakeCluster
 from tests.api.training.test_games import upload
 from tests.wording import Naming
@@ -231,7 +232,9 @@ async def test_a_tournament_without_seats_adds_its_plan(scene):
     await ok(scene.admin.post("/models", {"config": "hex5_2p", "model": GOOD}))
     item, app = await scene.given("tournament", HEX), scene.cluster.nodes["n1"].server.app
     async with ApiClient(app[SERVICE].node) as api:
-        then = (await resolve.tournament(SimpleNamespace(get=lambda path: ok(api.get(path))), item)).completion["then"]
+        then = (
+            await resolve.tournament(SimpleNamespace(get=lambda path: ok(api.get(path))), read_item(item))
+        ).completion["then"]
     await refused(scene.complete(item, then=then | {"config": then["config"] | {"played": []}}))
     await ok(scene.complete(item, then=then))
 

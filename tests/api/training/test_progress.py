@@ -12,6 +12,7 @@ from ringraft.state.model import Purpose
 from ringraft.training.history import lines
 from ringraft.training.history.lines import VerdictCache
 from ringraft.worker.files.window import why_empty
+from ringraft.worker.item import read_item
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control, finish, ok
 from tests.api.training import experiments, test_rollback
@@ -153,7 +154,8 @@ async def test_a_training_whose_games_are_all_excluded_says_so(api):
     await ok(api.post("/datasets/hex5_2p/exclude", {"positions": [0]}))
     await ok(api.post("/nodes/register", {"node_id": "w1", "incarnation": 1, "roles": ["worker"]}))
     item = (await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["training"]})))["work"]
-    assert "all are excluded" in why_empty(item) and why_empty(item | {"config": {"files": [A]}}) is None
+    assert "all are excluded" in why_empty(read_item(item))
+    assert why_empty(read_item(item | {"config": {"files": [A]}})) is None
 
 
 async def test_an_unknown_config_and_odd_results_give_empty_lists(api):

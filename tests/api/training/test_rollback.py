@@ -23,6 +23,7 @@ from ringraft.state.records import AncestryRecord
 from ringraft.training.controller.run import decide
 from ringraft.training.planners.planning import outcome_of
 from ringraft.training.stages import resolve
+from ringraft.worker.item import read_item
 from tests.api.fake_node import SECRET, ApiClient, one_node
 from tests.api.finishing import archive, as_release_4, control, ok
 from tests.api.training.test_games import upload
@@ -82,7 +83,7 @@ class Run:
         made = hashlib.sha256(item["work_id"].encode()).hexdigest()
         body, games = {"work_id": item["work_id"], "token": item["lease"]["token"]}, item["config"].get("num_games")
         if item["work_type"] == "plan":
-            found = await resolve.plan(self, item)
+            found = await resolve.plan(self, read_item(item))
             step = outcome_of(item["work_id"], found.config, **found.surroundings)
             return body | {"result": dict(step.result), "spawn": list(step.spawn), "then": step.then}
         if item["work_type"] == "training":

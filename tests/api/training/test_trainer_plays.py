@@ -13,6 +13,7 @@ from ringraft.problems.lineage import of_lineages
 from ringraft.problems.training import of_training
 from ringraft.problems.work import stuck_loops
 from ringraft.training.stages import resolve
+from ringraft.worker.item import read_item
 from ringraft.worker.task import ArgumentError
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import archive, ok, purpose_of
@@ -135,10 +136,10 @@ async def test_a_worker_gives_a_loops_training_no_games_and_a_single_training_th
     await run.begin("endless")
     of_loop = await run.claim()
     single = {key: value for key, value in of_loop.items() if key != "origin"}
-    assert "files" not in (await resolve.training(run, single)).config
+    assert "files" not in (await resolve.training(run, read_item(single))).config
     await run.post(f"/datasets/{KEY}/import", source="ab" * 32, items=[{"games": 1, "files": [FILE]}])
-    assert "files" not in (await resolve.training(run, of_loop)).config
-    assert (await resolve.training(run, single)).config["files"] == [FILE["sha256"]]
+    assert "files" not in (await resolve.training(run, read_item(of_loop))).config
+    assert (await resolve.training(run, read_item(single))).config["files"] == [FILE["sha256"]]
 
 
 @pytest.mark.parametrize("run", ["files_dir"], indirect=True)
@@ -147,7 +148,7 @@ async def test_a_trainer_that_asks_for_games_still_needs_selfplay(run):
     assert status == 422 and refusal["detail"] == Naming("selfplay")
     await run.post("/work/add", work_type="training", config=TOY)
     with pytest.raises(ArgumentError, match="no games"):
-        await resolve.training(run, await run.claim())
+        await resolve.training(run, read_item(await run.claim()))
 
 
 async def test_settings_about_games_are_refused_or_said_to_have_no_effect(run):

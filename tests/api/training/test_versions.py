@@ -11,6 +11,7 @@ from ringraft.games import manifest
 from ringraft.state.model import Command
 from ringraft.training.history.changes import changes_view
 from ringraft.training.stages import resolve
+from ringraft.worker.item import read_item
 from tests.api.fake_node import ApiClient, one_node
 from tests.api.finishing import control, ok
 from tests.api.training.test_games import upload
@@ -116,7 +117,7 @@ async def test_a_loop_follows_versions_without_and_with_selfplay(run, kind, wait
     assert not training.get("game_dataset", {}).get("window") and (await run.status(loop))["trainer_plays"]
     restored = await run.post("/games/toy/restore", version=1)
     assert " ".join(restored["warnings"]) == Naming(loop, "self-play")
-    assert "files" not in (await resolve.training(run, training)).config
+    assert "files" not in (await resolve.training(run, read_item(training))).config
     await run.finish(training)
     assert (await run.until_after(5, "training"))["game_dataset"]["window"]["games"] >= 8
     assert {item["game"]["version"] for item in run.seen if item["work_type"] == "selfplay"} == {1}

@@ -8,6 +8,7 @@ import pytest
 from ringraft.worker.attempt import gang
 from ringraft.worker.attempt.states import NO_REPORT
 from tests.wording import Naming
+from tests.worker.cluster import leased
 
 INTERFACES = {"lo": "127.0.0.1", "eth0": "192.0.2.7", "ib0": "198.51.100.7"}
 
@@ -55,7 +56,7 @@ class Answers:
 async def wait_for(monkeypatch, wait_s, *states):
     monkeypatch.setattr(gang, "EXIT_WAIT_S", wait_s)
     monkeypatch.setattr(gang, "MEMBERS_POLL_S", 0)
-    return await gang.wait_for_members(Answers(*states), {"work_id": "job", "lease": {"token": 7}}, print)
+    return await gang.wait_for_members(Answers(*states), leased(work_id="job", lease={"token": 7}), print)
 
 
 async def test_rank_0_completes_once_the_others_have_stored_their_files(monkeypatch):

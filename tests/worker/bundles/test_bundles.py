@@ -22,6 +22,7 @@ from ringraft.worker.files import workdir
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.runtime import Worker
 from tests.waiting import until
+from tests.worker.cluster import leased
 from tests.worker.kit import HERE, Config, alive
 
 
@@ -229,7 +230,7 @@ async def test_no_attempts_are_spent_while_a_capable_worker_has_not_tried(
     cluster, attempt, max_attempts, history, releases
 ):
     cluster.capable = [{"node_id": "w1", "leases": 1}, {"node_id": "w2", "leases": 0}]
-    item = {"work_id": "a", "attempt": attempt, "max_attempts": max_attempts, "history": history}
+    item = leased(attempt=attempt, max_attempts=max_attempts, history=history)
     assert await setup_failover.SetupFailover("w1", cluster).should_release(item) is releases
 
 
@@ -237,7 +238,7 @@ async def test_an_item_waits_for_a_busy_worker_but_not_for_one_that_never_claims
     monkeypatch.setattr(setup_failover, "IDLE_TIMEOUT_S", 0)
     for leases in (1, 0):
         cluster.capable = [{"node_id": "w2", "leases": leases}]
-        assert await setup_failover.SetupFailover("w1", cluster).should_release({"work_id": "a"}) is bool(leases)
+        assert await setup_failover.SetupFailover("w1", cluster).should_release(leased(max_attempts=1)) is bool(leases)
 
 
 async def test_a_worker_without_allow_code_releases_an_item_with_a_bundle(start, bundle, cluster, tmp_path):

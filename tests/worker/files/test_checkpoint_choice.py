@@ -7,6 +7,7 @@ import pytest
 from ringraft.base.endings import SETUP_FAILED
 from ringraft.worker.files.checkpoint_choice import choose, last_numbered
 from ringraft.worker.files.checkpoint_files import Entry
+from tests.worker.cluster import leased
 
 
 def save(serial, rank=0, written_s=0, is_last=False):
@@ -19,7 +20,7 @@ def chosen(saves, failures=0, reason="x", **fields):
         for token in (8, *range(20, 20 + failures))
     ]
     item = {"checkpoint": saves[0] | {"saves": saves}, "history": history, "attempt": failures, "max_attempts": 9}
-    choice = choose(item | {"lease": {"node_id": "w1"}} | fields)
+    choice = choose(leased(**item | fields))
     how = "over" if choice.may_start_over else "trimmed" if choice.is_trimmed else None
     return how or [one["serial"] for one in choice.saves.values()]
 

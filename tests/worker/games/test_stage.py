@@ -15,6 +15,7 @@ from ringraft.worker.executors import Executor
 from ringraft.worker.files.artifacts import find_artifacts
 from ringraft.worker.files.workdir import Prepared
 from ringraft.worker.games import check, stage
+from ringraft.worker.item import ProgramRun
 from ringraft.worker.process.answers import ANSWER_BYTES_MAX
 from ringraft.worker.process.run_context import RunContext
 from ringraft.worker.process.supervisor import Program
@@ -44,7 +45,7 @@ def task(tmp_path_factory):
         (root / "bundle" / "game.yaml").write_text(json.dumps(game))
         (root / "bundle" / "run.sh").write_text(f'out="$RINGRAFT_OUTPUT_DIR"\n{script}\n')
         config = {"board_type": "g", **(CONFIGS.get(work_type, {}) if config is None else config)}
-        item = {"work_id": work_id, "work_type": work_type, "config": config, "lease": {"token": 1}}
+        item = ProgramRun(work_id=work_id, work_type=work_type, config=config)
         bundle, out = root / "bundle", root / "run" / "out"
         context = RunContext(out.parent, out, root, inputs=inputs, bundle=Prepared(bundle, (), 0))
         return SimpleNamespace(

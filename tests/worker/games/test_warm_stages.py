@@ -12,6 +12,7 @@ from ringraft.games import manifest
 from ringraft.worker.executors import Executor
 from ringraft.worker.files.workdir import Prepared
 from ringraft.worker.games import check, stage
+from ringraft.worker.item import ProgramRun
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.process.launcher import Launcher
 from ringraft.worker.process.run_context import RunContext
@@ -61,7 +62,7 @@ async def play(tmp_path):
         staged.write_text(model[0])
         write_game(bundle.directory, *arguments)
         config = {"board_type": "g", "model": model, "seed": 7, "num_games": 3, "params": {"how": how}}
-        item = {"work_id": name, "work_type": "selfplay", "config": config, "lease": {"token": 1}}
+        item = ProgramRun(work_id=name, work_type="selfplay", config=config, token=1)
         context = RunContext(out.parent, out, tmp_path, inputs={model: staged}, bundle=bundle, launcher=launcher)
         with ItemLog(tmp_path / f"{name}.log") as log:
             program = await Program(executor, item, context, log).start(pool)

@@ -15,6 +15,7 @@ from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.runtime import Worker
 from ringraft.worker.visibility import gpu_variables
 from tests.waiting import until
+from tests.worker.cluster import leased
 from tests.worker.fake_nvml import H100, RTX_4090, Nvml
 from tests.worker.kit import WORKLOADS, Config
 
@@ -25,7 +26,7 @@ TRAINING = replace(STAGE, borrows_gpu=True)
 
 def item(token, count=None, shared_gpu=None, **more):
     needs = {} if count is None else {"gpu": {"count": count}}
-    return {"lease": {"token": token, "shared_gpu": shared_gpu}, "requirements": needs, **more}
+    return leased(lease={"token": token, "shared_gpu": shared_gpu}, requirements=needs, **more)
 
 
 async def seen(gpus, *claimed):
@@ -44,7 +45,7 @@ def two_cards(**options):
         (DECLARED, {}, True, ()),
         (STAGE, {}, False, ()),
         (
-            Executors.load({"t": {"command": ["true"]}}, None).for_item({"work_type": "t", "game": {"name": "nim"}}),
+            Executors.load({"t": {"command": ["true"]}}, None).for_item(leased(game={"name": "nim"})),
             {},
             False,
             (),

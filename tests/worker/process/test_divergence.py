@@ -11,6 +11,7 @@ from ringraft.worker.process import divergence
 from ringraft.worker.process.answers import parse_json
 from ringraft.worker.process.run_files import clear_leftovers
 from tests.waiting import until
+from tests.worker.cluster import leased
 from tests.worker.kit import Config
 
 NAN = float("nan")
@@ -106,12 +107,13 @@ async def test_a_declared_trainer_that_diverges_saves_nothing_and_is_not_kept_wa
 def test_only_what_was_saved_after_the_divergence_is_restored():
     diverged = {"token": 5, "outcome": "failed", "node_id": "w1", "reason": f"{DIVERGED}loss is NaN"}
     item = {"attempt": 1, "lease": {"node_id": "w1"}, "history": [diverged], "progress": {"epoch": 9}}
-    retry = without_diverged(item | {"checkpoint": {"token": 5, "saves": [{"token": 5}, {"token": 4}]}})
-    assert (retry["checkpoint"], retry["progress"]) == (None, None)
+    saves = {token: {"token": token, "rank": 0} for token in (4, 5, 6)}
+    retry = without_diverged(leased(**item, checkpoint={"saves": [saves[5], saves[4]]}))
+    assert (retry.saves, retry.progress) == ([], None)
     item["history"].append({"token": 6, "outcome": "released", "node_id": "w1", "reason": None})
-    later = without_diverged(item | {"checkpoint": {"token": 6, "saves": [{"token": 6}, {"token": 5}]}})
-    assert (later["checkpoint"]["saves"], later["progress"]) == ([{"token": 6}], {"epoch": 9})
-    assert choose(later).saves == {0: {"token": 6}}
+    later = without_diverged(leased(**item, checkpoint={"saves": [saves[6], saves[5]]}))
+    assert (later.saves, later.progress) == ([saves[6]], {"epoch": 9})
+    assert choose(later).saves == {0: saves[6]}
 
 
 @pytest.mark.parametrize(("loss", "kept"), [("1", ["t"]), ("NaN", [])])

@@ -8,6 +8,7 @@ from ringraft.data.output import Update
 from ringraft.worker.reporting import capture
 from ringraft.worker.reporting.logs import ItemLog
 from tests.waiting import HANG_S, until
+from tests.worker.cluster import leased
 
 LINE = "ringraft: command: play"
 
@@ -32,7 +33,7 @@ async def worker(tmp_path, monkeypatch):
 
     def attempt(work_id):
         logs.append(log := ItemLog(tmp_path / work_id))
-        output = uploader.capture({"work_id": work_id, "lease": {"token": 1}})
+        output = uploader.capture(leased(work_id=work_id))
         output.follow(log)
         return log, output
 

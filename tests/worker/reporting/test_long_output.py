@@ -8,8 +8,9 @@ from ringraft.worker.reporting import logs
 from ringraft.worker.reporting.capture import Uploader
 from ringraft.worker.reporting.logs import ItemLog
 from tests.waiting import until
+from tests.worker.cluster import leased
 
-ITEM = {"work_id": "a", "lease": {"token": 1}}
+ITEM = leased()
 
 
 def followed_log(path):

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from ringraft.games import points
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.training.stages import resolve
+from ringraft.worker.item import read_item
 from ringraft.worker.task import ArgumentError
 from tests.api.finishing import purpose_of
 from tests.api.training.stateful.choices import ITEM_S, QUICK_S, SLOW_S
@@ -169,7 +170,9 @@ class Fleet:
         try:
             if STAGE_NAMES[work_type] not in game.fields():
                 raise ArgumentError(f"{work_type} needs the stage {STAGE_NAMES[work_type]}")
-            item["config"] = (await getattr(resolve, work_type)(SimpleNamespace(get=self._cluster.find), item)).config
+            item["config"] = (
+                await getattr(resolve, work_type)(SimpleNamespace(get=self._cluster.find), read_item(item))
+            ).config
             program = {"selfplay": self._play, "training": self._train, "evaluation": self._match}[work_type]
             run_s = await program(attempt, game, fault)
         except ArgumentError as error:

@@ -17,6 +17,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.matching import fits_gpu
 from ringraft.state.model import Command, Rejected
 from ringraft.state.records import VoterTable
+from ringraft.worker.item import read_leased
 from ringraft.worker.machine.gpus import Gpus
 from tests.breadth import examples
 from tests.scheduling.scheduled import Scheduled
@@ -170,7 +171,7 @@ def test_a_worker_takes_the_model_that_the_leader_names_if_that_is_still_free(co
         cluster.add(count)
         [work_id] = cluster.done(ops.Claim("w1", None, 1, None, None, gpu_name=H100["name"]))["claimed"]
         item = cluster.machine.item(work_id)
-        gpus.admit([(item, None)])
+        gpus.admit([(read_leased(item), None)])
         taken.append((item["lease"].get("gpu_name"), *gpus.gpu_ids_of(item["lease"]["token"])))
     assert taken == [(H100["name"], "large"), (None, "small")]
 
