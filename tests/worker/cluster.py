@@ -21,6 +21,10 @@ def refusal(status: int, code: str, *, retryable: bool = False) -> ApiError:
 
 def api_item(**fields: Any) -> dict[str, Any]:
     """Return an item in the API's format, with every field that a worker needs."""
+    if "game" in fields:
+        fields["game"] = {"version": 1, **fields["game"]}
+    if "checkpoint" in fields:
+        fields["checkpoint"] = {"token": 0, "serial": 1, "bytes": 0, "saved_at": "earlier", **fields["checkpoint"]}
     empty = {"config": {}, "requirements": {}, "history": [], "depends_on": []}
     absent = dict.fromkeys(("lease", "timeout_s", "progress", "gang", "parent", "result"))
     return {"work_id": "a", "work_type": "t", "attempt": 0, "max_attempts": 3, **empty, **absent, **fields}
@@ -96,7 +100,7 @@ class FakeCluster:
         if self.is_unreachable:
             raise Unreachable("nobody there", "not_applied")
         if path == "/models":
-            return {"items": self.models}
+            return {"items": [{"trained": [], **row} for row in self.models]}
         if path.startswith("/loop/status"):
             return {"state": self.loop_state}
         if path == "/peers":

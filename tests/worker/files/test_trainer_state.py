@@ -51,7 +51,7 @@ class Trainer:
             saved = None if until == "written" else await self.states.save(restored, self.voter.token, None)
         if until == "completed":
             self.sent = [self.voter.store.keep(self.files.store.path(sha256)) for sha256 in saved.new_files]
-            self.voter.state = saved.field | {"token": self.voter.token + 1}
+            self.voter.state = saved.field | {"token": self.voter.token + 1, "work_id": None}
         return found
 
 
