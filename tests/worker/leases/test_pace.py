@@ -52,7 +52,7 @@ async def test_the_models_are_listed_once_for_each_change_and_the_new_best_is_fe
 
     async def get(path):
         listed.append(best[-1])
-        return {"items": [{"config": "hex8_2p", "model": best[-1]}]}
+        return {"items": [{"config": "hex8_2p", "model": best[-1], "trained": []}]}
 
     async def try_fetch(names):
         fetched.extend(names)
