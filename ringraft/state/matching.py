@@ -19,7 +19,6 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ringraft.bounds import MODELS_CHARS_MAX as MODELS_CHARS_MAX
 from ringraft.state.gpu_names import fold_gpu_name, is_named
 from ringraft.state.model import COMMAND_VERSION
 

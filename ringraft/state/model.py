@@ -16,8 +16,6 @@ from typing import Annotated, Any, ClassVar, Final, NamedTuple, Self, TypeVar, d
 from msgspec import Struct, structs
 
 from ringraft.bounds import AVOIDED_NODES_MAX as AVOIDED_NODES_MAX
-from ringraft.bounds import HELD_ITEMS_MAX as HELD_ITEMS_MAX
-from ringraft.bounds import WAITING_CHARS_MAX as WAITING_CHARS_MAX
 from ringraft.responses.work import ItemState
 
 T = TypeVar("T")

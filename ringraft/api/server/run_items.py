@@ -10,6 +10,7 @@ from ringraft.auth.principals import Principal
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import approval, run_config
 from ringraft.base.schema import Fault
+from ringraft.payloads.job import JobConfig
 from ringraft.state.queue.scheduling.run_items import run_requirements
 
 
@@ -31,13 +32,14 @@ def admit(
         raise effects.RUN_COMMAND.refusal(principal)
     if not run_config.CHECKER.accepts(config):
         raise problem_from_faults(run_config.CHECKER.faults(config, f"{pointer}/config"))
-    if not config["command"][0]:
+    job = JobConfig.of(config)
+    if not job.command[0]:
         raise problem_from_faults([Fault(f"{pointer}/config/command/0", "is empty; name the program")])
-    if "setup" in config and "bundle" not in config:
+    if job.setup is not None and job.bundle is None:
         raise problem_from_faults(
             [Fault(f"{pointer}/config/setup", "needs a bundle (an uploaded directory) to run in, even an empty one")]
         )
     if approved_dir is not None and (why := approval.refusal(approved_dir, run_config.digest(config, work_id))):
         raise Problem("forbidden", why)
     needs_new_worker = run_config.needs_new_worker(config)
-    return run_requirements(requirements, config.get("secrets", ()), needs_new_worker=needs_new_worker)
+    return run_requirements(requirements, job.secrets, needs_new_worker=needs_new_worker)

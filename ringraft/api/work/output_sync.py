@@ -50,7 +50,7 @@ async def upload(call: Call) -> Items[OutputPosition | None]:
             raise Problem("starting", f"{call.service.node_id} has not applied log entry {granted_at} yet") from None
     accepted: dict[int, tuple[OutputUpdate, str]] = {}
     for number, update in enumerate(updates):
-        item = call.node.replica.machine.item(update.work_id) or await archived(call, update.work_id)
+        item: WorkItem | None = call.node.replica.machine.item(update.work_id) or await archived(call, update.work_id)
         if item is not None and _was_granted(item, update):
             accepted[number] = (update, item["created_at"])
 

@@ -17,6 +17,7 @@ from ringraft.archive.search import FINISHED_MAX, Group, Query, Search
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.timeslice import in_slices
+from ringraft.payloads.job import JobConfig
 from ringraft.requests.search import TEXT_CHARS_MAX, FailuresQuery, SearchQuery
 from ringraft.responses.work import Failures, Found, FoundRow
 from ringraft.state import view
@@ -137,14 +138,14 @@ def _item_row(tables: Tables, item: Item) -> FoundRow:
 def _summary(item: Item) -> str:
     """The item's command with its array values filled in, or else the plain values of its config."""
     config = unpacked_map(item.spec.new.config)
-    command, row = config.get("command"), config.get("values")
+    job = JobConfig.of(config)
     if item.spec.new.work_type == PLAN_TYPE and config.get("planner") == "loop":
         return "Plans the loop's next step"
-    if not isinstance(command, list):
+    if not isinstance(job.command, list):
         plain = (f"{name}={value}" for name, value in config.items() if isinstance(value, str | int | float))
         return " ".join(plain)[:TEXT_CHARS_MAX]
-    values = ({"index": config["index"]} if "index" in config else {}) | (row if isinstance(row, dict) else {})
-    text = " ".join(map(str, command))[:TEXT_CHARS_MAX]
+    values = ({} if job.index is None else {"index": job.index}) | (job.values if isinstance(job.values, dict) else {})
+    text = " ".join(map(str, job.command))[:TEXT_CHARS_MAX]
     return PLACEHOLDER.sub(lambda match: str(values.get(match[1], match[0])), text)[:TEXT_CHARS_MAX]
 
 

@@ -22,6 +22,7 @@ from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.auth.sealing import secrets_cipher
 from ringraft.base import pool_trial, secret_values
 from ringraft.base.schema import Fault
+from ringraft.payloads.job import JobConfig
 from ringraft.pools.document import pool_of
 from ringraft.requests.secrets import NamedSecret, NewSecret, SecretsOfAttempt
 from ringraft.responses.parts import Items
@@ -102,7 +103,7 @@ async def values(call: Call) -> SecretValues:
     await at_leader(call, Consistency.LINEARIZABLE)
     asked = call.body_as(SecretsOfAttempt)
     machine, work_id, token = call.node.replica.machine, asked.work_id, asked.token
-    item = machine.item(work_id, token)
+    item: WorkItem | None = machine.item(work_id, token)
     if item is None or item["lease"] is None or item["lease"]["token"] != token:
         raise Problem("stale_token", f"{work_id} has no lease with the token {token}")
     if call.principal.role is not Role.WORKER and call.principal not in (ADMIN, ANYBODY):
@@ -138,7 +139,7 @@ def _granted_secrets(tables: Tables, item: WorkItem, node_id: str) -> Sequence[s
     pool, config = pool_of_node(tables, node_id), item["config"]
     is_trial = item["work_type"] == pool_trial.WORK_TYPE and pool and pool.setting("trial") == pool_trial.digest(config)
     if is_trial or item.get("runs_code"):
-        return list(config.get("secrets", ()))
+        return list(JobConfig.of(config).secrets)
     return item.get("secrets", ())
 
 

@@ -12,7 +12,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Checker
 from ringraft.requests.leases import SuccessorRequest
-from ringraft.responses.work import Successor
+from ringraft.responses.work import Successor, WorkItem
 from ringraft.scheduling import engines
 from ringraft.state.commands import GrantSuccessor
 from ringraft.state.model import RUNNING, Command, Rejected
@@ -37,7 +37,7 @@ async def successor(call: Call) -> Successor:
     op = GrantSuccessor(asked.work_id, asked.token, call.principal.node_id, verdict.queued)
     granted = await commit(call, call.command(VERB, op), VERB)
     work_id, token = granted["claimed"][0], granted["tokens"][0]
-    following = replica.machine.item(work_id, token)
+    following: WorkItem | None = replica.machine.item(work_id, token)
     if following is None or following["lease"] is None or following["lease"]["token"] != token:
         return {"action": "stop", "why": "the next item has ended already", "item": None}
     return {"action": "next", "why": None, "item": following}

@@ -18,10 +18,12 @@ import aiohttp
 
 from ringraft.archive.store import HistoryIncomplete
 from ringraft.auth.problems import Problem
+from ringraft.client.fields import fields_of
 from ringraft.data.output import Position, Update
 from ringraft.data.output_store import OUTPUT_FILE, OutputStore
 from ringraft.duties.copying.peers import Ask, PeerError
 from ringraft.duties.voter_node import VoterNode
+from ringraft.requests.output import OutputChangesQuery, OutputStreamQuery
 
 log = logging.getLogger(__name__)
 
@@ -130,12 +132,15 @@ class OutputSync:
     async def _pull_page(self, node_id: str) -> bool:
         """Read a voter's next page of changes and fetch the output missing here. Returns whether more pages follow."""
         store_id, after = await self.on_disk(self.store.cursor, node_id)
-        page = await self._ask(node_id, "/work/output/changes", {"after": after, "store_id": store_id or "none"})
+        query = fields_of(lambda: OutputChangesQuery)(after=after, store_id=store_id or "none")
+        page = await self._ask(node_id, "/work/output/changes", query)
         if not page["items"]:
             return False
         for work_id, token, have in await self.on_disk(self._find_missing, page["items"]):
             self._behind.add(node_id)
-            query = {"work_id": work_id, "token": token, "size": have.size, "points": have.points}
+            query = fields_of(lambda: OutputStreamQuery)(
+                work_id=work_id, token=token, size=have.size, points=have.points
+            )
             if (found := (await self._ask(node_id, "/work/output/stream", query))["stream"]) is not None:
                 update = await self.on_disk(Update.from_json, found["update"])
                 await self.on_disk(self.store.apply, [(update, found["created_at"], found["updated_s"])])

@@ -14,11 +14,13 @@ from typing import Any, TypeGuard
 
 import msgspec
 
+from ringraft.bounds import WAITING_CHARS_MAX
 from ringraft.client import ClientError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.data.transfer import TransferFailed
 from ringraft.payloads.job import StoredArtifact
+from ringraft.requests.leases import LeaseRenewal, RenewRequest
 from ringraft.responses.work import Renewed, WorkItem
-from ringraft.state.model import WAITING_CHARS_MAX
 from ringraft.worker.attempt.driver import Services
 from ringraft.worker.attempt.masking import Masking
 from ringraft.worker.attempt.reclaiming import REQUEST_S, reclaim
@@ -56,11 +58,11 @@ class _Lease:
 
     async def renew(self) -> None:
         """Renew the lease, or reclaim one that has expired. Does nothing while the cluster cannot be reached."""
-        lease = {"work_id": self._work_id, "token": self._token, "has_exited": True}
-        if self.waiting:
-            lease["waiting"] = self.waiting
+        lease = fields_of(lambda: LeaseRenewal)(
+            work_id=self._work_id, token=self._token, has_exited=True, waiting=if_given(self.waiting or None)
+        )
         try:
-            body = {"node_id": self._node_id, "leases": [lease]}
+            body = fields_of(lambda: RenewRequest)(node_id=self._node_id, leases=[lease])
             renewed: Renewed = await self._cluster.post("/work/renew", body, deadline_s=REQUEST_S)
         except ClientError as error:
             logger.warning("cannot renew a lease action=renew_failed work_id=%s error=%s", self._work_id, error)

@@ -7,7 +7,9 @@ import logging
 from typing import Final
 
 from ringraft.client import ApiError, ClientError
+from ringraft.client.fields import fields_of
 from ringraft.reach.backoff import jittered_s
+from ringraft.requests.leases import ReclaimRequest
 from ringraft.worker.reporting.reports import Cluster
 
 logger = logging.getLogger(__name__)
@@ -18,7 +20,7 @@ RETRY_S: Final = 1.0
 
 async def reclaim(cluster: Cluster, work_id: str, token: int, *, has_exited: bool) -> bool:
     """Whether the attempt has a lease again. Asks until the cluster answers."""
-    body = {"work_id": work_id, "token": token, "has_exited": has_exited}
+    body = fields_of(lambda: ReclaimRequest)(work_id=work_id, token=token, has_exited=has_exited)
     while True:
         try:
             await cluster.post("/work/reclaim", body, deadline_s=REQUEST_S)

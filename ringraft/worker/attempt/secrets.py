@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from ringraft.client import ApiError
+from ringraft.client.fields import fields_of
 from ringraft.payloads.job import JobConfig
+from ringraft.requests.secrets import SecretsOfAttempt
 from ringraft.responses.secrets import SecretValues
 from ringraft.worker.executors import Executor, SecretMissing, Setup
 from ringraft.worker.item import StoredItem
@@ -33,7 +35,7 @@ async def read_secrets(item: StoredItem, executor: Executor, cluster: Cluster) -
         return {}
     values = await asyncio.to_thread(executor.secrets, names)
     if stored := [name for name in names if name not in values]:
-        body = {"work_id": item.work_id, "token": item.token, "names": stored}
+        body = fields_of(lambda: SecretsOfAttempt)(work_id=item.work_id, token=item.token, names=stored)
         try:
             # With an idempotency key, the client also retries on the other voters.
             answer: SecretValues = await cluster.post(VALUES_PATH, body, key="secrets")

@@ -8,7 +8,9 @@ import secrets
 from typing import Final, Protocol
 
 from ringraft.client import ClientError
+from ringraft.client.fields import fields_of
 from ringraft.reach.backoff import jittered_s
+from ringraft.requests.leases import SuccessorRequest
 from ringraft.responses.work import Successor, WorkItem
 from ringraft.worker.item import LeasedItem
 from ringraft.worker.process.continuous import Answer, Question
@@ -39,8 +41,17 @@ class Succession:
 
     async def ask(self, question: Question) -> Answer:
         """Return the cluster's answer. After a refusal the item goes on, because its renewals deal with its lease."""
-        of_worker = {"has_room": self._slot.has_room_for_successor, "slots": self._slot.count}
-        body = {"work_id": self._item.work_id, "token": self._item.token} | question._asdict() | of_worker
+        body = fields_of(lambda: SuccessorRequest)(
+            work_id=self._item.work_id,
+            token=self._item.token,
+            games=question.games,
+            is_due=question.is_due,
+            switches_models=question.switches_models,
+            warm_up_s=question.warm_up_s,
+            is_early=question.is_early,
+            has_room=self._slot.has_room_for_successor,
+            slots=self._slot.count,
+        )
         key, is_unknown = secrets.token_hex(16), False
         self._asked_s = asyncio.get_running_loop().time()
         while True:

@@ -6,9 +6,11 @@ import asyncio
 import re
 from typing import Final, Literal
 
+from ringraft.bounds import WAITING_CHARS_MAX
 from ringraft.client import ApiError, ClientError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.work import UNFIT
-from ringraft.state.model import WAITING_CHARS_MAX
+from ringraft.requests.leases import LeaseRenewal, RenewRequest
 from ringraft.worker.files.staging import Wait
 from ringraft.worker.item import LeasedItem
 from ringraft.worker.reporting.reports import Cluster
@@ -51,9 +53,15 @@ class LeaseField:
     async def _send(self) -> None:
         is_sure = True
         while (text := self._text) != self._sent or not is_sure:
-            leases = [{"work_id": self._item.work_id, "token": self._item.token, self._name: text}]
+            lease = fields_of(lambda: LeaseRenewal)(
+                work_id=self._item.work_id,
+                token=self._item.token,
+                waiting=if_given(text if self._name == "waiting" else None),
+                gpu_name=if_given(text if self._name == "gpu_name" else None),
+            )
+            body = fields_of(lambda: RenewRequest)(node_id=self._item.node_id, leases=[lease])
             try:
-                await self._cluster.post("/work/renew", {"node_id": self._item.node_id, "leases": leases})
+                await self._cluster.post("/work/renew", body)
             except ClientError as error:
                 if not (isinstance(error, ApiError) and error.status in UNFIT):
                     is_sure = False

@@ -18,9 +18,9 @@ from typing import BinaryIO, Final, NamedTuple
 
 from ringraft.base.checkpoint_archive import BadCheckpoint
 from ringraft.base.saved_output import UNFINISHED, Listing, Piece, SavedFile, read_chunks, read_piece
+from ringraft.bounds import CHECKPOINT_FILES_MAX
 from ringraft.data.checkpoints import HEADER_BYTES_MAX, Origin
 from ringraft.data.store import NoSuchFile, Store, open_plain
-from ringraft.state.queue.decide.checkpoint import CHECKPOINT_FILES_MAX
 from ringraft.worker.files.artifacts import Sources, collected_files
 from ringraft.worker.files.checkpoint_files import TEMPORARY_SUFFIXES, Changed, Entry
 

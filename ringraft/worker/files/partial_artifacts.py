@@ -12,9 +12,11 @@ from ringraft.base.filenames import PACK_NAME
 from ringraft.base.not_kept import FIELD, NotKept
 from ringraft.base.saved_output import EARLIER
 from ringraft.client import ApiError, ClientError
+from ringraft.client.fields import fields_of
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.payloads.job import StoredArtifact
+from ringraft.requests.leases import CheckpointRequest
 from ringraft.worker.files.artifacts import Found, Sources, find_artifacts
 from ringraft.worker.files.checkpoints import FINAL_TRIES, REQUEST_S, RETRY_S, SAVE_PATH
 from ringraft.worker.files.job_output import is_job
@@ -76,7 +78,7 @@ async def record_partial(
 
 async def _record(item: StoredItem, entries: list[StoredArtifact], staging: Staging, cluster: Cluster) -> None:
     artifacts = merged(entries, item.partial_artifacts, keeps_versions=is_job(item))
-    body = {"work_id": item.work_id, "token": item.token, "partial_artifacts": artifacts}
+    body = fields_of(lambda: CheckpointRequest)(work_id=item.work_id, token=item.token, partial_artifacts=artifacts)
     for tries_left in reversed(range(FINAL_TRIES)):
         try:
             await staging.send(list({entry["sha256"] for entry in entries if "sha256" in entry}))

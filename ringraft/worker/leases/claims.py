@@ -7,11 +7,13 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from ringraft.bounds import HELD_ITEMS_MAX
 from ringraft.client import ClientError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.membership.pace import Advice
 from ringraft.reach.backoff import jittered_s
+from ringraft.requests.leases import ClaimRequest
 from ringraft.responses.work import Claimed
-from ringraft.state.model import HELD_ITEMS_MAX
 from ringraft.worker.attempt.driver import Services
 from ringraft.worker.bundles.setup_failover import PAUSE_S
 from ringraft.worker.leases.registration import Registration
@@ -81,17 +83,15 @@ class Claims:
         if count > slots.free:
             wait_s = 0.0
         stretch = max(1, int(self._advice().lease_s / self._lease_s))
-        body = {
-            "node_id": node.node_id,
-            "work_types": node.executors.work_types,
-            "max_items": count,
-            "lease_s": stretch * self._lease_s,
-            "wait_s": wait_s,
-        }
-        if not_lent is not None:
-            body["capabilities"] = {**node.capabilities, "gpus": not_lent}
-        if held := self._held():
-            body["held"] = held
+        body = fields_of(lambda: ClaimRequest)(
+            node_id=node.node_id,
+            work_types=node.executors.work_types,
+            max_items=count,
+            lease_s=stretch * self._lease_s,
+            wait_s=wait_s,
+            capabilities=if_given(None if not_lent is None else {**node.capabilities, "gpus": not_lent}),
+            held=if_given(self._held() or None),
+        )
         key = f"{node.node_id}-{node.incarnation}-{node.clock.wall_ms()}-{self.claimed}"
         first_s = asyncio.get_running_loop().time()
         while True:

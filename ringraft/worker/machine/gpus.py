@@ -10,15 +10,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.state.matching import (
-    MODELS_CHARS_MAX,
-    MODELS_SEPARATOR,
-    WHOLE_GPU,
-    fits_gpu,
-    gpu_count,
-    gpu_fraction,
-    of_model,
-)
+from ringraft.bounds import MODELS_CHARS_MAX
+from ringraft.state.matching import MODELS_SEPARATOR, WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction, of_model
 from ringraft.worker.executors import Executor
 from ringraft.worker.item import LeasedItem
 

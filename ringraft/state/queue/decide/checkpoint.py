@@ -7,7 +7,7 @@ never overwrite its successor's checkpoint.
 
 from __future__ import annotations
 
-from ringraft.bounds import CHECKPOINT_FILES_MAX as CHECKPOINT_FILES_MAX
+from ringraft.bounds import CHECKPOINT_FILES_MAX
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.queue import commands as ops
 from ringraft.state.queue.decide.gang_files import with_finished_ranks
