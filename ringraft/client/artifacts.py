@@ -12,7 +12,7 @@ import tarfile
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.base import saved_output
 from ringraft.base.filenames import OVERFLOW_NAME, PACK_NAME, safe_name
@@ -27,13 +27,16 @@ from ringraft.client.items import Items, require_content
 from ringraft.client.small_files import SMALL_FILE_BYTES_MAX, fetch_many, read_batches
 from ringraft.client.transfer import SHA256, Progress, get_file, hash_file
 
+if TYPE_CHECKING:
+    from ringraft.responses.play import SampledItem
+    from ringraft.responses.work import WorkItem
+
 MISSING_SHOWN: Final = 5
 DOWNLOADS_AT_ONCE: Final = 32
 """Each has a file and a connection open, and macOS allows a process 256."""
 SAVES_TRIED: Final = 5
 """A running job may replace its saved output during a download, which then goes on with the new one."""
 
-Item = Mapping[str, Any]
 Entry = Mapping[str, Any]
 
 
@@ -98,7 +101,7 @@ class Artifact:
     rank: int = 0
 
 
-def unfinished(items: Iterable[Item], saved: Iterable[Artifact]) -> list[str]:
+def unfinished(items: Iterable[WorkItem], saved: Iterable[Artifact]) -> list[str]:
     """The ids of the items that did not complete and have a file among ``saved``."""
     return sorted({item["work_id"] for item in items if item["state"] != "COMPLETED"} & {one.work_id for one in saved})
 
@@ -108,14 +111,14 @@ def unfinished_note(work_ids: list[str]) -> str:
     return f"the files of {names} are from attempts that did not complete, and may be unfinished"
 
 
-def download_warnings(items: Iterable[Item], saved: Collection[Artifact]) -> Iterator[str]:
+def download_warnings(items: Iterable[WorkItem], saved: Collection[Artifact]) -> Iterator[str]:
     if replaced := [str(artifact.path) for artifact in saved if artifact.has_replaced]:
         yield f"these files had other content, and were replaced: {first_few(replaced)}"
     if work_ids := unfinished(items, saved):
         yield unfinished_note(work_ids)
 
 
-def downloadable(item: Item) -> Item:
+def downloadable(item: WorkItem) -> WorkItem:
     """Return ``item``. Raises TransferError unless it is completed, or an attempt has left files."""
     require_content(item)
     has_files = item.get("partial_artifacts") or listing_hash(item) is not None or has_last_checkpoint(item)
@@ -128,14 +131,14 @@ def downloadable(item: Item) -> Item:
     return item
 
 
-def has_last_checkpoint(item: Item) -> bool:
+def has_last_checkpoint(item: WorkItem) -> bool:
     """Whether an item has ended with a checkpoint, which is then a part of what it has left."""
     return item["state"] in ("FAILED", "CANCELLED") and bool(item.get("checkpoint"))
 
 
-async def group_items(client: Client, group: str) -> list[Item]:
+async def group_items(client: Client, group: str) -> list[WorkItem]:
     """The items of a group, including archived ones. Raises TransferError when there are none."""
-    found: dict[str, Item] = {}
+    found: dict[str, WorkItem] = {}
     # Read the queue first, so that an item that is archived between the two reads is still found.
     for item in [
         *await Items(client).all(group=group, consistency="leader"),
@@ -147,24 +150,27 @@ async def group_items(client: Client, group: str) -> list[Item]:
     return list(found.values())
 
 
-def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
+def plan(items: Iterable[WorkItem], to: Path, *, by_item: bool) -> list[Artifact]:
     """List the artifacts of ``items`` with their local paths. Entries without a SHA-256, such as URLs, are skipped."""
     wanted: list[Artifact] = []
     for item, directory in _directories(items, to, by_item=by_item):
-        wanted += _plan_item(item, _entries(item), _Paths(directory))
+        wanted += _plan_item(item["work_id"], _entries(item), _Paths(directory))
     return wanted
 
 
-def _directories(items: Iterable[Item], to: Path, *, by_item: bool) -> Iterator[tuple[Item, Path]]:
+def _directories(items: Iterable[WorkItem], to: Path, *, by_item: bool) -> Iterator[tuple[WorkItem, Path]]:
     paths = _Paths(to)
     for item in items:
         require_content(item)
         yield item, paths.take(safe_name(item["work_id"]) or "item") if by_item else to
 
 
-def _entries(item: Item) -> list[Entry]:
-    """Return the entries of an item's stored files. A worker may report any JSON value."""
-    listed = item.get("artifacts") or item.get("partial_artifacts")
+def _entries(item: WorkItem) -> list[Entry]:
+    return _stored_entries(item["artifacts"] or item.get("partial_artifacts"))
+
+
+def _stored_entries(listed: object) -> list[Entry]:
+    """Return the entries of stored files. A worker may report any JSON value."""
     entries = [entry for entry in listed if isinstance(entry, dict)] if isinstance(listed, list) else []
     return [entry for entry in entries if isinstance(entry.get("sha256"), str) and SHA256.match(entry["sha256"])]
 
@@ -176,7 +182,7 @@ def _rank_of(entry: Entry) -> int:
 
 
 def _plan_item(
-    item: Item, entries: Iterable[Entry], paths: _Paths, saved_hashes: Collection[str] = ()
+    work_id: str, entries: Iterable[Entry], paths: _Paths, saved_hashes: Collection[str] = ()
 ) -> Iterator[Artifact]:
     """``saved_hashes`` are those of the item's saved output. It also has the files of a failed attempt's packs."""
     for entry in entries:
@@ -186,14 +192,18 @@ def _plan_item(
         last = name.rpartition("/")[2]
         if PACK_NAME.fullmatch(last) or (last == OVERFLOW_NAME and "packed" in entry):
             if rank or not saved_hashes:
-                yield Artifact(item["work_id"], name, sha256, size, paths.take(name), paths, rank=rank)
+                yield Artifact(work_id, name, sha256, size, paths.take(name), paths, rank=rank)
         elif sha256 not in saved_hashes and (path := paths.take_for(name, sha256, rank)) is not None:
-            yield Artifact(item["work_id"], name, sha256, size, path)
+            yield Artifact(work_id, name, sha256, size, path)
 
 
-def plan_records(sampled: Iterable[Item], to: Path) -> list[Artifact]:
+def plan_records(sampled: Iterable[SampledItem], to: Path) -> list[Artifact]:
     """Like ``plan``, for the items of ``Models.records``. Each generation gets a directory."""
-    return [file for item in sampled for file in plan([item], to / f"{item['generation']:d}", by_item=True)]
+    wanted: list[Artifact] = []
+    for item in sampled:
+        directory = _Paths(to / f"{item['generation']:d}").take(safe_name(item["work_id"]) or "item")
+        wanted += _plan_item(item["work_id"], _stored_entries(item["artifacts"]), _Paths(directory))
+    return wanted
 
 
 async def folded_note(client: Client, group: str) -> str | None:
@@ -207,7 +217,7 @@ async def folded_note(client: Client, group: str) -> str | None:
 
 
 async def download_items(
-    client: Client, items: Sequence[Item], to: Path, progress: Progress | None, *, by_item: bool
+    client: Client, items: Sequence[WorkItem], to: Path, progress: Progress | None, *, by_item: bool
 ) -> tuple[list[Artifact], list[str]]:
     """Download the artifacts of completed items, and what the others have stored so far. Also returns the warnings.
 
@@ -226,7 +236,9 @@ async def download_items(
         wanted: list[Artifact] = []
         for output in outputs:
             entries = [entry for entry in _entries(output.item) if _rank_of(entry) == rank]
-            wanted += _plan_item(output.item, entries, output.paths, {artifact.sha256 for artifact in output.saved})
+            wanted += _plan_item(
+                output.item["work_id"], entries, output.paths, {artifact.sha256 for artifact in output.saved}
+            )
         saved += await download(client, wanted, to, progress)
     for output in (output for output in outputs if has_last_checkpoint(output.item)):
         with scratch_directory(to) as scratch:
@@ -265,7 +277,7 @@ def _install_checkpoint(work_id: str, scratch: Path, paths: _Paths, to: Path) ->
 class _OutputDownload:
     """Downloads the output that is stored with one item's checkpoint."""
 
-    def __init__(self, client: Client, item: Item, directory: Path, to: Path, progress: Progress | None) -> None:
+    def __init__(self, client: Client, item: WorkItem, directory: Path, to: Path, progress: Progress | None) -> None:
         self.item = item
         """The item as it was last read. It may have completed meanwhile."""
         self.paths = _Paths(directory)

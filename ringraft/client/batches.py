@@ -7,12 +7,15 @@ import json
 import math
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.client.artifacts import group_items
 from ringraft.client.cluster import Client
 from ringraft.client.items import Items
 from ringraft.client.records import FINAL
+
+if TYPE_CHECKING:
+    from ringraft.responses.work import Added, WorkItem
 
 BATCH_ITEMS_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 2 << 20
@@ -22,12 +25,12 @@ POLL_S: Final = 1.0
 SINGLE_READS_MAX: Final = 20
 """Up to this many items are read one by one. More are read as pages of their group."""
 
-Item = Mapping[str, Any]
 
-
-async def add_items(client: Client, items: Sequence[Item], progress: Callable[[int, int], None] | None) -> list[Item]:
+async def add_items(
+    client: Client, items: Sequence[Mapping[str, Any]], progress: Callable[[int, int], None] | None
+) -> list[Added]:
     """Add the items in order, in atomic batches. ``progress`` gets the number added and the total after each batch."""
-    answers: list[Item] = []
+    answers: list[Added] = []
     for batch in _batches(items):
         answers += (await Items(client).add_batch(batch))["items"]
         if progress is not None:
@@ -35,8 +38,8 @@ async def add_items(client: Client, items: Sequence[Item], progress: Callable[[i
     return answers
 
 
-def _batches(items: Sequence[Item]) -> Iterator[list[Item]]:
-    batch: list[Item] = []
+def _batches(items: Sequence[Mapping[str, Any]]) -> Iterator[list[Mapping[str, Any]]]:
+    batch: list[Mapping[str, Any]] = []
     batch_bytes = 0
     for item in items:
         size = len(json.dumps(item))
@@ -51,18 +54,18 @@ def _batches(items: Sequence[Item]) -> Iterator[list[Item]]:
 
 async def group_counts(client: Client, group: str) -> dict[str, int]:
     """Return the number of a group's items in each state."""
-    page = await client.get("/work/groups", params={"group": group, "consistency": "leader"})
-    return dict(page["items"][0]["by_state"]) if page["items"] else {}
+    rows = await Items(client).groups(1, group=group, consistency="leader")
+    return rows[0]["by_state"] if rows else {}
 
 
 async def wait_all(
     client: Client, group: str, work_ids: Sequence[str], progress: Callable[[int, int], None] | None
-) -> list[Item]:
+) -> list[WorkItem]:
     """Wait until all of ``work_ids`` have finished, and return those items in order. ``group`` may have others too.
 
     ``progress`` is called with the number of finished items and the total.
     """
-    final: dict[str, Item] = {}
+    final: dict[str, WorkItem] = {}
     waiting = deque(work_ids)
     now_s, live_before = asyncio.get_running_loop().time, math.inf
     while waiting:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from ringraft.base.checkpoint_archive import INVALID_ARCHIVE, BadCheckpoint, extract
 from ringraft.base.scratch import scratch_directory
@@ -15,20 +15,21 @@ from ringraft.client.errors import ApiError, TransferError
 from ringraft.client.items import Items
 from ringraft.client.transfer import SHA256, Progress, get_file
 
+if TYPE_CHECKING:
+    from ringraft.responses.work import ItemCheckpoint, SavedFiles, WorkItem
+
 DIRECTORY: Final = "checkpoint"
 """Its name among an item's downloaded files."""
 TRIES: Final = 3
 """A running item may replace its checkpoint during a download, which then goes on with the new one."""
 HEADER_BYTES_MAX: Final = 256
 
-Save = Mapping[str, Any]
-
 
 class CheckpointGone(TransferError):
     """A file of the checkpoint is on no node."""
 
 
-async def download_checkpoint(client: Client, item: Mapping[str, Any], path: Path, progress: Progress | None) -> Save:
+async def download_checkpoint(client: Client, item: WorkItem, path: Path, progress: Progress | None) -> ItemCheckpoint:
     """Create the directory ``path``, and return the checkpoint that it has. Raises TransferError, OSError."""
     work_id, checkpoint = item["work_id"], item["checkpoint"]
     await asyncio.to_thread(path.parent.mkdir, parents=True, exist_ok=True)
@@ -40,9 +41,9 @@ async def download_checkpoint(client: Client, item: Mapping[str, Any], path: Pat
                     await asyncio.to_thread(_unpack, saves, scratch, path)
                 except (BadCheckpoint, *INVALID_ARCHIVE) as error:
                     raise TransferError(f"{work_id}'s checkpoint cannot be unpacked: {error}") from None
-                return dict(checkpoint)
+                return checkpoint
             newer = (await Items(client).get(work_id)).get("checkpoint")
-            if newer in (None, checkpoint):
+            if newer is None or newer == checkpoint:
                 break
             checkpoint = newer
     raise CheckpointGone(
@@ -50,14 +51,16 @@ async def download_checkpoint(client: Client, item: Mapping[str, Any], path: Pat
     )
 
 
-def _newest_of_each_rank(checkpoint: Save) -> list[Save]:
-    newest: dict[int, Save] = {}
-    for save in checkpoint.get("saves") or [checkpoint]:
-        newest.setdefault(save.get("rank", 0), save)
+def _newest_of_each_rank(checkpoint: ItemCheckpoint) -> list[SavedFiles]:
+    if not checkpoint.get("saves"):
+        return [checkpoint]
+    newest: dict[int, SavedFiles] = {}
+    for save in checkpoint["saves"]:
+        newest.setdefault(save["rank"], save)
     return [newest[rank] for rank in sorted(newest)]
 
 
-async def _fetch(client: Client, saves: Sequence[Save], scratch: Path, progress: Progress | None) -> bool:
+async def _fetch(client: Client, saves: Sequence[SavedFiles], scratch: Path, progress: Progress | None) -> bool:
     """Download the files that ``scratch`` lacks. Returns False if no node has one of them."""
     total_bytes, done_bytes = sum(save["bytes"] for save in saves), 0
 
@@ -78,7 +81,7 @@ async def _fetch(client: Client, saves: Sequence[Save], scratch: Path, progress:
     return True
 
 
-def _unpack(saves: Sequence[Save], scratch: Path, path: Path) -> None:
+def _unpack(saves: Sequence[SavedFiles], scratch: Path, path: Path) -> None:
     """``path`` appears only when it is complete."""
 
     @contextmanager

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.client.cluster import Client
 from ringraft.client.items import Items
 from ringraft.client.transfer import Progress
+
+if TYPE_CHECKING:
+    from ringraft.responses.work import ComparisonTable, Metrics
 
 ROWS_MAX: Final = 50_000
 IDS_MAX: Final = 100
@@ -30,22 +33,27 @@ def chosen(group: str | None, work_ids: Sequence[str] | None) -> dict[str, str]:
     return {"ids": ",".join(work_ids or ())} if group is None else {"group": group}
 
 
-async def read_table(client: Client, query: Mapping[str, str | None], limit: int | None) -> dict[str, Any]:
+async def read_table(client: Client, query: Mapping[str, str | None], limit: int | None) -> ComparisonTable:
     """The answer of ``GET /work/compare`` with the first ``limit`` rows, or all. None in ``query`` is left out."""
     params = {name: value for name, value in query.items() if value is not None}
     params["limit"] = str(ROWS_MAX if limit is None else min(limit, ROWS_MAX))
-    table: dict[str, Any] = await client.get("/work/compare", params=params, wait_s=BUILD_S)
+    table, cursor = await _read_page(client, params)
     rows = {row["work_id"]: row for row in table["items"]}
-    while (cursor := table.pop("next_cursor")) is not None and (limit is None or len(rows) < limit):
-        page = await client.get("/work/compare", params=params | {"cursor": cursor}, wait_s=BUILD_S)
+    while cursor is not None and (limit is None or len(rows) < limit):
+        page, cursor = await _read_page(client, params | {"cursor": cursor})
         # Rows of a running sweep may move between two pages.
         rows |= {row["work_id"]: row for row in page["items"]}
         table["reruns"] |= page["reruns"]
-        table["next_cursor"] = page["next_cursor"]
-    return table | {"items": list(rows.values())[:limit]}
+    table["items"] = list(rows.values())[:limit]
+    return table
 
 
-def with_floats(table: Mapping[str, Any]) -> list[dict[str, Any]]:
+async def _read_page(client: Client, params: Mapping[str, str]) -> tuple[ComparisonTable, str | None]:
+    page = await client.get("/work/compare", params=params, wait_s=BUILD_S)
+    return page, page.pop("next_cursor")
+
+
+def with_floats(table: ComparisonTable) -> list[dict[str, Any]]:
     """The table's rows, with the reported NaN and infinities as floats instead of strings."""
     reported = [column["name"] for column in table["columns"] if column["kind"] != "param"]
     return [
@@ -55,16 +63,16 @@ def with_floats(table: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 async def read_metrics(
     client: Client, work_ids: Sequence[str], params: Mapping[str, Any], progress: Progress | None = None
-) -> dict[str, Mapping[str, Any]]:
+) -> dict[str, Metrics]:
     """The answer of ``GET /work/item/{id}/metrics`` for each id, in the order of the ids."""
-    found: dict[str, Mapping[str, Any]] = {}
+    answers: dict[str, Metrics] = {}
     waiting = iter(work_ids)
 
     async def read_next() -> None:
         for work_id in waiting:
-            found[work_id] = await Items(client).metrics(work_id, **params)
+            answers[work_id] = await Items(client).metrics(work_id, **params)
             if progress is not None:
-                progress(len(found), len(work_ids))
+                progress(len(answers), len(work_ids))
 
     readers = [asyncio.create_task(read_next()) for _ in range(READS_AT_ONCE)]
     try:
@@ -73,4 +81,4 @@ async def read_metrics(
         for reader in readers:
             reader.cancel()
         await asyncio.gather(*readers, return_exceptions=True)
-    return {work_id: found[work_id] for work_id in work_ids}
+    return {work_id: answers[work_id] for work_id in work_ids}

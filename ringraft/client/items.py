@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 from ringraft.client.errors import ApiError
 from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import FINAL
-from ringraft.client.subject import Json, Subject, given
+from ringraft.client.subject import Subject, given
 
 if TYPE_CHECKING:
     from ringraft.responses import parts, work
@@ -17,7 +17,7 @@ LONG_POLL_S: Final = 20.0
 """The duration of one long poll."""
 
 
-def require_content(item: Mapping[str, Any]) -> None:
+def require_content(item: work.WorkItem) -> None:
     """Raise ApiError (403) for a job whose config and files the cluster has withheld from this credential."""
     if "withheld" in item:
         detail = f"the job {item['work_id']} is withheld from this credential: {item['withheld']}"
@@ -27,7 +27,19 @@ def require_content(item: Mapping[str, Any]) -> None:
 class Items(Subject):
     """``filters`` are the query parameters of the list. A change takes either ``work_id`` or ``group``."""
 
-    async def add(self, item: Mapping[str, Any], *, local: bool = False, key: str | None = None) -> Json:
+    @overload
+    async def add(
+        self, item: Mapping[str, Any], *, local: Literal[False] = False, key: str | None = None
+    ) -> work.Added: ...
+
+    @overload
+    async def add(
+        self, item: Mapping[str, Any], *, local: bool, key: str | None = None
+    ) -> work.Added | work.HeldOffline: ...
+
+    async def add(
+        self, item: Mapping[str, Any], *, local: bool = False, key: str | None = None
+    ) -> work.Added | work.HeldOffline:
         """With ``local``, a node without a quorum buffers the item. The ``status`` is then ``queued_locally``."""
         return await self._write("/work/add", item, key, params={"local": "1"} if local else None)
 
@@ -59,7 +71,7 @@ class Items(Subject):
     async def folded_until(self, group: str) -> str | None:
         """The time up to which items of a loop's group were folded into totals; None if none was."""
         found: work.Found = await self._get("/work/search", group=group, limit=1)
-        return found.get("folded_until")
+        return found["folded_until"]
 
     async def buffered(self) -> list[work.OfflineAdd]:
         return await self._all("/work/local")
@@ -72,6 +84,17 @@ class Items(Subject):
 
     async def capable(self, work_id: str) -> list[work.CapableWorker]:
         return await self._items(f"/work/capable/{work_id}")
+
+    async def attempts(self, work_id: str) -> list[work.AttemptRow]:
+        return await self._items(f"/work/item/{work_id}/attempts")
+
+    async def resources(self, work_id: str) -> work.Resources:
+        """The newest attempt's use of CPUs, memory and GPUs."""
+        return await self._get(f"/work/item/{work_id}/resources")
+
+    async def output(self, work_id: str, **selection: Any) -> work.Output:
+        """One part of an attempt's output. ``Queue.follow_logs`` reads them all."""
+        return await self._get(f"/work/item/{work_id}/output", **selection)
 
     async def metrics(self, work_id: str, **selection: Any) -> work.Metrics:
         return await self._get(f"/work/item/{work_id}/metrics", **selection)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ringraft.base.invocation import Invocation, parse
 from ringraft.client.cluster import Client
@@ -14,7 +14,7 @@ from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import FINAL
 
 if TYPE_CHECKING:
-    from ringraft.responses.work import AttemptRow
+    from ringraft.responses.work import AttemptRow, Output
 
 LONG_POLL_S: Final = 10.0
 POLL_S: Final = 0.5
@@ -33,11 +33,6 @@ async def read_log(client: Client, work_id: str, attempt: int | None = None, ran
     """Return the stored output of one attempt, by default the newest."""
     answer = await client.request("GET", f"/work/item/{work_id}/log", params=selection(attempt, rank))
     return answer.content.decode(errors="replace")
-
-
-async def read_resources(client: Client, work_id: str) -> dict[str, Any]:
-    """Return the newest attempt's use of CPUs, memory and GPUs."""
-    return dict(await client.get(f"/work/item/{work_id}/resources"))
 
 
 async def read_invocation(
@@ -65,7 +60,7 @@ async def follow_log(
     work_id: str,
     attempt: int | None = None,
     rank: int = 0,
-    on_attempt: Callable[[int, str], None] = lambda number, node_id: None,
+    on_attempt: Callable[[int, str | None], None] = lambda number, node_id: None,
 ) -> AsyncIterator[str]:
     """Yield an item's output as it is written.
 
@@ -100,16 +95,15 @@ async def follow_log(
         number, offset = number + 1, 0
 
 
-async def _read_page(client: Client, work_id: str, query: Mapping[str, float]) -> Any:
+async def _read_page(client: Client, work_id: str, query: Mapping[str, float]) -> Output:
     """Return the next part of the output. A node that is behind, as after its restart, is given time to catch up."""
-    path, wait_s = f"/work/item/{work_id}/output", query.get("wait_s", 0.0)
     with outlasting_outages():
         for _ in range(LAG_TRIES):
             try:
-                return await client.get(path, params=query, wait_s=wait_s)
+                return await Items(client).output(work_id, **query)
             except ApiError as error:
                 if error.code != "not_found":
                     raise
             await Items(client).get(work_id, consistency="linearizable")
             await asyncio.sleep(POLL_S)
-        return await client.get(path, params=query, wait_s=wait_s)
+        return await Items(client).output(work_id, **query)

@@ -23,7 +23,7 @@ from ringraft.client.transfer import Progress
 from ringraft.client.work import LEASE_S, Work
 
 if TYPE_CHECKING:
-    from ringraft.responses.work import AttemptRow
+    from ringraft.responses.work import AttemptRow, Claimed
 
 logger = logging.getLogger(__name__)
 
@@ -110,15 +110,15 @@ class Queue:
 
     async def cancel(self, work_id: str | None = None, *, group: str | None = None) -> int:
         """Cancel an item or a group. Returns the number of items cancelled."""
-        return int((await Items(self.client).cancel(work_id, group=group))["count"])
+        return (await Items(self.client).cancel(work_id, group=group))["count"]
 
     async def retry(self, work_id: str | None = None, *, group: str | None = None) -> int:
         """Requeue a FAILED or CANCELLED item, or those of a group, with new attempts. Returns their number."""
-        return int((await Items(self.client).retry(work_id, group=group))["count"])
+        return (await Items(self.client).retry(work_id, group=group))["count"]
 
     async def attempts(self, work_id: str) -> list[AttemptRow]:
         """The item's attempts, oldest first, each with its number (``attempt``), ``node_id`` and ``outcome``."""
-        return list((await self.client.get(f"/work/item/{work_id}/attempts"))["items"])
+        return await Items(self.client).attempts(work_id)
 
     async def logs(self, work_id: str, attempt: int | None = None, *, rank: int = 0) -> str:
         """Return the output of one attempt, by default the newest. ``rank`` selects a node of a multi-node item."""
@@ -223,7 +223,7 @@ class Queue:
             body["capabilities"] = capabilities
         if wait_s:
             body["wait_s"] = wait_s
-        answer = await self.client.post("/work/claim", body, wait_s=wait_s)
+        answer: Claimed = await self.client.post("/work/claim", body, wait_s=wait_s)
         return Work(self.client, answer["items"][0], node_id, lease_s) if answer["items"] else None
 
     async def events(self, *, since: int | None = None) -> AsyncIterator[Event]:
@@ -232,7 +232,7 @@ class Queue:
         while True:
             with outlasting_outages():
                 page = await Nodes(self.client).events(since=seq, wait_s=LONG_POLL_S)
-            if page.get("lost"):
+            if page["lost"]:
                 yield Event(seq, "lost", None, {})
             for body in page["items"]:
                 yield Event.of(body)

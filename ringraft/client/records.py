@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Final, TypedDict
+from typing import TYPE_CHECKING, Any, Final, TypedDict
+
+if TYPE_CHECKING:
+    from ringraft.responses import cluster, work
 
 FINAL: Final = frozenset({"COMPLETED", "FAILED", "CANCELLED"})
 
@@ -35,10 +38,10 @@ class WorkItem:
     error: str | None
     created_at: datetime
     finished_at: datetime | None
-    raw: Mapping[str, Any] = field(repr=False, compare=False)
+    raw: work.WorkItem = field(repr=False, compare=False)
 
     @classmethod
-    def of(cls, body: Mapping[str, Any]) -> WorkItem:
+    def of(cls, body: work.WorkItem) -> WorkItem:
         held = body["lease"]
         return cls(
             work_id=body["work_id"],
@@ -47,12 +50,12 @@ class WorkItem:
             state=body["state"],
             attempt=body["attempt"],
             max_attempts=body["max_attempts"],
-            lease=None if held is None else Lease(held["node_id"], held["token"], time_of(held.get("expires_at"))),
+            lease=None if held is None else Lease(held["node_id"], held["token"], time_of(held["expires_at"])),
             progress=body["progress"],
             result=body["result"],
             error=body["error"],
             created_at=datetime.fromisoformat(body["created_at"]),
-            finished_at=time_of(body.get("finished_at")),
+            finished_at=time_of(body["finished_at"]),
             raw=body,
         )
 
@@ -75,7 +78,7 @@ class Added:
     warnings: tuple[str, ...] = ()
 
     @classmethod
-    def of(cls, body: Mapping[str, Any]) -> Added:
+    def of(cls, body: work.Added) -> Added:
         return cls(body["work_id"], body["status"], tuple(body.get("warnings") or ()))
 
 
@@ -102,7 +105,7 @@ class Event:
     data: Mapping[str, Any]
 
     @classmethod
-    def of(cls, body: Mapping[str, Any]) -> Event:
+    def of(cls, body: cluster.Event) -> Event:
         return cls(body["seq"], body["type"], time_of(body["at"]), body["data"])
 
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.base import run_config
 from ringraft.base.schema import ID_CHARS_MAX
@@ -20,27 +20,18 @@ from ringraft.client.artifacts import group_items
 from ringraft.client.batches import add_items
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.files import Files
 from ringraft.client.items import Items, require_content
 from ringraft.client.records import FINAL
+from ringraft.payloads.job import JobConfig
+
+if TYPE_CHECKING:
+    from ringraft.requests.work import Gang, NewWorkItem, RerunOf
+    from ringraft.responses.work import WorkItem
 
 STOPPED: Final = ("FAILED", "CANCELLED")
-KEPT_FIELDS: Final = (
-    "work_type",
-    "priority",
-    "max_attempts",
-    "timeout_s",
-    "grace_s",
-    "target_node",
-    "excluded_nodes",
-    "on_dependency_failure",
-    "unique_key",
-    "group",
-)
-"""The fields that a rerun takes from the earlier item as the API shows them."""
 _NUMBERED: Final = re.compile(r"(.+)\.([0-9]{1,9})")
-
-Item = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,23 +61,23 @@ class Rerun:
     """An item that was added, beside the earlier one."""
 
     work_id: str
-    earlier: Item
+    earlier: WorkItem
     has_new_code: bool
 
 
-def current_items(items: Iterable[Item]) -> list[Item]:
+def current_items(items: Iterable[WorkItem]) -> list[WorkItem]:
     """Return the items without those that a later rerun stands for."""
     by_id = {item["work_id"].lower(): item for item in items}
-    newest: dict[str, Item] = {}
+    newest: dict[str, WorkItem] = {}
     for item in sorted(by_id.values(), key=lambda item: (item["created_at"], "rerun_of" in item)):
         newest[_first_of_series(item, by_id)] = item
     current_ids = {item["work_id"] for item in newest.values()}
     return [item for item in by_id.values() if item["work_id"] in current_ids]
 
 
-def _first_of_series(item: Item, by_id: Mapping[str, Item]) -> str:
+def _first_of_series(item: WorkItem, by_id: Mapping[str, WorkItem]) -> str:
     """Return the lower-case id of the item that began the series. It may no longer exist."""
-    work_id: str = item["work_id"].lower()
+    work_id = item["work_id"].lower()
     seen = set()
     while work_id in by_id and "rerun_of" in by_id[work_id] and work_id not in seen:
         seen.add(work_id)  # The id of a deleted item may have been used again.
@@ -95,12 +86,12 @@ def _first_of_series(item: Item, by_id: Mapping[str, Item]) -> str:
 
 
 async def rerun(
-    client: Client, earlier: Sequence[Item], changes: Changes, *, resume: bool, progress: runs.StepProgress
+    client: Client, earlier: Sequence[WorkItem], changes: Changes, *, resume: bool, progress: runs.StepProgress
 ) -> tuple[list[Rerun], list[str]]:
     """Add a rerun of each item, and return them with the warnings. Raises ValueError before anything is added."""
     for item in earlier:
         _check_item(item, changes)
-    if changes.command and len({tuple(item["config"]["command"]) for item in earlier}) > 1:
+    if changes.command and len({tuple(JobConfig.of(item["config"]).command) for item in earlier}) > 1:
         raise ValueError("the items have different commands, which the new one would all replace; rerun each by its id")
     if "work_id" in changes.fields and len(earlier) > 1:
         raise ValueError(f"--id names one item, and {len(earlier)} are to run again; leave it out")
@@ -114,6 +105,7 @@ async def rerun(
     successors = newest | {
         _first_of_series(item, by_id): work_id for item, work_id in zip(earlier, new_ids, strict=True)
     }
+    completed = {work_id for work_id, item in by_id.items() if item["state"] == "COMPLETED"}
     requests = []
     for item, config, work_id in zip(earlier, configs, new_ids, strict=True):
         dependencies = [
@@ -121,12 +113,17 @@ async def rerun(
             for name in item["depends_on"]
         ]
         # A completed dependency holds nothing back, and the queue refuses one that has moved to the archive.
-        dependencies = [name for name in dependencies if by_id.get(name.lower(), {}).get("state") != "COMPLETED"]
-        own = {"work_id": work_id, "config": config, "rerun_of": {"work_id": item["work_id"], "resume": resume}}
-        if git := new_git if changes.workdir else item.get("workdir_git"):
-            own["workdir_git"] = git
-        requests.append({"depends_on": dependencies, **_fields(item, changes.fields), **own})
-    await asyncio.to_thread(runs.approve, client, [request for request in requests if _is_command(request)])
+        dependencies = [name for name in dependencies if name.lower() not in completed]
+        new_fields = fields_of(lambda: NewWorkItem)(
+            work_type=item["work_type"],
+            work_id=work_id,
+            config=config,
+            rerun_of=fields_of(lambda: RerunOf)(work_id=item["work_id"], resume=resume),
+            workdir_git=if_given(new_git if changes.workdir else item.get("workdir_git")),
+        )
+        requests.append({"depends_on": dependencies, **_fields(item, changes.fields), **new_fields})
+    commands = [request for item, request in zip(earlier, requests, strict=True) if _is_command(item)]
+    await asyncio.to_thread(runs.approve, client, commands)
     answers = await add_items(client, requests, lambda done, total: progress(runs.SUBMIT_STEP, done, total))
     added = []
     for item, config, answer in zip(earlier, configs, answers, strict=True):
@@ -146,19 +143,19 @@ async def rerun(
     return added, list(dict.fromkeys(warnings))
 
 
-async def _check_checkpoint(client: Client, item: Item) -> None:
+async def _check_checkpoint(client: Client, item: WorkItem) -> None:
     """Raises ValueError. Each attempt would hold its slot for minutes while it waits for the files."""
-    for sha256 in (item.get("checkpoint") or {}).get("files", ())[:1]:
+    for sha256 in item["checkpoint"]["files"][:1] if "checkpoint" in item else ():
         if await Files(client).is_missing(sha256):
             fault = f"the checkpoint of {item['work_id']} was deleted, has expired, or is on no running node"
             raise ValueError(f"{fault}; rerun that item without --resume")
 
 
-async def _related(client: Client, earlier: Sequence[Item]) -> dict[str, Item]:
+async def _related(client: Client, earlier: Sequence[WorkItem]) -> dict[str, WorkItem]:
     """Return by lower-case id the items, their groups, their dependencies and the groups of stopped dependencies."""
     groups = sorted({item["group"] for item in earlier if item["group"]})
-    known = [item for group in groups for item in await group_items(client, group)]
-    by_id = {item["work_id"].lower(): item for item in (*known, *earlier)}
+    members = [item for group in groups for item in await group_items(client, group)]
+    by_id = {item["work_id"].lower(): item for item in (*members, *earlier)}
     for name in dict.fromkeys(name for item in earlier for name in item["depends_on"]):
         if name.lower() in by_id:
             continue
@@ -174,11 +171,11 @@ async def _related(client: Client, earlier: Sequence[Item]) -> dict[str, Item]:
     return by_id
 
 
-def _is_command(item: Item) -> bool:
-    return bool(item["work_type"] == run_config.RUN_TYPE)
+def _is_command(item: WorkItem) -> bool:
+    return item["work_type"] == run_config.RUN_TYPE
 
 
-def _check_item(item: Item, changes: Changes) -> None:
+def _check_item(item: WorkItem, changes: Changes) -> None:
     require_content(item)
     work_id = item["work_id"]
     if item["state"] not in FINAL:
@@ -191,7 +188,7 @@ def _check_item(item: Item, changes: Changes) -> None:
         )
 
 
-def _new_ids(earlier: Sequence[Item], taken: Collection[str], wanted_id: str | None) -> list[str]:
+def _new_ids(earlier: Sequence[WorkItem], taken: Collection[str], wanted_id: str | None) -> list[str]:
     """Return ``ID.2`` for each item, or the next number that is free in its group."""
     if wanted_id is not None:
         return [wanted_id]
@@ -211,11 +208,23 @@ def _new_ids(earlier: Sequence[Item], taken: Collection[str], wanted_id: str | N
     return new_ids
 
 
-def _fields(item: Item, changed: Mapping[str, Any]) -> dict[str, Any]:
-    fields = {name: item[name] for name in KEPT_FIELDS if item.get(name) is not None}
-    if item["gang"] is not None:
-        fields["gang"] = {"size": item["gang"]["size"], "timeout_s": item["gang"]["timeout_s"]}
-    needs = dict(item["requirements"])
+def _fields(item: WorkItem, changed: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields that a rerun takes from the earlier item, with the ``changed`` ones in their place."""
+    gang = item["gang"]
+    fields = fields_of(lambda: NewWorkItem)(
+        work_type=item["work_type"],
+        priority=item["priority"],
+        max_attempts=item["max_attempts"],
+        timeout_s=if_given(item["timeout_s"]),
+        grace_s=if_given(item.get("grace_s")),
+        target_node=if_given(item["target_node"]),
+        excluded_nodes=item["excluded_nodes"],
+        on_dependency_failure=item["on_dependency_failure"],
+        unique_key=if_given(item["unique_key"]),
+        group=if_given(item["group"]),
+        gang=if_given(gang and fields_of(lambda: Gang)(size=gang["size"], timeout_s=gang["timeout_s"])),
+    )
+    needs: dict[str, Any] = dict(item["requirements"])
     for name, need in changed.get("requirements", {}).items():
         if name == "gpu" and isinstance(need, str):
             need = {"names": [need]}
@@ -226,7 +235,7 @@ def _fields(item: Item, changed: Mapping[str, Any]) -> dict[str, Any]:
 
 
 async def _configs(
-    client: Client, earlier: Sequence[Item], changes: Changes, progress: runs.StepProgress
+    client: Client, earlier: Sequence[WorkItem], changes: Changes, progress: runs.StepProgress
 ) -> tuple[list[dict[str, Any]], list[str]]:
     """Return each item's new config, and the warnings. The changed files are uploaded once."""
     inputs = await asyncio.to_thread(runs.inputs_by_name, changes.inputs)
@@ -243,26 +252,27 @@ async def _configs(
     # A setup needs a bundle, which is empty without a working directory.
     bundled = [config for config in commands if changes.workdir or ("setup" in config and "bundle" not in config)]
     submission = runs.Submission(bundled or [{}], changes.workdir, inputs, warnings)
-    submission.stored_inputs = {name for config in commands for name in config.get("inputs", ())}
+    submission.stored_inputs = {name for config in commands for name in JobConfig.of(config).inputs}
     files = await runs.upload(client, submission, progress)
     for config in bundled:
         config["bundle"] = files["bundle"]
     for config in commands if inputs else ():
-        config["inputs"] = config.get("inputs", {}) | files["inputs"]
+        config["inputs"] = {**JobConfig.of(config).inputs, **files["inputs"]}
     return configs, submission.warnings
 
 
-def _config(item: Item, changes: Changes, inputs: Mapping[str, Path]) -> dict[str, Any]:
+def _config(item: WorkItem, changes: Changes, inputs: Mapping[str, Path]) -> dict[str, Any]:
     """Return an item's new config, still without the hashes of new files. Does blocking file I/O."""
     old = item["config"]
     if not _is_command(item):
         return {**old, **changes.values}
-    setup = changes.setup or old.get("setup")
+    job = JobConfig.of(old)
+    setup = changes.setup or job.setup
     command, variables = runs.new_variables(changes.command, changes.env)
-    env, secrets = {**old.get("env", {}), **variables}, [*old.get("secrets", ()), *changes.secrets]
-    config = {**old, **runs.common_config(command or old["command"], setup, env, secrets)}
-    if changes.setup_files or (changes.workdir is not None and "setup_files" in old):
-        config["setup_files"] = runs.setup_files_in(changes.setup_files or old["setup_files"], setup, changes.workdir)
+    env, secrets = {**job.env, **variables}, [*job.secrets, *changes.secrets]
+    config = {**old, **runs.common_config(command or job.command, setup, env, secrets)}
+    if changes.setup_files or (changes.workdir is not None and job.setup_files):
+        config["setup_files"] = runs.setup_files_in(changes.setup_files or job.setup_files, setup, changes.workdir)
     for kind, names in runs.input_kinds(inputs).items():
         config[kind] = [*(name for name in old.get(kind, ()) if name not in inputs), *names]
         if not config[kind]:
@@ -271,6 +281,6 @@ def _config(item: Item, changes: Changes, inputs: Mapping[str, Path]) -> dict[st
         name = min(unused)
         raise ValueError(f"--set {name}: the command of {item['work_id']} has no {{{name}}}; give a new one after --")
     if changes.values:
-        config["values"] = {**old.get("values", {}), **changes.values}
+        config["values"] = {**job.values, **changes.values}
     runs.check_config(config, inputs)
     return config

@@ -35,6 +35,7 @@ from ringraft.client.file_limit import check_sizes
 from ringraft.client.nodes import Raft
 from ringraft.client.records import Job
 from ringraft.client.transfer import Upload, put_file
+from ringraft.payloads.job import JobConfig
 
 ARRAY_ITEMS_MAX: Final = 10_000
 """The most items in a job array. It equals the default of ``queue.group_items_max``, the size limit of a group."""
@@ -79,8 +80,8 @@ class Submission:
             )
         if array is not None and each is not None:
             raise ValueError("--array and --each cannot be used together; each row already has an {index}")
-        command, env = new_variables(command, env)
-        common = common_config(command, setup, env, secret_names)
+        arguments, env = new_variables(command, env)
+        common = common_config(arguments, setup, env, secret_names)
         found = cls([common], None if workdir is None else Path(workdir), inputs_by_name(inputs))
         listed = input_kinds(found.inputs) | {"setup_files": setup_files_in(setup_files, setup, found.workdir)}
         common |= {name: names for name, names in listed.items() if names}
@@ -94,9 +95,9 @@ class Submission:
             rows = _rows(each, commas)
             found.configs = _configs_of_rows(common, rows, used, found.inputs)
             found.warnings += rows.warnings
-        found.warnings += placeholder_warnings(used, found.configs[0]) + found._file_warnings(common["command"])
+        found.warnings += placeholder_warnings(used, found.configs[0]) + found._file_warnings(arguments)
         if not setup:  # A setup may fetch the script.
-            found.warnings += found._script_warnings(common["command"])
+            found.warnings += found._script_warnings(arguments)
         return found
 
     def _file_warnings(self, command: list[str]) -> list[str]:
@@ -275,7 +276,7 @@ def placeholder_warnings(used: set[str], config: Mapping[str, Any]) -> list[str]
     An unknown ``{name}`` is passed on unchanged, so a misspelled column would otherwise go unnoticed.
     """
     known = run_config.values_of(config)
-    columns = {name.lower(): name for name in config.get("values", {})}
+    columns = {name.lower(): name for name in JobConfig.of(config).values}
     listed = ", ".join(f"{{{name}}}" for name in columns.values())
     warnings, unknown = [], []
     for name in sorted(used - known.keys()):
@@ -392,7 +393,7 @@ async def upload(client: Client, submission: Submission, report: StepProgress) -
             directory = submission.workdir or Path(scratch)
             inputs = {name: directory / name for name in submission.stored_inputs} | submission.inputs
             large = [name for name, path in inputs.items() if await asyncio.to_thread(_is_large, path)]
-            needed = submission.configs[0].get("setup_files", ())
+            needed = JobConfig.of(submission.configs[0]).setup_files
             try:
                 bundle = await asyncio.to_thread(
                     pack, directory, archive, left_out=large, setup_files=needed, is_for_job=True

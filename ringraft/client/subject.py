@@ -14,6 +14,7 @@ from ringraft.client.outages import is_outlasting
 
 if TYPE_CHECKING:
     from ringraft.client.cluster import Client
+    from ringraft.responses.parts import Items, Page
 
 PAGE_MAX: Final = 1000
 """The most rows that the REST API allows in one page."""
@@ -55,7 +56,7 @@ class Subject:
         rows: list[T] = []
         cursor = None
         while (size := PAGE_MAX if limit is None else min(PAGE_MAX, limit - len(rows))) > 0:
-            page: Json = await self._get(path, **query, limit=size, cursor=cursor)
+            page: Page[T] = await self._get(path, **query, limit=size, cursor=cursor)
             rows += page["items"]
             if (cursor := page.get("next_cursor")) is None:
                 break
@@ -63,8 +64,8 @@ class Subject:
 
     async def _items(self, path: str, /, **query: Any) -> list[T]:
         """The rows of a list that has no pages."""
-        found: Json = await self._get(path, **query)
-        return list(found["items"])
+        answer: Items[T] = await self._get(path, **query)
+        return answer["items"]
 
     async def _write(self, path: str, body: Any, key: str | None, **options: Any) -> T:
         return await self._send(path, body, key=key or self.client.new_key(), **options)

@@ -6,13 +6,16 @@ import asyncio
 import logging
 from collections.abc import Mapping
 from types import TracebackType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, completion, exit_code, raised
 from ringraft.base.payload import NotStorable, largest_field, storable_progress
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError
 from ringraft.client.records import WorkItem
+
+if TYPE_CHECKING:
+    from ringraft.responses import work
 
 logger = logging.getLogger(__name__)
 
@@ -58,7 +61,7 @@ class Work:
     raises LeaseGone. ``progress`` may be set at any time and from any thread, and is sent with the next renewal.
     """
 
-    def __init__(self, client: Client, body: Mapping[str, Any], node_id: str, lease_s: float) -> None:
+    def __init__(self, client: Client, body: work.WorkItem, node_id: str, lease_s: float) -> None:
         self.item = WorkItem.of(body)
         self.result: Any = None
         self.progress: Any = None
@@ -67,6 +70,7 @@ class Work:
         self._client = client
         self._node_id = node_id
         self._lease_s = lease_s
+        assert body["lease"] is not None
         self._lease_ref = {"work_id": self.item.work_id, "token": body["lease"]["token"]}
         self._renewer: asyncio.Task[None] | None = None
 
@@ -180,7 +184,7 @@ class Work:
             if not answer["ok"] or answer.get("cancel"):
                 self.gone.set()
 
-    async def _renew(self, deadline_s: float) -> Mapping[str, Any]:
+    async def _renew(self, deadline_s: float) -> work.Renewal:
         """Renew the lease and send the progress. If the cluster refuses the progress, renew without it.
 
         Raises ClientError.
@@ -204,10 +208,10 @@ class Work:
             )
         return answer or await self._send_renewal(self._lease_ref, deadline_s)
 
-    async def _send_renewal(self, lease: Mapping[str, Any], deadline_s: float) -> Mapping[str, Any]:
+    async def _send_renewal(self, lease: Mapping[str, Any], deadline_s: float) -> work.Renewal:
         body = {"node_id": self._node_id, "leases": [lease]}
-        answer: Mapping[str, Any] = (await self._client.post("/work/renew", body, deadline_s=deadline_s))["leases"][0]
-        return answer
+        renewed: work.Renewed = await self._client.post("/work/renew", body, deadline_s=deadline_s)
+        return renewed["leases"][0]
 
     async def _stop_renewing(self) -> None:
         if self._renewer is not None:

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from ringraft.base.filenames import safe_name
-from ringraft.cli.support import items
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import plural, printed, render, transfer_bar
 from ringraft.client import Client
 from ringraft.client.checkpoints import DIRECTORY, CheckpointGone, download_checkpoint
 from ringraft.client.items import require_content
 
+if TYPE_CHECKING:
+    from ringraft.responses.work import WorkItem
 
-async def download_checkpoints(client: Client, found: Sequence[items.Item], to: Path, *, by_item: bool) -> None:
+
+async def download_checkpoints(client: Client, found: Sequence[WorkItem], to: Path, *, by_item: bool) -> None:
     """Unpack the checkpoint of each item that has one, and print where it is. Raises CommandFailed, OSError."""
     for item in found:
         require_content(item)

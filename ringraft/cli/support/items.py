@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -34,8 +34,10 @@ from ringraft.client.records import FINAL
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.work import WorkItem
 
-Item = Mapping[str, Any]
+
+T = TypeVar("T")
 
 COLUMNS = ("WORK ID", "TYPE", "STATE", "?PRIO#", "TRY", "NODE", "?AGE#", "ERROR~", "+GROUP", "+CREATED", "+CONFIG")
 RESULT_CHARS_MAX = 200
@@ -52,7 +54,7 @@ EXPLAINED_MAX = 10
 """The most items that one search for such a reason asks about."""
 
 
-async def read(client: Client, work_id: str) -> Item:
+async def read(client: Client, work_id: str) -> WorkItem:
     """Return the item with this id, or else the only item in the queue whose id starts with it."""
     try:
         return await Items(client).get(work_id)
@@ -69,7 +71,7 @@ async def read(client: Client, work_id: str) -> Item:
         return found[0]
 
 
-async def changes(client: Client, work_ids: Iterable[str]) -> AsyncIterator[Item]:
+async def changes(client: Client, work_ids: Iterable[str]) -> AsyncIterator[WorkItem]:
     """Yield each item now and whenever its state, node or progress changes, until all have finished."""
     import asyncio
 
@@ -79,8 +81,8 @@ async def changes(client: Client, work_ids: Iterable[str]) -> AsyncIterator[Item
         for work_id in list(open_ids):
             with outlasting_outages():
                 item = await Items(client).get(work_id)
-            node_id = lease["node_id"] if (lease := item.get("lease")) else None
-            mark = (item["state"], node_id, item.get("progress"), item.get("waiting"), item["attempt"])
+            node_id = lease["node_id"] if (lease := item["lease"]) else None
+            mark = (item["state"], node_id, item["progress"], item.get("waiting"), item["attempt"])
             if seen.get(work_id) != mark:
                 seen[work_id] = mark
                 yield item
@@ -129,9 +131,10 @@ async def explaining_delay(client: Client, work_ids: Sequence[str], group: str |
             await asyncio.sleep(EXPLAIN_AFTER_S)
             with suppress(ClientError):  # The wait itself reports a cluster that cannot be reached.
                 for work_id in await candidates():
-                    answer: Item = {"state": "COMPLETED"}
-                    with suppress(ApiError):  # An archived item has no reasons.
+                    try:
                         answer = await Items(client).why(work_id)
+                    except ApiError:  # An archived item has no reasons.
+                        continue
                     if answer["state"] not in FINAL and answer["reasons"]:
                         reason = readable(answer["reasons"][0]["detail"])
                         echo_err(f"{work_id} is {answer['state']}: {reason}; see ringraft work why {work_id}")
@@ -145,7 +148,7 @@ async def explaining_delay(client: Client, work_ids: Sequence[str], group: str |
         await asyncio.gather(task, return_exceptions=True)
 
 
-def print_items(found: Sequence[Item], *, quiet: bool = False) -> None:
+def print_items(found: Sequence[WorkItem], *, quiet: bool = False) -> None:
     """Print a table of the items, or only their ids."""
     if quiet:
         print_ids(item["work_id"] for item in found)
@@ -153,12 +156,12 @@ def print_items(found: Sequence[Item], *, quiet: bool = False) -> None:
     print_table(COLUMNS, map(_row, found), empty="no work items")
 
 
-def one_or_all(found: Sequence[Item]) -> Item:
+def one_or_all(answers: Sequence[T]) -> T | dict[str, Sequence[T]]:
     """The answer of a command that takes one item or several."""
-    return found[0] if len(found) == 1 else {"items": found}
+    return answers[0] if len(answers) == 1 else {"items": answers}
 
 
-def print_outcomes(found: Sequence[Item], *, quiet: bool = False) -> None:
+def print_outcomes(found: Sequence[WorkItem], *, quiet: bool = False) -> None:
     """Print finished items with their results.
 
     A single item is followed by its result or its full error. Several items get a RESULT column.
@@ -188,19 +191,19 @@ def print_outcomes(found: Sequence[Item], *, quiet: bool = False) -> None:
         print_table((*COLUMNS, "RESULT~"), rows)
 
 
-def can_reproduce(item: Item) -> bool:
+def can_reproduce(item: WorkItem) -> bool:
     """Return whether the item runs uploaded code on one machine, so that ``work reproduce`` is worth suggesting."""
-    return bool(item.get("game") or item.get("runs_code")) and not item.get("gang")
+    return bool(item.get("game") or item.get("runs_code")) and not item["gang"]
 
 
-def _can_resume(item: Item) -> bool:
+def _can_resume(item: WorkItem) -> bool:
     """Return whether the item is a user's own command and has left a checkpoint."""
     from ringraft.base.run_config import RUN_TYPE
 
-    return item["work_type"] == RUN_TYPE and "checkpoint" in item and not item.keys() & {"origin", "campaign"}
+    return item["work_type"] == RUN_TYPE and "checkpoint" in item and not (item.get("origin") or item.get("campaign"))
 
 
-def _shown_result(item: Item) -> Any:
+def _shown_result(item: WorkItem) -> Any:
     """An item's result. A long list in that of self-play, such as the moves of every game, is only counted."""
     result = item["result"]
     if item["work_type"] != "selfplay" or not isinstance(result, dict) or output_format() is OutputFormat.WIDE:
@@ -213,55 +216,54 @@ def _shown_result(item: Item) -> Any:
     }
 
 
-def _row(item: Item) -> tuple[Any, ...]:
-    error = next(iter((item.get("error") or "").splitlines()), None)
+def _row(item: WorkItem) -> tuple[Any, ...]:
+    error = next(iter((item["error"] or "").splitlines()), None)
     return (
         *(item["work_id"], item["work_type"], item["state"], item["priority"], attempts(item), node_of(item)),
-        *(age(item["created_at"]), error, item.get("group"), item["created_at"], as_text(item["config"])),
+        *(age(item["created_at"]), error, item["group"], item["created_at"], as_text(item["config"])),
     )
 
 
-def attempts(item: Item) -> str:
+def attempts(item: WorkItem) -> str:
     """Format the item's attempts as started/maximum, such as ``1/3``.
 
     The count includes a running or completed attempt. The API's ``attempt`` field counts only those that failed or
     expired.
     """
-    made = item["attempt"] + bool(item.get("lease"))
-    if item["state"] in FINAL and item.get("history") and item["history"][-1]["outcome"] in ("completed", "cancelled"):
+    made = item["attempt"] + bool(item["lease"])
+    if item["state"] in FINAL and item["history"] and item["history"][-1]["outcome"] in ("completed", "cancelled"):
         made = item["history"][-1]["attempt"]
     return fraction(made, item["max_attempts"])
 
 
-def node_of(item: Item) -> str | None:
+def node_of(item: WorkItem) -> str | None:
     """The node that runs the item, or for a finished item the node of its last attempt."""
-    if item.get("lease"):
-        return str(item["lease"]["node_id"])
-    return str(item["history"][-1]["node_id"]) if item["state"] in FINAL and item.get("history") else None
+    if item["lease"]:
+        return item["lease"]["node_id"]
+    return item["history"][-1]["node_id"] if item["state"] in FINAL and item["history"] else None
 
 
-def artifact_names(item: Item) -> str:
-    """The names of the item's artifacts. A worker may report any JSON value, and other shapes are shown as JSON."""
-    artifacts = item.get("artifacts") or []
+def artifact_names(artifacts: object) -> str:
+    """The names of an item's artifacts. A worker may report any JSON value, and other shapes are shown as JSON."""
     if not isinstance(artifacts, list):
-        return as_text(artifacts)
+        return as_text(artifacts) if artifacts else ""
     return ", ".join(as_text(one.get("name", one) if isinstance(one, dict) else one) for one in artifacts)
 
 
-def _first_artifacts(item: Item) -> str:
-    artifacts = item.get("artifacts")
+def _first_artifacts(item: WorkItem) -> str:
+    artifacts = item["artifacts"]
     if not isinstance(artifacts, list) or len(artifacts) <= ARTIFACTS_SHOWN:
-        return artifact_names(item)
-    first = artifact_names({"artifacts": artifacts[:ARTIFACTS_SHOWN]})
+        return artifact_names(artifacts)
+    first = artifact_names(artifacts[:ARTIFACTS_SHOWN])
     return f"{first} and {len(artifacts) - ARTIFACTS_SHOWN} more, which ringraft work show lists"
 
 
-def not_kept_lines(item: Item) -> str:
+def not_kept_lines(item: WorkItem) -> str:
     """One line for each file that a job has made and that was not kept, with its size and the reason."""
     return "\n".join(row.text for row in not_kept.rows_of(item))
 
 
-def exit_code_of(found: Iterable[Item]) -> ExitCode:
+def exit_code_of(found: Iterable[WorkItem]) -> ExitCode:
     """Return exit code 0 if all items are COMPLETED, else 3."""
     return ExitCode.OK if all(item["state"] == "COMPLETED" for item in found) else ExitCode.WORK_FAILED
 

@@ -22,13 +22,14 @@ from ringraft.client.training import Datasets, Games
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.work import WorkItem
 
 
 def _author_text(author: str | None) -> str:
     return f", by {author}" if author else ""
 
 
-async def of_items(client: Client, items: Sequence[Mapping[str, Any]]) -> Loss:
+async def of_items(client: Client, items: Sequence[WorkItem]) -> Loss:
     unfinished = [item for item in items if item["state"] not in FINAL]
     ids_by_author: dict[str, list[str]] = {}
     for item in unfinished:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import shutil
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -17,8 +17,11 @@ from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.output import echo_err, plural, render
 from ringraft.client.plans import Gauntlets
 
+if TYPE_CHECKING:
+    from ringraft.responses.training import Gauntlet
+    from ringraft.responses.work import WorkItem
+
 RECORDS: Final = "games.pgn"
-Item = Mapping[str, Any]
 
 
 @click.command(
@@ -52,27 +55,29 @@ async def games(target: Target, plan_id: str, to: Path | None, name: str) -> Non
     render({"id": report["id"], "path": str(to), "games": count}, f"saved {plural(count, 'game')} in {to}")
 
 
-def _counted_items(report: Mapping[str, Any], items: Sequence[Item]) -> list[Item]:
+def _counted_items(report: Gauntlet, items: Sequence[WorkItem]) -> list[WorkItem]:
     """Return the matches whose games the status has. Later ones may have ended before the test was decided."""
+    from ringraft.payloads.games import MatchConfig
+
     games_left = {row["opponent"]: row["games"] for row in report.get("opponents", ())}
     matches = [item for item in items if item["work_type"] == "evaluation" and item["state"] == "COMPLETED"]
+    configs = {item["work_id"]: MatchConfig.of(item["config"]) for item in matches}
     counted = []
-    for item in sorted(matches, key=lambda item: (item["created_at"], item["config"].get("first_game", 0))):
-        opponent = item["config"].get("opponent")
+    for item in sorted(matches, key=lambda item: (item["created_at"], configs[item["work_id"]].first_game or 0)):
+        config = configs[item["work_id"]]
+        opponent = config.opponent or ""
         is_set_aside = item["history"][-1]["node_id"].lower() in report.get("set_aside", ())
-        if (
-            item["config"].get("candidate") == report["candidate"]
-            and games_left.get(opponent, 0) > 0
-            and not is_set_aside
-        ):
+        if config.candidate == report["candidate"] and games_left.get(opponent, 0) > 0 and not is_set_aside:
             games_left[opponent] -= _games_of(item)
             counted.append(item)
     return counted
 
 
-def _games_of(item: Item) -> int:
-    result = item["result"] if isinstance(item["result"], dict) else {}
-    return sum(result[key] for key in ("wins", "draws", "losses") if type(result.get(key)) is int)
+def _games_of(item: WorkItem) -> int:
+    from ringraft.payloads.games import MatchResult
+
+    result = MatchResult.of(item["result"])
+    return sum(count for count in (result.wins, result.draws, result.losses) if type(count) is int)
 
 
 def _join(parts: Sequence[Path], to: Path) -> None:

@@ -21,6 +21,7 @@ from ringraft.client.items import Items
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.work import Added
 
 
 @click.command()
@@ -90,7 +91,7 @@ async def add(
     return await render_outcomes(target, found)
 
 
-async def _add(client: Client, item: dict[str, Any], count: int) -> list[items.Item]:
+async def _add(client: Client, item: dict[str, Any], count: int) -> list[Added]:
     from ringraft.client.batches import add_items
 
     if count == 1:
@@ -107,8 +108,8 @@ async def _add_locally(client: Client, item: dict[str, Any]) -> None:
     render(done, f"{told}; see ringraft work local", printed(done["key"]))
 
 
-def _print_ids(answers: Sequence[items.Item]) -> None:
+def _print_ids(answers: Sequence[Added]) -> None:
     for answer in answers:
         print_ids([answer["work_id"]])
-        if answer.get("status") == "exists":
+        if answer["status"] == "exists":
             echo_err(f"{answer['work_id']} already exists")

@@ -6,6 +6,7 @@ import json
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -39,7 +40,7 @@ from ringraft.cli.support.output import (
     wants_ids,
 )
 from ringraft.cli.support.reasons import mismatch, readable
-from ringraft.cli.support.request import Answer, Commands, Method, Rows, listed
+from ringraft.cli.support.request import Commands, Method, Rows, listed
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.work import arrays, policy
@@ -48,15 +49,17 @@ from ringraft.cli.work.compare import compare, render_outcomes
 from ringraft.cli.work.exec_command import exec_command
 from ringraft.cli.work.metrics import metrics
 from ringraft.cli.work.output import logs
-from ringraft.cli.work.program import READ_S, program_fields, with_program
+from ringraft.cli.work.program import READ_S, Program, program_fields, read_program
 from ringraft.cli.work.reproduce import reproduce
 from ringraft.cli.work.rerun import rerun
-from ringraft.cli.work.resources import print_resources, with_resources
+from ringraft.cli.work.resources import print_resources, read_resources
 from ringraft.client.items import Items
 from ringraft.client.outages import outlasting_outages
+from ringraft.client.subject import given
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.work import Cancelled, OfflineAdd, Resources, SavedFiles, Why, WorkItem
 
 NO_WORKER_CODES = frozenset({"NoMatchingWorker", "Unsatisfiable"})
 ARTIFACTS_CHECKED_MAX = 100
@@ -102,12 +105,21 @@ work.add_command(policy.quarantine)
 work.add_command(policy.unquarantine)
 
 
+BUFFERED: Rows[OfflineAdd] = Rows(
+    {
+        "KEY": lambda row: row["key"],
+        "STATE": lambda row: row["state"],
+        "ITEMS#": lambda row: row["count"],
+        "BUFFERED": lambda row: ago(row["taken_at"]),
+        "?SUBMIT BY": lambda row: row["hand_in_by"],
+        "DETAIL~": lambda row: row["detail"],
+    },
+    "this node has buffered no items from work add --local",
+)
 Commands(Items, work).read(
     "local", listed(Items.buffered), "List the items that a node buffered without a quorum.\n\n"
     'These come from "work add --local". The list includes the items that the cluster later refused.',
-    Rows("items", {"KEY": "key", "STATE": "state", "ITEMS#": "count", "BUFFERED": lambda one: ago(one["taken_at"]),
-                   "?SUBMIT BY": "hand_in_by", "DETAIL~": "detail"},
-         "this node has buffered no items from work add --local"),
+    BUFFERED.items,
     example="work local --addr 127.0.0.1:8771",
 )  # fmt: skip
 
@@ -149,7 +161,7 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
     is_table &= output_options().format is not OutputFormat.CSV
     groups = await arrays.newest(target.client, limit) if is_table and not params else []
     params |= {"arrays": False} if groups else {}
-    found: Sequence[items.Item] = await (reader.history if history else reader.all)(limit, **params)
+    found: Sequence[WorkItem] = await (reader.history if history else reader.all)(limit, **params)
     shown = f"the {'newest' if history else 'oldest'} {plural(limit, 'item')}"
     if "group" in params and "node_id" not in params and not history:
         merged = await _with_archived(target.client, params, found, limit + 1)
@@ -179,9 +191,9 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
         note_limit(f"the newest {plural(limit, 'group')}")
 
 
-async def _current(reader: Items, params: dict[str, Any], limit: int, array_names: set[str]) -> Sequence[items.Item]:
+async def _current(reader: Items, params: dict[str, Any], limit: int, array_names: set[str]) -> Sequence[WorkItem]:
     """Return the running items, then the waiting ones, and then those that have finished last."""
-    found: dict[str, items.Item] = {}
+    found: dict[str, WorkItem] = {}
     for state in ("RUNNING", "ASSIGNED", "PENDING", "BLOCKED"):
         found |= {item["work_id"]: item for item in await reader.all(limit - len(found), state=state, **params)}
     finished = await reader.history(limit - len(found), work_type=params.get("work_type"))
@@ -190,8 +202,8 @@ async def _current(reader: Items, params: dict[str, Any], limit: int, array_name
 
 
 async def _with_archived(
-    client: Client, params: dict[str, Any], recent: Sequence[items.Item], limit: int | None
-) -> Sequence[items.Item]:
+    client: Client, params: dict[str, Any], recent: Sequence[WorkItem], limit: int | None
+) -> Sequence[WorkItem]:
     """The ``recent`` items and the archived ones with the same filters, oldest first.
 
     The queue must be read first, so that an item that is retired between the two reads is still found.
@@ -216,13 +228,15 @@ async def show(target: Target, work_id: str) -> None:
     Examples:
       ringraft work show 7f3a
     """
-    item = await with_program(target.client, await items.read(target.client, work_id))
-    item = await with_resources(target.client, item)
+    item = await items.read(target.client, work_id)
+    program = await read_program(target.client, item)
+    resources = await read_resources(target.client, item)
     gone = [] if wants_document() else await _gone_artifacts(target.client, item)
-    render(item, lambda _: _print_item(item, gone))
+    answer = {**item, **given(program=program and asdict(program), resources=resources)}
+    render(answer, lambda _: _print_item(item, program, resources, gone))
 
 
-async def _gone_artifacts(client: Client, item: items.Item) -> list[str]:
+async def _gone_artifacts(client: Client, item: WorkItem) -> list[str]:
     """Return the names of those of an item's first artifacts that no running node has."""
     import asyncio
 
@@ -239,56 +253,56 @@ async def _gone_artifacts(client: Client, item: items.Item) -> list[str]:
     return gone
 
 
-def _print_item(item: items.Item, gone: Sequence[str]) -> None:
+def _print_item(item: WorkItem, program: Program | None, resources: Resources | None, gone: Sequence[str]) -> None:
     lost = f"{', '.join(gone)} (deleted, or only on a node that is down)" if gone else None
     print_fields([*_fields(item), ("artifacts gone", lost)])
     print_fields([("not kept", items.not_kept_lines(item)), ("withheld", item.get("withheld"))], whole=True)
-    if program := program_fields(item):
+    if fields := program_fields(item, program):
         echo()
-        print_fields(program, whole=True)
-    if "resources" in item:
-        print_resources(item["resources"])
-    if item.get("history"):
+        print_fields(fields, whole=True)
+    if resources is not None:
+        print_resources(resources)
+    if item["history"]:
         rows = (
-            (h["attempt"], h["node_id"], h["token"], h["outcome"], ago(h["at"]), h.get("reason"))
-            for h in item["history"]
+            (h["attempt"], h["node_id"], h["token"], h["outcome"], ago(h["at"]), h["reason"]) for h in item["history"]
         )
         echo()
         print_table(("^TRY#", "!NODE", "?TOKEN#", "!OUTCOME", "WHEN", "REASON~"), rows)
 
 
-def _describe_save(save: dict[str, Any]) -> str:
+def _describe_save(save: SavedFiles) -> str:
     unit = "byte" if save["bytes"] == 1 else "bytes"
     return f"{save['bytes']:,} {unit}, stored {ago(save['saved_at'])}"
 
 
-def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
+def _fields(item: WorkItem) -> Iterator[tuple[str, Any]]:
     """The item's fields, the most useful first. ``attempts`` replaces ``attempt`` and ``max_attempts``."""
-    first = {name: item[name] for name in ("work_id", "work_type", "state")}
+    first = {"work_id": item["work_id"], "work_type": item["work_type"], "state": item["state"]}
     yield from first.items()
     if item.get("waiting"):
         yield "waiting", item["waiting"].removeprefix("waiting ")
     yield "node", items.node_of(item)
     yield "attempts", items.attempts(item)
-    if item.get("started_at"):
-        end = datetime.fromisoformat(item["finished_at"]) if item.get("finished_at") else datetime.now(UTC)
+    if item["started_at"]:
+        end = datetime.fromisoformat(item["finished_at"]) if item["finished_at"] else datetime.now(UTC)
         yield "run_time", format_duration((end - datetime.fromisoformat(item["started_at"])).total_seconds())
-    omitted = {*first, "attempt", "max_attempts", "history", "waiting", "program", "resources", "withheld"}
-    if not item.get("depends_on"):
+    omitted = {*first, "attempt", "max_attempts", "history", "waiting", "withheld"}
+    if not item["depends_on"]:
         omitted.add("on_dependency_failure")
     for name, value in item.items():
         if name == "checkpoint":
-            yield name, _describe_save(value)
-            if "output" in value:
-                yield "saved_output", _describe_save(value["output"])
+            yield name, _describe_save(item["checkpoint"])
+            if "output" in item["checkpoint"]:
+                yield "saved_output", _describe_save(item["checkpoint"]["output"])
         elif name == "workdir_git":
-            yield "commit", describe_commit(value)
+            yield "commit", describe_commit(item["workdir_git"])
         elif name == "rerun_of":
-            yield name, value["work_id"] + (", from its checkpoint if it had one" if value["resume"] else "")
-        elif name == "partial_artifacts":
-            yield name, items.artifact_names({"artifacts": value})
+            earlier = item["rerun_of"]
+            yield name, earlier["work_id"] + (", from its checkpoint if it had one" if earlier["resume"] else "")
+        elif name in ("artifacts", "partial_artifacts"):
+            yield name, items.artifact_names(value)
         elif name not in omitted:
-            yield name, items.artifact_names(item) if name == "artifacts" else value
+            yield name, value
 
 
 @work.command()
@@ -311,13 +325,13 @@ async def why(target: Target, work_id: str) -> int:
     return ExitCode.OK if {r["code"] for r in answer["reasons"]} <= READY_CODES else ExitCode.ERROR
 
 
-def _print_reasons(answer: Answer) -> None:
+def _print_reasons(answer: Why) -> None:
     echo(f"{answer['work_id']} is {answer['state']}")
     for reason in answer["reasons"]:
         echo(f"  {reason['code']}: {readable(reason['detail'], with_rules=True)}")
-    for node, code in (answer.get("rejections") or {}).items():
+    for node, code in answer["rejections"].items():
         echo(f"  {node} cannot run it: {mismatch(code)}")
-    if answer.get("position") is not None and NO_WORKER_CODES.isdisjoint(r["code"] for r in answer["reasons"]):
+    if answer["position"] is not None and NO_WORKER_CODES.isdisjoint(r["code"] for r in answer["reasons"]):
         echo(f"  {plural(answer['position'], 'similar item')} ahead of it in the queue")
 
 
@@ -340,7 +354,7 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
     from ringraft.client.batches import SINGLE_READS_MAX, wait_all
 
     client = target.client
-    found: Sequence[items.Item]
+    found: Sequence[WorkItem]
     async with items.within(wait_s):
         full_ids = await _resolve_ids(client, work_ids, group)
         async with items.explaining_delay(client, full_ids, group):
@@ -369,7 +383,7 @@ async def watch(target: Target, work_ids: tuple[str, ...], group: str | None, wa
     """
     client = target.client
     async with items.within(wait_s):
-        found: dict[str, items.Item] = {}
+        found: dict[str, WorkItem] = {}
         async for item in items.changes(client, await _resolve_ids(client, work_ids, group)):
             found[item["work_id"]] = item
             if wants_document():  # One line of JSON for each change, also on a terminal.
@@ -381,22 +395,22 @@ async def watch(target: Target, work_ids: tuple[str, ...], group: str | None, wa
     return items.exit_code_of(found.values())
 
 
-def _progress(item: items.Item) -> Iterator[str]:
+def _progress(item: WorkItem) -> Iterator[str]:
     yield item["work_id"]
     yield item["state"]
-    if item.get("lease"):
+    if item["lease"]:
         yield f"on {item['lease']['node_id']}"
     if item.get("copy_lease"):
         yield f"with a copy on {item['copy_lease']['node_id']}"
-    if item.get("progress"):
+    if item["progress"]:
         yield as_text(item["progress"])
     if item.get("waiting"):
         yield item["waiting"]
-    if item.get("error"):
+    if item["error"]:
         yield item["error"].splitlines()[0]
 
 
-async def _group_items(client: Client, group: str) -> Sequence[items.Item]:
+async def _group_items(client: Client, group: str) -> Sequence[WorkItem]:
     return await _with_archived(client, {"group": group}, await Items(client).all(group=group), None)
 
 
@@ -493,7 +507,9 @@ async def priority(target: Target, priority: int, work_ids: tuple[str, ...], gro
     await _change(target, Items.set_priority, work_ids, group, priority=priority)
 
 
-async def _change(target: Target, method: Method, work_ids: tuple[str, ...], group: str | None, **more: int) -> None:
+async def _change(
+    target: Target, method: Method[Cancelled], work_ids: tuple[str, ...], group: str | None, **more: int
+) -> None:
     if bool(work_ids) == bool(group):
         raise click.UsageError("give either work ids or --group")
     chosen = [None] if group is not None else await _resolve_ids(target.client, work_ids, None)

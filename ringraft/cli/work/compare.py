@@ -24,10 +24,12 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.tables import Heading, print_table
 from ringraft.cli.support.watch import watchable
+from ringraft.cli.work.compared_rows import ComparedRow, rows_of
 from ringraft.client import ApiError, ClientError
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.work import ComparisonTable, WorkItem
 
 TERMINAL_ROWS = 20
 """A terminal gets only the first rows, so that the best one stays on the screen."""
@@ -90,20 +92,18 @@ async def compare(
         echo_err(f"warning: {note}")
 
 
-def _render_means(table: Mapping[str, Any], over: Sequence[str], limit: int | None) -> None:
+def _render_means(table: ComparisonTable, over: Sequence[str], limit: int | None) -> None:
     from ringraft.cli.work.means import means_of, print_means
 
-    answer = means_of(table, over, _sorted_by(table))
-    total = len(answer["groups"])
-    answer |= {"total": total, "groups": answer["groups"][:limit]}
+    answer = means_of(table, over, _sorted_by(table), limit)
     render(answer, lambda _: print_means(answer, _sorted_by(table)))
-    if len(answer["groups"]) < total:
-        note_limit(f"{len(answer['groups'])} of {plural(total, 'row')}")
+    if len(answer["groups"]) < answer["total"]:
+        note_limit(f"{len(answer['groups'])} of {plural(answer['total'], 'row')}")
     if _is_fitted():
         echo_err(f"mean ± standard deviation of the completed items over {', '.join(over)}, {describe_order(table)}")
 
 
-def _print_for_people(table: Mapping[str, Any]) -> None:
+def _print_for_people(table: ComparisonTable) -> None:
     if output_format() is OutputFormat.CSV:
         from ringraft.cli.support.spreadsheet import print_csv
 
@@ -120,7 +120,7 @@ def _print_for_people(table: Mapping[str, Any]) -> None:
 async def full_id(client: Client, word: str) -> str:
     """The id of the item that ``word`` names. Raises CommandFailed, with a hint for those who meant a group."""
     try:
-        return str((await items.read(client, word))["work_id"])
+        return (await items.read(client, word))["work_id"]
     except ApiError as error:
         if error.code != "not_found":
             raise
@@ -130,7 +130,7 @@ async def full_id(client: Client, word: str) -> str:
 
 async def read(
     client: Client, group: str | None, work_ids: Sequence[str], query: Mapping[str, str | None], limit: int | None
-) -> dict[str, Any]:
+) -> ComparisonTable:
     """The table of a group or of items. Raises UsageError or CommandFailed for a wrong option."""
     from ringraft.client import comparison
 
@@ -144,20 +144,20 @@ async def read(
         raise CommandFailed(ExitCode.USAGE, error.detail) from None
 
 
-async def render_outcomes(target: Target, found: Sequence[items.Item], *, quiet: bool = False) -> ExitCode:
+async def render_outcomes(target: Target, found: Sequence[WorkItem], *, quiet: bool = False) -> ExitCode:
     """Print the items that a command has waited for, and return its exit code."""
     if quiet or not await print_if_comparable(target, found):
         render(items.one_or_all(found), lambda _: items.print_outcomes(found, quiet=quiet))
     return items.exit_code_of(found)
 
 
-async def print_if_comparable(target: Target, found: Sequence[items.Item]) -> bool:
+async def print_if_comparable(target: Target, found: Sequence[WorkItem]) -> bool:
     """On a terminal, print several finished items as a comparison. False if they have no numbers to compare."""
     from ringraft.client.comparison import IDS_MAX
 
     if len(found) < 2 or not _is_fitted() or not output_options().has_headings:
         return False
-    groups = {item.get("group") for item in found}
+    groups = {item["group"] for item in found}
     group = groups.pop() if len(groups) == 1 else None
     is_few = len(found) <= IDS_MAX
     if group is None and not is_few:
@@ -180,7 +180,7 @@ def _is_fitted() -> bool:
     return is_terminal() and output_format() is OutputFormat.TABLE
 
 
-def _print(table: Mapping[str, Any]) -> None:
+def _print(table: ComparisonTable) -> None:
     sorted_by = _sorted_by(table)
     names = [column["name"] for column in table["columns"]]
     numeric = {name for name in names if any(type(row.get(name)) in (int, float) for row in table["items"])}
@@ -190,18 +190,17 @@ def _print(table: Mapping[str, Any]) -> None:
     ]
     show = _rounded if _is_fitted() else lambda value: value
     rows = (
-        (row["work_id"], row["state"], *(show(row.get(name)) for name in names), _note(table, row))
-        for row in table["items"]
+        (row.work_id, row.state, *(show(row.cells.get(name)) for name in names), _note(row)) for row in rows_of(table)
     )
     print_table(("WORK ID", "STATE", *headings, "?NOTE~"), rows, empty="no item matches")
 
 
-def _note(table: Mapping[str, Any], row: Mapping[str, Any]) -> str | None:
+def _note(row: ComparedRow) -> str | None:
     notes = []
-    if (rerun := table.get("reruns", {}).get(row["work_id"])) is not None:
-        notes.append(f"rerun with other {', '.join(rerun['changed'])}" if rerun["changed"] else "rerun")
-    if row["error"] or row["diverged"]:
-        notes.append(row["error"] or "diverged")
+    if row.rerun is not None:
+        notes.append(f"rerun with other {', '.join(row.rerun['changed'])}" if row.rerun["changed"] else "rerun")
+    if row.error or row.diverged:
+        notes.append(row.error or "diverged")
     return "; ".join(notes) or None
 
 
@@ -211,19 +210,19 @@ def _rounded(value: Any) -> Any:
     return clip(value, TEXT_CHARS_MAX) if isinstance(value, str) else value
 
 
-def _sorted_by(table: Mapping[str, Any]) -> str | None:
-    sort: str | None = table["sort"]
+def _sorted_by(table: ComparisonTable) -> str | None:
+    sort = table["sort"]
     return sort[1:] if sort and sort.startswith(("-", "+")) else sort
 
 
-def describe_order(table: Mapping[str, Any]) -> str:
+def describe_order(table: ComparisonTable) -> str:
     """Such as ``by loss, lowest first``."""
     if table["sort"] is None:
         return "oldest first"
     return f"by {_sorted_by(table)}, {'highest' if table['sort'].startswith('-') else 'lowest'} first"
 
 
-def _summary(table: Mapping[str, Any], how_to_see_more: str) -> str:
+def _summary(table: ComparisonTable, how_to_see_more: str) -> str:
     counts = ", ".join(f"{count} {state.lower()}" for state, count in table["by_state"].items())
     diverged = f"; {table['diverged']} diverged" if table["diverged"] else ""
     rows = plural(table["total"], "row")

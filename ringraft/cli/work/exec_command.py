@@ -22,6 +22,7 @@ from ringraft.cli.work.output import RANK, WORK_ID
 
 if TYPE_CHECKING:
     from ringraft.client.exec_session import RemoteCommand
+    from ringraft.responses.work import WorkItem
 
 DOCUMENT_BYTES_MAX: Final = 16 << 20
 """The most output that ``--json`` collects."""
@@ -66,29 +67,29 @@ async def exec_command(
     tasks = [asyncio.create_task(sender) for sender in senders]
     try:
         with _raw_input() if has_terminal else nullcontext():
-            outcome = await _show_output(remote, has_terminal=has_terminal)
+            exit_code, texts = await _show_output(remote, has_terminal=has_terminal)
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await remote.close()
     if wants_document():
-        render({"work_id": item["work_id"], "node_id": node_id, **outcome})
-    return int(outcome["exit_code"])
+        render({"work_id": item["work_id"], "node_id": node_id, "exit_code": exit_code, **texts})
+    return exit_code
 
 
-def _node_of(item: items.Item, rank: int) -> str:
+def _node_of(item: WorkItem, rank: int) -> str:
     work_id = item["work_id"]
     if item["lease"] is None:
         advice = f"ringraft work {'logs' if item['finished_at'] else 'why'} {work_id}"
         raise CommandFailed(ExitCode.ERROR, f"{work_id} is {item['state']}, and not running; see {advice}")
-    members = item["gang"]["members"] if item["gang"] else [item["lease"]]
-    if rank >= len(members):
-        raise CommandFailed(ExitCode.USAGE, f"--rank is {rank}, but the highest of {work_id} is {len(members) - 1}")
-    return str(members[rank]["node_id"])
+    node_ids = [member["node_id"] for member in item["gang"]["members"]] if item["gang"] else [item["lease"]["node_id"]]
+    if rank >= len(node_ids):
+        raise CommandFailed(ExitCode.USAGE, f"--rank is {rank}, but the highest of {work_id} is {len(node_ids) - 1}")
+    return node_ids[rank]
 
 
-async def _show_output(remote: RemoteCommand, *, has_terminal: bool) -> dict[str, Any]:
+async def _show_output(remote: RemoteCommand, *, has_terminal: bool) -> tuple[int, dict[str, str]]:
     """Return the exit code, and with ``--json`` the output. Raises CommandFailed if the worker ends the command."""
     collected = {"stdout": bytearray(), "stderr": bytearray()}
     async for piece in remote.output():
@@ -106,7 +107,7 @@ async def _show_output(remote: RemoteCommand, *, has_terminal: bool) -> dict[str
     if (code := piece["exit_code"]) is None:
         raise CommandFailed(ExitCode.ERROR, f"the command was ended, because {piece['why_ended']}")
     texts = {name: data.decode(errors="replace") for name, data in collected.items()}
-    return {"exit_code": code if code >= 0 else SIGNALLED - code, **texts}
+    return code if code >= 0 else SIGNALLED - code, texts
 
 
 async def _send_input(remote: RemoteCommand) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -19,6 +19,7 @@ from ringraft.client import ApiError, ClientError
 if TYPE_CHECKING:
     from ringraft.base.rows import Commas, Rows
     from ringraft.client import Client
+    from ringraft.responses.work import Added
 
 COMMAS = click.option(
     "--commas", type=click.Choice(["decimal", "text"]), help="Read a cell such as 0,5 as the number 0.5, or as text."
@@ -43,7 +44,7 @@ def read(source: str, commas: Commas | None) -> Rows:
 
 async def add(
     client: Client, source: str, commas: Commas | None, text: Collection[str], defaults: dict[str, Any]
-) -> list[Mapping[str, Any]]:
+) -> list[Added]:
     """Add an item for each row and return the cluster's responses.
 
     On an error, the message names the invalid lines and says which rows were already added.

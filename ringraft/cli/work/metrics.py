@@ -32,11 +32,13 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.text_plot import CURVES_MAX, Curve, marker, text_plot
 from ringraft.cli.work import compare
+from ringraft.cli.work.compared_rows import rows_of
 from ringraft.cli.work.output import RANK
 from ringraft.client.items import Items
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.work import ComparisonTable, Divergence, Metrics
 
 PLOTS_MAX = 12
 PLOT_COLUMNS_MAX = 120
@@ -46,7 +48,7 @@ LABEL_PARAMETERS_MAX = 3
 LABEL_CHARS_MAX = 60
 LOOP_ID = re.compile(r"loop-[0-9a-f]{12}")
 
-Answers = dict[str, Mapping[str, Any]]
+Answers = dict[str, "Metrics"]
 """The answer of ``GET /work/item/{id}/metrics`` for each id."""
 
 
@@ -96,7 +98,7 @@ async def metrics(
             table["items"] = _rows_with(table, names, limit)
         of_group = table["metrics"]
         with count_bar("reading") as progress:
-            answers = await read_metrics(target.client, [row["work_id"] for row in table["items"]], params, progress)
+            answers = await read_metrics(target.client, [row.work_id for row in rows_of(table)], params, progress)
         if is_plot:
             _announce(table)
             labels = _labels(group, table)
@@ -137,12 +139,12 @@ async def _named(client: Client, words: Sequence[str], params: Mapping[str, Any]
     return answers, names
 
 
-def _rows_with(table: Mapping[str, Any], names: Sequence[str], limit: int) -> list[Mapping[str, Any]]:
+def _rows_with(table: ComparisonTable, names: Sequence[str], limit: int) -> list[dict[str, Any]]:
     """The first ``limit`` rows that have the named metrics, or any metric if none is named.
 
     A loop's stages write different metrics, so the names take turns in choosing a row.
     """
-    rows: list[Mapping[str, Any]] = table["items"]
+    rows = table["items"]
     headings = {column["name"] for column in table["columns"] if column["kind"] != "param"}
     positions_by_name = []
     for wanted in [[name] for name in names] or [table["metrics"]]:
@@ -153,24 +155,24 @@ def _rows_with(table: Mapping[str, Any], names: Sequence[str], limit: int) -> li
     return [rows[at] for at in sorted(islice(in_turns, limit))] or rows[:limit]
 
 
-def _announce(table: Mapping[str, Any]) -> None:
+def _announce(table: ComparisonTable) -> None:
     shown = len(table["items"])
     if shown < table["total"]:
         diverged = f"; {table['diverged']} of all diverged" if table["diverged"] else ""
         echo_err(f"{shown} of {table['total']} items, {compare.describe_order(table)}{diverged}; --limit shows more")
 
 
-def _labels(group: str, table: Mapping[str, Any]) -> dict[str, str]:
+def _labels(group: str, table: ComparisonTable) -> dict[str, str]:
     """Name each item by the parameters that vary, as the dashboard does. Where they do not tell it, add its id."""
     if LOOP_ID.fullmatch(group):  # A loop's trainings differ only in hashes and seeds.
-        return {row["work_id"]: row["work_id"].removeprefix(f"{group}.") for row in table["items"]}
+        return {row.work_id: row.work_id.removeprefix(f"{group}.") for row in rows_of(table)}
     names = [column["name"] for column in table["columns"] if column["kind"] == "param"]
     if len(names) > LABEL_PARAMETERS_MAX:
         return {}
     texts = {}
-    for row in table["items"]:
-        text = " ".join(f"{name}={as_text(row[name])}" for name in names if row.get(name) is not None)
-        texts[row["work_id"]] = clip(escape_controls(" ".join(text.split())), LABEL_CHARS_MAX)
+    for row in rows_of(table):
+        text = " ".join(f"{name}={as_text(row.cells[name])}" for name in names if row.cells.get(name) is not None)
+        texts[row.work_id] = clip(escape_controls(" ".join(text.split())), LABEL_CHARS_MAX)
     counts = Counter(texts.values())
     return {work_id: text if counts[text] == 1 else f"{text} {work_id}" for work_id, text in texts.items() if text}
 
@@ -180,12 +182,12 @@ def _number(value: Any) -> float | None:
     return float(value) if type(value) in (int, float) or value in ("NaN", "Infinity", "-Infinity") else None
 
 
-def _names(answers: Iterable[Mapping[str, Any]]) -> dict[str, None]:
+def _names(answers: Iterable[Metrics]) -> dict[str, None]:
     points = (flat(point) for answer in answers for point in answer["items"])
     return dict.fromkeys(name for point in points for name, value in point.items() if _number(value) is not None)
 
 
-def _only(answer: Mapping[str, Any], names: Sequence[str]) -> Mapping[str, Any]:
+def _only(answer: Metrics, names: Sequence[str]) -> Metrics:
     if not names:
         return answer
     chosen = [point for point in map(flat, answer["items"]) if point.keys() & names]
@@ -222,7 +224,7 @@ def _plot(name: str, answers: Answers, labels: Mapping[str, str], *, is_log: boo
         echo(title)
     curves = []
     for number, (work_id, (x_name, points)) in enumerate(found.items()):
-        diverged = answers[work_id].get("diverged", {}).get(name)
+        diverged = answers[work_id]["diverged"].get(name)
         facts = _facts(points, diverged, is_log=is_log)
         if len(answers) > 1:
             stdout_console().print(marker(number).append(f" {labels[work_id]:<{width}}  {facts}"))
@@ -237,7 +239,7 @@ def _plot(name: str, answers: Answers, labels: Mapping[str, str], *, is_log: boo
     echo()
 
 
-def _points(name: str, answer: Mapping[str, Any]) -> tuple[str, list[tuple[float, float]]]:
+def _points(name: str, answer: Metrics) -> tuple[str, list[tuple[float, float]]]:
     """The name of the x axis, and the metric's points."""
     x = answer["x"] or ""
     points = map(flat, answer["items"])
@@ -247,7 +249,7 @@ def _points(name: str, answer: Mapping[str, Any]) -> tuple[str, list[tuple[float
     return "point", [(number, value) for number, (_, value) in enumerate(rows, 1)]
 
 
-def _facts(points: Sequence[tuple[float, float]], diverged: Mapping[str, Any] | None, *, is_log: bool) -> str:
+def _facts(points: Sequence[tuple[float, float]], diverged: Divergence | None, *, is_log: bool) -> str:
     if not points:
         return "no points"
     finite = [value for _, value in points if math.isfinite(value)]

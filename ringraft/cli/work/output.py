@@ -54,7 +54,7 @@ async def logs(
     )
 
 
-def announce_attempt(number: int, node_id: str, prefix: str = "") -> None:
+def announce_attempt(number: int, node_id: str | None, prefix: str = "") -> None:
     """Print a heading on stderr before the output of each attempt after the first."""
     if number > 1:
         echo_err(f"{prefix}attempt {number}, on {node_id}:")

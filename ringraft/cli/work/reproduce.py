@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import codecs
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING
 
 import click
 
@@ -21,8 +21,11 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo, echo_err, log_text, print_fields, render, transfer_bar
 
 if TYPE_CHECKING:
-    from ringraft.responses.work import WorkItem
+    from ringraft.base.endings import AttemptFailure
+    from ringraft.responses.work import AttemptRow, WorkItem
     from ringraft.worker.executors import Executor
+    from ringraft.worker.process.run_files import Finished
+    from ringraft.worker.reproduce.run import Reproduction
 
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
 
@@ -59,7 +62,7 @@ async def reproduce(
 
     if code is not None:
         require_path(code, option="--code", kind="directory")
-    item = cast("WorkItem", await items.read(target.client, work_id))
+    item = await items.read(target.client, work_id)
     require_content(item)
     with _explained(item["work_id"]), local_files():
         executor = _executor_of(item, code)
@@ -86,7 +89,7 @@ async def reproduce(
         "output_dir": str(run.output),
         "command": None if run.launch is None else asdict(run.launch),
     }
-    render(report, _print_report)
+    render(report, lambda _: _print_report(ending, original.attempt, run))
     return ExitCode.WORK_FAILED if has_failed else ExitCode.OK
 
 
@@ -167,14 +170,19 @@ def _output_printer() -> Callable[[bytes], None]:
     return lambda data: print(log_text(decoder.decode(data)), end="", file=sys.stderr, flush=True)
 
 
-def _print_report(report: Mapping[str, Any]) -> None:
-    fields = {"here": "completed" if report["ok"] else f"failed: {report['error']}", "result": report["result"]}
-    if (attempt := report["original"]) is not None:
+def _print_report(ending: Finished | AttemptFailure, attempt: AttemptRow | None, run: Reproduction) -> None:
+    from ringraft.base.endings import AttemptFailure
+
+    fields: dict[str, object]
+    if isinstance(ending, AttemptFailure):
+        fields = {"here": f"failed: {ending.error}"}
+    else:
+        fields = {"here": "completed", "result": ending.result}
+    if attempt is not None:
         outcome = ": ".join(filter(None, (attempt["outcome"] or "running", attempt["reason"])))
         fields["original"] = f"attempt {attempt['attempt']} on {attempt['node_id']}, {outcome}"
-    fields["files"] = report["directory"]
-    command = report["command"]
-    print_fields([*fields.items(), ("runs in", command and command["directory"])], whole=True)
-    if command is not None:
+    fields |= {"files": str(run.root), "runs in": run.launch and run.launch.directory}
+    print_fields(fields.items(), whole=True)
+    if run.launch is not None:
         echo("", START_AGAIN)
-        echo(command["shell"], wrap=False)
+        echo(run.launch.shell, wrap=False)

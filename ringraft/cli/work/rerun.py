@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypedDict
 
 import click
 
@@ -23,6 +23,14 @@ from ringraft.cli.work.variables import read_variables
 if TYPE_CHECKING:
     from ringraft.client import Client
     from ringraft.client.reruns import Rerun
+    from ringraft.responses.work import WorkItem
+
+
+class RerunAdded(TypedDict):
+    work_id: str
+    rerun_of: str
+    has_new_code: bool
+    checkpoint_saved_at: str | None
 
 
 class CommandAfterIds(click.Command):
@@ -87,7 +95,7 @@ async def rerun(
     _advise(added, resume)
 
 
-async def _chosen(client: Client, work_ids: Sequence[str], group: str | None) -> list[items.Item]:
+async def _chosen(client: Client, work_ids: Sequence[str], group: str | None) -> list[WorkItem]:
     from ringraft.client import TransferError
     from ringraft.client.artifacts import group_items
     from ringraft.client.reruns import STOPPED, current_items
@@ -109,7 +117,7 @@ async def _chosen(client: Client, work_ids: Sequence[str], group: str | None) ->
     return sorted(stopped, key=lambda item: (item["created_at"], item["config"].get("index", 0), item["work_id"]))
 
 
-def _row(new: Rerun, resume: bool) -> dict[str, Any]:
+def _row(new: Rerun, resume: bool) -> RerunAdded:
     checkpoint = new.earlier.get("checkpoint") if resume else None
     return {
         "work_id": new.work_id,
@@ -119,7 +127,7 @@ def _row(new: Rerun, resume: bool) -> dict[str, Any]:
     }
 
 
-def _print_rows(rows: Sequence[dict[str, Any]], are_commands: bool) -> None:
+def _print_rows(rows: Sequence[RerunAdded], are_commands: bool) -> None:
     if wants_ids():
         print_ids([row["work_id"] for row in rows])
         return
@@ -141,5 +149,5 @@ def _advise(added: Sequence[Rerun], resume: bool) -> None:
     groups = {new.earlier["group"] for new in added}
     if len(added) == 1:
         echo_err(f"next: ringraft work wait {added[0].work_id}")
-    elif len(groups) == 1 and None not in groups:
-        echo_err(f"next: ringraft work wait --group {shlex.quote(groups.pop())}")
+    elif len(groups) == 1 and (group := groups.pop()) is not None:
+        echo_err(f"next: ringraft work wait --group {shlex.quote(group)}")

@@ -3,48 +3,49 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from ringraft.cli.support.items import Item
 from ringraft.cli.support.output import echo, format_duration
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.work.program import READ_S
 from ringraft.client import ClientError
+from ringraft.client.items import Items
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.work import Resources, ResourceSample, WorkItem
 
 BARS: Final = "▁▂▃▄▅▆▇█"
 BARS_MAX: Final = 30
 
 
-async def with_resources(client: Client, item: Item) -> Item:
-    """Return the item with the field ``resources``, if its attempt has samples."""
+async def read_resources(client: Client, item: WorkItem) -> Resources | None:
+    """Return what the item's newest attempt has used, or None if it has no samples."""
     import asyncio
 
-    from ringraft.client.output import read_resources
-
-    if item.get("history") or item.get("lease"):
+    if item["history"] or item["lease"]:
         with suppress(ClientError, TimeoutError):
-            resources = await asyncio.wait_for(read_resources(client, item["work_id"]), READ_S)
+            resources = await asyncio.wait_for(Items(client).resources(item["work_id"]), READ_S)
             if resources["items"]:
-                return {**item, "resources": resources}
-    return item
+                return resources
+    return None
 
 
-def print_resources(resources: Mapping[str, Any]) -> None:
+def print_resources(resources: Resources) -> None:
     asked, overall = resources["asked"], resources["overall"]
+    assert overall is not None
+    measures: list[tuple[str, Callable[[ResourceSample], float | None], str | None, float, str]] = [
+        ("CPUs", lambda sample: sample["cpus"], _text(asked["cpus"]), asked["cpus"] or 1, "{:.2f} on average"),
+        ("memory", lambda sample: sample["memory_gb"], _text(asked["memory_gb"], " GiB"), 0, "{:.2f} GiB at most"),
+        ("GPU", lambda sample: sample["gpu_percent"], _text(asked["gpus"]), 100, "{:.0f}% on average"),
+        ("GPU memory", lambda sample: sample["gpu_memory_gb"], None, 0, "{:.1f} GiB at most"),
+    ]
     rows = []
-    for label, name, asked_text, full, form in (
-        ("CPUs", "cpus", _text(asked["cpus"]), asked["cpus"] or 1, "{:.2f} on average"),
-        ("memory", "memory_gb", _text(asked["memory_gb"], " GiB"), 0, "{:.2f} GiB at most"),
-        ("GPU", "gpu_percent", _text(asked["gpus"]), 100, "{:.0f}% on average"),
-        ("GPU memory", "gpu_memory_gb", None, 0, "{:.1f} GiB at most"),
-    ):
-        if values := [sample[name] for sample in resources["items"] if sample[name] is not None]:
-            rows.append((label, asked_text, form.format(overall[name] or 0), _bars(values, full)))
+    for label, measure, asked_text, full, form in measures:
+        if values := [value for value in map(measure, resources["items"]) if value is not None]:
+            rows.append((label, asked_text, form.format(measure(overall) or 0), _bars(values, full)))
     echo()
     print_table(("RESOURCE", "!ASKED", "!USED", f"OVER {format_duration(overall['at_s'])}"), rows)
     for finding in resources["findings"]:

@@ -46,6 +46,7 @@ from ringraft.client.outages import outlasting_outages
 
 if TYPE_CHECKING:
     from ringraft.client import Client, Job, Queue
+    from ringraft.responses.work import WorkItem
 
 FOLLOWED_MAX = 32
 """The most items whose output is streamed at once. The next item's output starts when one of them finishes."""
@@ -136,7 +137,7 @@ async def _has_gpus(client: Client) -> bool:
     return any(node["gpus"] and node["state"] == "alive" and "worker" in node["roles"] for node in nodes)
 
 
-def _warn_of_not_kept(found: Sequence[items.Item]) -> None:
+def _warn_of_not_kept(found: Sequence[WorkItem]) -> None:
     """Name each file once, with the first item that has lost it. The items of an array mostly lose the same."""
     lost: dict[tuple[str, str], list[tuple[str, not_kept.NotKept]]] = {}
     for item in found:
@@ -149,7 +150,7 @@ def _warn_of_not_kept(found: Sequence[items.Item]) -> None:
         echo_err(f"warning: {len(lost) - NOT_KEPT_SHOWN} more were not kept; ringraft work show ID names an item's")
 
 
-def _name_large_folders(found: Sequence[items.Item]) -> None:
+def _name_large_folders(found: Sequence[WorkItem]) -> None:
     """Name each folder once, with the first item that has stored it."""
     stored: dict[str, list[tuple[str, large_folders.LargeFolder]]] = {}
     for item in found:
@@ -255,7 +256,7 @@ async def _follow(queue: Queue, job: Job, ranks: int) -> None:
         await asyncio.gather(*followers, return_exceptions=True)
 
 
-async def _download(queue: Queue, job: Job, found: Sequence[items.Item], to: Path) -> list[str]:
+async def _download(queue: Queue, job: Job, found: Sequence[WorkItem], to: Path) -> list[str]:
     from ringraft.client import artifacts
 
     with local_errors(), transfer_bar("downloading") as progress:
@@ -266,7 +267,7 @@ async def _download(queue: Queue, job: Job, found: Sequence[items.Item], to: Pat
     return [str(artifact.path) for artifact in saved]
 
 
-def _print_outcome(job: Job, found: Sequence[items.Item], *, is_followed: bool, is_compared: bool) -> None:
+def _print_outcome(job: Job, found: Sequence[WorkItem], *, is_followed: bool, is_compared: bool) -> None:
     """Print the results of the job's items.
 
     After ``--follow`` only stderr is used, so stdout has just the programs' output.

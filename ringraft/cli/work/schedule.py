@@ -14,8 +14,10 @@ from ringraft.cli.support.output import ago, echo_err, printed, render
 from ringraft.cli.support.reasons import readable, warn
 from ringraft.cli.support.request import Commands, Rows, listed
 from ringraft.client.automation import Schedules
+from ringraft.client.fields import fields_of, if_given
 
 if TYPE_CHECKING:
+    from ringraft.requests.work import NewWorkItem
     from ringraft.responses.scheduling import Schedule, ScheduleChanged
 
 
@@ -50,7 +52,15 @@ def schedule() -> None:
 )
 @click.option("--priority", type=click.IntRange(0, 100), help="Priority of the items. Default: 50.")
 @cluster_command
-async def create(target: Target, work_type: str, config: tuple[str, ...], priority: int | None, **given: Any) -> None:
+async def create(
+    target: Target,
+    work_type: str,
+    config: tuple[str, ...],
+    priority: int | None,
+    cron: str | None,
+    every_s: float | None,
+    **given: Any,
+) -> None:
     """Create a schedule and print its id.
 
     \b
@@ -58,12 +68,12 @@ async def create(target: Target, work_type: str, config: tuple[str, ...], priori
       ringraft schedule create sync --id nightly --cron '0 3 * * *'
       ringraft schedule create selfplay board_type=hex8 --every-s 600
     """
-    if (given["cron"] is None) == (given["every_s"] is None):
+    if (cron is None) == (every_s is None):
         raise CommandFailed(ExitCode.USAGE, "give either --cron or --every-s")
-    item: dict[str, Any] = {"work_type": work_type, "config": dict(parse_pairs(config))}
-    if priority is not None:
-        item["priority"] = priority
-    done = await Schedules(target.client).create(item, **given)
+    item = fields_of(lambda: NewWorkItem)(
+        work_type=work_type, config=dict(parse_pairs(config)), priority=if_given(priority)
+    )
+    done = await Schedules(target.client).create(item, cron=cron, every_s=every_s, **given)
     warn(done.get("warnings", ()))
     render(done, printed(done["schedule_id"]), "the schedule already exists" if done["status"] == "exists" else "")
 

@@ -215,7 +215,7 @@ def ungated(node):
     report = {"id": "l", "state": "running", "config": "mine_2p", "best": model, "busy_s": {"selfplay": 72003.513}}
     node.answers["GET", "/loop/status"] = (200, report | {"history": [entry(1, model, None, True)]})
     progress = {
-        "verdict": {"stronger": {"answer": "Too early", "detail": "Why."}, "gain": None},
+        "verdict": {"stronger": {"answer": "Too early", "detail": "Why."}, "trend": TOO_EARLY, "gain": None},
         "models": [{"model": model, "generation": 1, "elo": 777.2, "error": 50.1}],
     }
     node.answers["GET", "/training/progress"] = (200, progress)
@@ -247,6 +247,7 @@ def test_the_table_says_who_played_and_csv_has_that_last(ungated, run_at):
 def test_the_final_match_is_left_out_where_the_verdict_compares_the_same_models(ruined, run_at, first, is_shown):
     ruined.answers["GET", "/loop/status"][1]["final"]["model"] = "b"
     verdict = {"stronger": {"answer": "No", "detail": "Why."}, "lead": {"generation": 6, "since_generation": first}}
+    verdict["trend"] = TOO_EARLY
     ruined.answers["GET", "/training/progress"][1]["verdict"] = verdict
     for words in (("loop", "status", "l"), (*START, "--wait")):
         assert ("lost 198" in "".join(run_at(ruined.address, *words)[1:])) == is_shown

@@ -18,13 +18,13 @@ CAMPAIGN = {
     "items": {"minted": 33, "live": 2, "completed": 31, "failed": 0}, "games": {"wins": 0, "draws": 0, "losses": 0},
     "priority": 50, "share": 10, "max_attempts": 3, "timeout_s": None, "requirements": {},
     "stop": {"elo": None, "sprt": None}, "training": None, "created_at": AT, "changed_at": AT,
-    "completed_at": AT, "experiment": None, "loop": None,
+    "completed_at": AT, "experiment": None, "loop": None, "author": "",
 }  # fmt: skip
 SCHEDULE = {
     "schedule_id": "nightly", "cron": "0 3 * * *", "every_s": None, "time_zone": "Europe/Berlin", "overlap": "skip",
     "catch_up_s": 3600, "is_paused": False, "next_at": AT, "last_at": None, "last_work_id": None,
     "counts": {"fired": 0, "skipped": 0, "missed": 0, "refused": 0}, "why": "",
-    "item": {"work_type": "sync", "config": {}, "priority": 50}, "created_at": AT,
+    "item": {"work_type": "sync", "config": {}, "priority": 50}, "created_at": AT, "author": "",
 }  # fmt: skip
 
 
@@ -49,7 +49,7 @@ def run(node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 
 
 def test_campaign_create_builds_its_body_from_the_options(node: FakeNode, run: Any) -> None:
-    node.answers["POST", "/campaigns"] = (200, {"status": "created", "campaign_id": "k"})
+    node.answers["POST", "/campaigns"] = (200, {"status": "created", "campaign_id": "k", "warnings": []})
     assert run("campaign", "create", "selfplay", "board_type=hex8", "--target", "100", "--until-elo", "1800",
                "--sprt", "0,50", "--gpu", "RTX_5090") == (0, "k\n", "")  # fmt: skip
     assert node.requests[-1][2] == {

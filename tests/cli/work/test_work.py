@@ -12,7 +12,9 @@ import pytest
 
 from ringraft.cli.main import _run, ringraft
 from ringraft.cli.support import items
+from ringraft.responses.work import Attempt
 from tests.cli.fake_node import FakeNode, item, queue, status_data, voter
+from tests.cli.responses import whole
 
 
 @pytest.fixture
@@ -361,7 +363,7 @@ def test_waiting_shows_the_whole_error_of_one_item_and_a_result_for_each_of_many
 
 
 def history_entry(attempt: int, outcome: str, node_id: str = "w1") -> dict[str, Any]:
-    return {"attempt": attempt, "node_id": node_id, "token": 9, "outcome": outcome, "at": "2026-01-01T00:00:00Z"}
+    return whole(Attempt, attempt=attempt, node_id=node_id, token=9, outcome=outcome, at="2026-01-01T00:00:00Z")
 
 
 @pytest.mark.parametrize(
