@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ringraft.client.subject import Json, Subject, given
+from ringraft.client.fields import fields_of, if_given
+from ringraft.client.subject import Json, Subject
 
 if TYPE_CHECKING:
+    from ringraft.requests.admin import AuditNote, AuditQuery, ResetRequest, Revocation
     from ringraft.responses import admin, cluster, parts
 
 VERSION_HEADER = "X-Ringraft-Command-Version"
@@ -31,23 +33,24 @@ class Admin(Subject):
         return await self._write("/admin/tokens", fields, None)
 
     async def revoke_token(self, token_id: str, *, workers: bool = False) -> admin.TokenRevoked:
-        return await self._write("/admin/tokens/revoke", given(token_id=token_id, workers=workers or None), None)
+        body = fields_of(lambda: Revocation)(token_id=token_id, workers=if_given(workers or None))
+        return await self._write("/admin/tokens/revoke", body, None)
 
     async def confirm_tokens(self) -> admin.TokensConfirmed:
         """Accept the tokens again that a restore has suspended."""
         return await self._write("/admin/tokens/confirm", {}, None)
 
     async def audit(self, *, limit: int, role: str | None = None) -> parts.Page[admin.AuditEntry]:
-        return await self._get("/admin/audit", limit=limit, role=role)
+        return await self._get("/admin/audit", **fields_of(lambda: AuditQuery)(limit=limit, role=role))
 
     async def note(self, action: str, detail: str) -> admin.Audited:
-        return await self._write("/admin/audit", {"action": action, "detail": detail}, None)
+        return await self._write("/admin/audit", fields_of(lambda: AuditNote)(action=action, detail=detail), None)
 
     async def change_settings(self, settings: Mapping[str, Any]) -> Json:
         return await self._write("/admin/config", settings, None)
 
     async def reset_queue(self, confirm: str) -> admin.Reset:
-        return await self._write("/admin/reset", {"scope": "queue", "confirm": confirm}, None)
+        return await self._write("/admin/reset", fields_of(lambda: ResetRequest)(scope="queue", confirm=confirm), None)
 
     async def backup(
         self,

@@ -23,6 +23,7 @@ from yarl import URL
 from ringraft.base.credentials import CredentialError, parse_value
 from ringraft.client.connector import LifoConnector
 from ringraft.client.errors import OVERLOADED, ApiError, ClientError, Unreachable, needs_upgrade
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.outages import is_outlasting
 from ringraft.client.slow_links import StallTimeout
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
@@ -34,6 +35,7 @@ from ringraft.telemetry.trace import trace_headers, traced_request
 from ringraft.tls.channel import speaks_tls, trusting
 
 if TYPE_CHECKING:
+    from ringraft.requests.cluster import ProblemsQuery
     from ringraft.responses.cluster import Problems
 
 TIMEOUT_S: Final = 10.0
@@ -219,7 +221,7 @@ class Client:
 
     async def problems(self, subject: str | None = None, **options: Any) -> Problems:
         """What is wrong in the cluster, or with one node, loop, pool or dataset. See ``request`` for the options."""
-        params = None if subject is None else {"subject": subject}
+        params = fields_of(lambda: ProblemsQuery)(subject=if_given(subject))
         found: Problems = await self.get("/problems", params=params, **options)
         return found
 

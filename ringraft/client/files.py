@@ -6,10 +6,12 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from ringraft.client.errors import ApiError, ClientError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.subject import given, if_found, part
 from ringraft.client.training import _Deleting
 
 if TYPE_CHECKING:
+    from ringraft.requests.files import CheckQuery, NewPin, OfFile, PinsQuery, UsageQuery
     from ringraft.responses import files
     from ringraft.responses.deletion import DataUsage, RunsDeleted
 
@@ -54,18 +56,19 @@ class Files(_Deleting):
 
     async def pins(self, *, uploads: bool = False) -> list[files.Pin]:
         """The pinned files, and with ``uploads`` also the files that are kept as uploads."""
-        return await self._all("/data/pins", uploads=uploads or None)
+        return await self._all("/data/pins", **fields_of(lambda: PinsQuery)(uploads=if_given(uploads or None)))
 
     async def pin(self, sha256: str, *, note: str | None = None, key: str | None = None) -> files.PinChanged:
         """Protect a file from garbage collection."""
-        return await self._write("/data/pin", given(sha256=sha256, note=note or None), key)
+        body = fields_of(lambda: NewPin)(sha256=sha256, note=if_given(note or None))
+        return await self._write("/data/pin", body, key)
 
     async def unpin(self, sha256: str, *, key: str | None = None) -> files.PinChanged:
-        return await self._write("/data/unpin", {"sha256": sha256}, key)
+        return await self._write("/data/unpin", fields_of(lambda: OfFile)(sha256=sha256), key)
 
     async def note_upload(self, sha256: str) -> None:
         """Mark a file as the user's own, which stays until it is unpinned."""
-        await self._write("/data/uploads", {"sha256": sha256}, None, deadline_s=PROBE_S)
+        await self._write("/data/uploads", fields_of(lambda: OfFile)(sha256=sha256), None, deadline_s=PROBE_S)
 
     async def keep_upload(self, sha256: str) -> str:
         """``note_upload``, which returns a warning if it fails. An upload itself needs no leader and no submitter."""
@@ -81,7 +84,7 @@ class Files(_Deleting):
 
     async def usage(self) -> DataUsage:
         """The space of each run's games, models, trainer's states and game records, and of groups, counted now."""
-        answer: DataUsage = await self._get("/data/usage", recount=True)
+        answer: DataUsage = await self._get("/data/usage", **fields_of(lambda: UsageQuery)(recount=True))
         while answer["is_counting"]:
             answer = await self._get("/data/usage")
         return answer
@@ -112,7 +115,8 @@ class Files(_Deleting):
 
     async def check(self, *, listed: int | None = None) -> files.DataCheck:
         """Find the files that the state refers to and no node has. ``listed`` limits the files of each reference."""
-        found: files.DataCheck = await self._get("/data/check", files=listed)
-        while found["state"] == "running":
-            found = await self._get("/data/check", files=listed, continues=True)
-        return found
+        query = fields_of(lambda: CheckQuery)
+        result: files.DataCheck = await self._get("/data/check", **query(files=if_given(listed)))
+        while result["state"] == "running":
+            result = await self._get("/data/check", **query(files=if_given(listed), continues=True))
+        return result

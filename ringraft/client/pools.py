@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.subject import Json, Subject, part
 
 if TYPE_CHECKING:
+    from ringraft.requests.cluster import PoolRemovalQuery
     from ringraft.responses import pools
+    from ringraft.responses.parts import Items
 
 PROVIDER_S = 25
 """The time that the cluster gets for a call to a provider."""
@@ -36,8 +39,8 @@ class Pools(Subject):
 
     async def access(self, name: str) -> dict[str, str | None]:
         """Return, for each voter, why it cannot use the pool's provider, or None if it can."""
-        found: Json = await self._send(f"/pools/{part(name)}/access", method="GET", **_SLOW)
-        return {one["node_id"]: one["fault"] for one in found["items"]}
+        voters: Items[pools.PoolAccess] = await self._send(f"/pools/{part(name)}/access", method="GET", **_SLOW)
+        return {voter["node_id"]: voter["fault"] for voter in voters["items"]}
 
     async def pause(self, name: str) -> pools.PoolChanged:
         """Rent no more machines. Those that the pool has go on until they are idle."""
@@ -49,5 +52,5 @@ class Pools(Subject):
 
     async def remove(self, name: str, *, force: bool = False) -> pools.PoolChanged:
         """Give the machines back, after which the pool goes. With ``force`` it goes at once, and leaves them."""
-        query = {"force": "true"} if force else None
+        query = fields_of(lambda: PoolRemovalQuery)(force=if_given("true" if force else None))
         return await self._write(f"/pools/{part(name)}", None, None, method="DELETE", params=query)

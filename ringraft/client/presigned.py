@@ -22,9 +22,11 @@ from yarl import URL
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError, TransferError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.slow_links import PIECE_BYTES_MIN, Body, StallTimeout
 
 if TYPE_CHECKING:
+    from ringraft.requests.files import OfFile, UploadProgress
     from ringraft.responses.files import StoredFile, StoreStatus, StoreUpload
 
 PART_BYTES: Final = 512 << 20
@@ -86,7 +88,7 @@ async def has_store(client: Client) -> bool:
 async def report_damage(client: Client, sha256: str) -> None:
     """Ask the leader to verify a stored file that did not match its hash."""
     with contextlib.suppress(ClientError):
-        await client.post("/data/store/verify", {"sha256": sha256})
+        await client.post("/data/store/verify", fields_of(lambda: OfFile)(sha256=sha256))
 
 
 class _Retries:
@@ -141,11 +143,20 @@ class Sending:
             md5s.append(part.hexdigest())
         return cls(whole.hexdigest(), size, md5s, sender)
 
-    def body(self) -> dict[str, Any]:
+    def body(self) -> Any:
         # is_checkpoint and age_s together imply sends_md5.
-        names = ("sha256", "size_bytes", "md5s", "sender", "is_checkpoint", "age_s", "upload", "sent", "fault")
-        body = {name: getattr(self, name) for name in names if getattr(self, name) is not None}
-        return body | ({"new_name": self.name.text} if self.name and self.name.renames else {})
+        return fields_of(lambda: UploadProgress)(
+            sha256=self.sha256,
+            size_bytes=self.size_bytes,
+            md5s=self.md5s,
+            sender=if_given(self.sender),
+            is_checkpoint=self.is_checkpoint,
+            age_s=self.age_s,
+            upload=if_given(self.upload),
+            sent=self.sent,
+            fault=if_given(self.fault),
+            new_name=if_given(self.name.text if self.name and self.name.renames else None),
+        )
 
 
 async def upload(

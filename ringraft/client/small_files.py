@@ -11,7 +11,7 @@ import hashlib
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import msgpack
 
@@ -19,7 +19,11 @@ from ringraft.base.filenames import FileName
 from ringraft.bounds import BATCH_FILES_MAX
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ClientError
+from ringraft.client.fields import fields_of
 from ringraft.client.slow_links import PIECE_S, PIECES_AT_ONCE, Pace
+
+if TYPE_CHECKING:
+    from ringraft.requests.files import BatchDownload
 
 T = TypeVar("T")
 SMALL_FILE_BYTES_MAX: Final = 512 << 10
@@ -51,7 +55,11 @@ async def read_batches(client: Client, sizes: Mapping[str, int]) -> AsyncIterato
 async def read_batch(client: Client, names: Sequence[str]) -> dict[str, NamedFile] | None:
     """Return those of the files that a voter has, that are small, and that fit one piece. None if the request fails."""
     try:
-        packed = (await client.request("POST", "/data/batch", json={"files": names}, deadline_s=STALL_S)).content
+        packed = (
+            await client.request(
+                "POST", "/data/batch", json=fields_of(lambda: BatchDownload)(files=names), deadline_s=STALL_S
+            )
+        ).content
         sent = [NamedFile(FileName.of(str(name)), data) for _, name, data in msgpack.unpackb(packed)]
         files = {hashlib.sha256(file.data).hexdigest(): file for file in sent}
     except (ClientError, ValueError, TypeError):

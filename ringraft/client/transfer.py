@@ -25,11 +25,13 @@ from ringraft.base.scratch import scratch_directory
 from ringraft.client import presigned
 from ringraft.client.cluster import Answer, Client
 from ringraft.client.errors import ApiError, ClientError, TransferError, Unreachable
+from ringraft.client.fields import fields_of
 from ringraft.client.file_limit import check_size
 from ringraft.client.slow_links import PIECE_BYTES_MAX, Investment, Pace
 from ringraft.reach.proxies import is_body_limit
 
 if TYPE_CHECKING:
+    from ringraft.requests.files import ReplicationRequest
     from ringraft.responses.files import Replicated, Uploaded
 
 Progress = Callable[[int, int], None]
@@ -308,7 +310,9 @@ async def _upload(
 
 
 async def _replicate(transfer: _Transfer, sha256: str, name: FileName | None) -> bool:
-    body = json.dumps({"sha256": sha256, "name": "" if name is None else name.text}).encode()
+    body = json.dumps(
+        fields_of(lambda: ReplicationRequest)(sha256=sha256, name="" if name is None else name.text)
+    ).encode()
     try:
         headers = {"Content-Type": "application/json"}
         answer = await transfer.send("POST", "/data/replicate", body, headers, REPLICATE_TIMEOUT_S)

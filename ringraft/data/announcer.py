@@ -15,27 +15,31 @@ from typing import Any, Final, Protocol
 
 from ringraft.base.clock import wall_s
 from ringraft.client import ClientError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.data.download import Peer
 from ringraft.data.files import NEWEST_MAX, Files
 from ringraft.data.inventory import Changes, Folder, Inventory, changes
 from ringraft.data.plan import ONLY_HERE_MAX
 from ringraft.data.store import IDLE_S, StoreError
 from ringraft.data.transfer import COPY, TransferFailed, Transfers
+from ringraft.requests.files import (
+    FAULT_CHARS_MAX,
+    FAULTS_ANNOUNCED_MAX,
+    AnnouncedFile,
+    FailedDownload,
+    FileAnnouncement,
+)
 
 log = logging.getLogger(__name__)
 
 PATH: Final = "/data/announce"
 FILES_PER_ANNOUNCEMENT: Final = 500
 """The leader needs a few milliseconds to validate and record this many."""
-FILES_ANNOUNCED_MAX: Final = 2000
-"""The most files that the leader accepts in one announcement."""
 LOOK_S: Final = 0.5
 """How often a node checks whether the leader has changed."""
 WORKER_PACES: Final = 4
 """In a large cluster a worker announces once in this many heartbeats. The voters announce what it has delivered."""
 FETCHES_AT_ONCE: Final = 2
-FAULTS_ANNOUNCED_MAX: Final = 64
-FAULT_CHARS_MAX: Final = 300
 
 
 class Leader(Protocol):
@@ -75,7 +79,7 @@ class Announcer:
         self._announced: dict[str, Folder] = {}
         self._has_backlog = False
         """Whether changes of the last scan are still to be announced."""
-        self._faults: list[dict[str, str]] = []
+        self._faults: list[Any] = []
         self._fetching: dict[str, asyncio.Task[None]] = {}
         self._ordered: set[str] = set()
         """The files that the leader last told this node to fetch. It repeats that order until they are announced."""
@@ -127,20 +131,20 @@ class Announcer:
             return False
         faults, self._has_backlog = self._faults[:FAULTS_ANNOUNCED_MAX], False
         now_s = wall_s()
-        body = {
-            "node_id": self._node_id,
-            "catalog": self._catalog,
-            "is_all": found.is_all,
-            "room_bytes": max(0, room_bytes),
-            "files": [
-                {"sha256": name, "size_bytes": each.size_bytes, "age_s": round(max(0.0, now_s - each.used_wall_s), 1)}
-                for name, each in found.new.items()
+        announced = fields_of(lambda: AnnouncedFile)
+        body = fields_of(lambda: FileAnnouncement)(
+            node_id=self._node_id,
+            catalog=self._catalog,
+            is_all=found.is_all,
+            room_bytes=max(0, room_bytes),
+            files=[
+                announced(sha256=name, size_bytes=file.size_bytes, age_s=round(max(0.0, now_s - file.used_wall_s), 1))
+                for name, file in found.new.items()
             ],
-            "gone": found.gone,
-            "faults": faults,
-        }
-        if self._tells_room_files and room_files is not None:
-            body["room_files"] = room_files
+            gone=found.gone,
+            faults=faults,
+            room_files=if_given(room_files if self._tells_room_files else None),
+        )
         try:
             answer = await self._leader.post(PATH, body)
         except ClientError as fault:
@@ -205,7 +209,7 @@ class Announcer:
                 await self.transfers.fetch(sha256, first=() if peer is None else (peer,), why=COPY)
         except (TransferFailed, StoreError) as fault:
             log.warning("cannot fetch a replica action=copy_failed sha256=%s fault=%s", sha256, fault)
-            self._faults.append({"sha256": sha256, "detail": str(fault)[:FAULT_CHARS_MAX]})
+            self._faults.append(fields_of(lambda: FailedDownload)(sha256=sha256, detail=str(fault)[:FAULT_CHARS_MAX]))
         finally:
             del self._fetching[sha256]
             if not self._fetching:

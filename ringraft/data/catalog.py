@@ -11,13 +11,14 @@ garbage collector has nothing to visit, and no step on the event loop touches mo
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 from ringraft.base.disk_use import disk_bytes
 from ringraft.data.plan import Copy, File, Link, Plan, Removal
+from ringraft.requests.files import FileAnnouncement
 from ringraft.responses.files import FileFault
 
 FILES_MAX: Final = 2_000_000
@@ -102,16 +103,16 @@ class Catalog:
 
     # Announcements.
 
-    def take(self, announcement: Mapping[str, Any], now_s: float, *, is_voter: bool) -> bool:
+    def take(self, announcement: FileAnnouncement, now_s: float, *, is_voter: bool) -> bool:
         """Apply a node's validated report of its files.
 
         Returns False if the node must announce all its files again: it has sent a delta against another leader's
         catalog, or its untracked files fit now.
         """
-        node_id = announcement["node_id"]
-        if announcement.get("catalog") is None:
+        node_id = announcement.node_id
+        if announcement.catalog is None:
             self.forget(node_id)
-        elif announcement["catalog"] != self.catalog_id or node_id not in self.nodes:
+        elif announcement.catalog != self.catalog_id or node_id not in self.nodes:
             return False
         elif 0 < self.nodes[node_id].untracked <= FILES_MAX - self._count:
             return False
@@ -121,20 +122,20 @@ class Catalog:
             self._present |= report.bit
             self._node_at[report.bit.bit_length()] = node_id
         before = report.files
-        report.at_s, report.room_bytes, report.is_all = now_s, announcement["room_bytes"], announcement["is_all"]
-        report.room_files = announcement.get("room_files")
+        report.at_s, report.room_bytes, report.is_all = now_s, announcement.room_bytes, announcement.is_all
+        report.room_files = announcement.room_files
         orders = self._orders.get(node_id, {})
-        for file in announcement.get("files", ()):
-            self._put(report, file["sha256"], file["size_bytes"], now_s - file["age_s"], is_voter=is_voter)
-            orders.pop(file["sha256"], None)
+        for file in announcement.files:
+            self._put(report, file.sha256, file.size_bytes, now_s - file.age_s, is_voter=is_voter)
+            orders.pop(file.sha256, None)
         if report.files > before:
             report.grown_s = now_s
-        for sha256 in announcement.get("gone", ()):
+        for sha256 in announcement.gone:
             self._drop(report, sha256)
             self._removals.get(node_id, {}).pop(sha256, None)
-        for fault in announcement.get("faults", ()):
-            orders.pop(fault["sha256"], None)
-            self.faults.append({"node_id": node_id, "sha256": fault["sha256"], "detail": fault["detail"]})
+        for fault in announcement.faults:
+            orders.pop(fault.sha256, None)
+            self.faults.append({"node_id": node_id, "sha256": fault.sha256, "detail": fault.detail})
         del self.faults[:-FAULTS_KEPT]
         return True
 

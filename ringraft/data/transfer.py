@@ -24,6 +24,7 @@ import msgspec
 
 from ringraft.base.clock import Clock, SystemClock
 from ringraft.base.filenames import HEADER, FileName, name_header
+from ringraft.client.fields import fields_of
 from ringraft.client.slow_links import PIECE_BYTES_MIN, PIECES_AT_ONCE, Investment, Pace, StallTimeout
 from ringraft.client.small_files import REPLICATE_HEADER, take_batch
 from ringraft.data import download, small_files
@@ -32,6 +33,7 @@ from ringraft.data.files import Files, Gap
 from ringraft.data.store import HashMismatch, SmallFile, StoreError
 from ringraft.data.traffic import Traffic
 from ringraft.reach.proxies import BODY_LIMIT_CAUSE, is_body_limit, require_node
+from ringraft.requests.files import BatchDownload, ReplicationRequest
 from ringraft.responses.files import BatchUploaded
 from ringraft.tls.channel import CLEAR, Channel
 
@@ -215,7 +217,7 @@ class Transfers:
 
     async def _read_batch(self, peer: Peer, names: Sequence[str]) -> list[SmallFile]:
         """Return those of the files that a peer has. Raises one of ``FAULTS``."""
-        path, body = "/data/batch", json.dumps({"files": names}).encode()
+        path, body = "/data/batch", json.dumps(fields_of(lambda: BatchDownload)(files=names)).encode()
         headers = {**self._credential(peer, "POST", path, body), "Content-Type": "application/json"}
         async with (
             StallTimeout(PIECE_TIMEOUT_S) as timeout,
@@ -497,7 +499,7 @@ class Transfers:
 
     async def _have_replicated(self, voter: Peer, sha256: str) -> int:
         """Ask a voter that has the file to copy it to the others. Returns the number of copies, at least 1."""
-        path, body = "/data/replicate", json.dumps({"sha256": sha256}).encode()
+        path, body = "/data/replicate", json.dumps(fields_of(lambda: ReplicationRequest)(sha256=sha256)).encode()
         size = await self.files.on_disk(self.files.store.size, sha256)
         with contextlib.suppress(*FAULTS, ValueError, TypeError, KeyError):
             for _ in range(1 + size // REPLICATED_BYTES_PER_REQUEST):

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from itertools import chain
-from typing import Any, Final
+from typing import Final
 
 from ringraft.archive.store import ArchiveBusy
 from ringraft.consensus.base import ProposalError
@@ -47,6 +47,7 @@ from ringraft.duties.retention import (
     retention,
 )
 from ringraft.membership.base import Member, MemberState
+from ringraft.requests.files import FileAnnouncement
 from ringraft.responses.files import Announced, Replication
 from ringraft.settings.tree import DataSettings
 from ringraft.state.cluster.decide.enrolment import trust_of
@@ -445,13 +446,13 @@ class FileReplicator(Duty):
             )
         ]
 
-    async def take(self, announcement: Mapping[str, Any]) -> Announced:
+    async def take(self, announcement: FileAnnouncement) -> Announced:
         """Record the files that a node says it has, and return the files that it should fetch and delete."""
         catalog, now_s = self.catalog, self._clock.monotonic_s()
-        is_voter = announcement["node_id"].lower() in self._tables.voters
+        is_voter = announcement.node_id.lower() in self._tables.voters
         is_known = catalog.take(announcement, now_s, is_voter=is_voter)
-        copies, removals = catalog.orders(announcement["node_id"], now_s) if is_known else ((), ())
-        report = catalog.nodes.get(announcement["node_id"])
+        copies, removals = catalog.orders(announcement.node_id, now_s) if is_known else ((), ())
+        report = catalog.nodes.get(announcement.node_id)
         is_judged = report is not None and report.is_planned
         removable: list[str] = []
         if removals:
@@ -463,7 +464,7 @@ class FileReplicator(Duty):
             "is_known": is_known,
             "trainers": self._trainers,
             "has_store": self.objects is not None,
-            "only_here": self.last.only_here.get(announcement["node_id"], []) if is_judged else None,
+            "only_here": self.last.only_here.get(announcement.node_id, []) if is_judged else None,
             "fetch": [{"sha256": one.sha256, "size_bytes": one.size_bytes, "from": one.source} for one in copies],
             "remove": removable,
             "idle_s": self._idle_s(removable),

@@ -18,13 +18,12 @@ from ringraft.archive.store import Archive
 from ringraft.data.file_set import FileSet
 from ringraft.duties.file_references import ARTIFACT, INPUT, KINDS, UPLOAD, Reference, lacking, stored_files
 from ringraft.duties.retention import keeps_artifacts
+from ringraft.requests.files import ASKED_AT_ONCE
 from ringraft.settings.tree import DataSettings
 from ringraft.state.payloads import unpacked
 from ringraft.state.tables import Tables
 from ringraft.state.training.decide.deletion import DELETED_OUTPUTS_MAX
 
-ASKED_AT_ONCE: Final = 1000
-"""Files in one request to a voter, which is then about 70 KiB."""
 JOBS_AT_ONCE: Final = 200
 FILES_AT_ONCE: Final = 500
 FILES_PER_JOB: Final = 8

@@ -74,6 +74,7 @@ from ringraft.relay.route import NodeRoute
 from ringraft.relay.tunnel import Tunnel
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
+from ringraft.responses.cluster import NodeFields
 from ringraft.responses.consensus import Election
 from ringraft.run.executor import with_run, with_trial
 from ringraft.settings.tree import Settings
@@ -247,7 +248,7 @@ class Node:
         """Return the items added, claimed, completed and so on per minute, for ``/work/status``."""
         return self._rates.per_minute()
 
-    def status_fields(self, members: Mapping[str, Member]) -> dict[str, Any]:
+    def status_fields(self, members: Mapping[str, Member]) -> NodeFields:
         """The parts of ``/status`` that only the node knows."""
         return status_fields(self._parts, members)
 

@@ -11,6 +11,7 @@ from ringraft.consensus.modes.candidate import Times
 from ringraft.consensus.modes.hybrid import Hybrid
 from ringraft.consensus.modes.policy import PolicyFactory, RaftPolicy
 from ringraft.consensus.raft import RaftConsensus
+from ringraft.requests.consensus import LeaderAnnouncement, VoterHeartbeat
 from ringraft.responses.consensus import Announcement
 from ringraft.settings.tree import Settings
 
@@ -55,18 +56,17 @@ class VoterLease:
         lease = self._bully.lease
         return (self._bully.grant.left_ms if lease is None else lease.left_ms) / 1000
 
-    def handle_announcement(self, body: Mapping[str, Any]) -> Announcement:
-        """Handle ``{holder, epoch, priority}``, a leader's announcement.
+    def handle_announcement(self, announcement: LeaderAnnouncement) -> Announcement:
+        """Handle a leader's announcement. ``accepted`` is False if a newer epoch is known."""
+        accepted = self._bully.announced(announcement.holder, epoch=announcement.epoch, priority=announcement.priority)
+        return {"accepted": accepted, **self._own_state()}
 
-        ``accepted`` is False if a newer epoch is known.
-        """
-        accepted = self._bully.announced(body["holder"], epoch=body["epoch"], priority=body["priority"])
-        return {"accepted": accepted, **self.handle_heartbeat({})}
+    def handle_heartbeat(self, heartbeat: VoterHeartbeat) -> Announcement:
+        """Handle another voter's heartbeat, and return this voter's own state."""
+        self._bully.on_heartbeat_request(heartbeat.node_id, priority=heartbeat.priority)
+        return self._own_state()
 
-    def handle_heartbeat(self, body: Mapping[str, Any]) -> Announcement:
-        """Handle ``{node_id, priority}``, another voter's heartbeat, and return this voter's own state."""
-        if "node_id" in body:
-            self._bully.on_heartbeat_request(body["node_id"], priority=body["priority"])
+    def _own_state(self) -> Announcement:
         lease, own = self._bully.lease, self._bully.priorities[self._voter_id]
         epoch = None if lease is None else lease.epoch
         return {"node_id": self._voter_id, "priority": own, "epoch": epoch, "leader_id": self._bully.leader_id()}

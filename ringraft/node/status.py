@@ -31,6 +31,7 @@ from ringraft.node.load import Load
 from ringraft.node.network import Network
 from ringraft.node.voter import Voter
 from ringraft.problems.listing import ProblemList
+from ringraft.responses.cluster import NodeFields
 from ringraft.settings import exposure
 from ringraft.settings.tree import Settings
 from ringraft.state.records import ACTIVE
@@ -82,10 +83,10 @@ def machine_report(load: Load, worker: Worker | None, settings: Settings) -> dic
     return report | ({HEALTH_FAULT_KEY: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})
 
 
-def status_fields(node: NodeParts, members: Mapping[str, Member]) -> dict[str, Any]:
+def status_fields(node: NodeParts, members: Mapping[str, Member]) -> NodeFields:
     """The parts of ``/status`` that only the node knows."""
     settings = node.network.settings
-    fields: dict[str, Any] = {
+    fields: NodeFields = {
         "data_id": node.network.identity().data_id,
         "incarnation": node.network.identity().incarnation,
         "url": node.network.url,

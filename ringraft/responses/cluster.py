@@ -187,9 +187,7 @@ class ClusterSummary(Leadership):
     store: Store | None
 
 
-class ClusterStatus(ClusterSummary, total=False):
-    """Only a voter has ``standing``, ``archive`` and ``waiting_requests``."""
-
+class NodeDetails(TypedDict, total=False):
     data_id: str
     incarnation: int
     url: str
@@ -198,6 +196,21 @@ class ClusterStatus(ClusterSummary, total=False):
     archive: ArchiveStatus
     waiting_requests: int
     worker: WorkerStatus
+
+
+class NodeFields(NodeDetails, total=False):
+    """The parts of the status that only the node knows. They replace those of the summary."""
+
+    background_loops: Any
+    membership: Json
+    uptime_s: float
+    leader_id: str | None
+    has_quorum: bool
+    term: int
+
+
+class ClusterStatus(ClusterSummary, NodeDetails):
+    """Only a voter has ``standing``, ``archive`` and ``waiting_requests``."""
 
 
 class ProblemFacts(TypedDict):

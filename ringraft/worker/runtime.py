@@ -21,6 +21,7 @@ from ringraft.client import ClientError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.membership.pace import Advice
+from ringraft.responses.cluster import WorkerStatus
 from ringraft.settings.choices import GroupUse
 from ringraft.worker.attempt.driver import Attempt, Services
 from ringraft.worker.attempt.input_checks import InputChecks
@@ -353,9 +354,10 @@ class Worker:
         """Why GPUs are not offered."""
         return self._node.gpu_checks.faults
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> WorkerStatus:
         """The ``worker`` section of this node's ``/status``."""
         node, detection = self._node, self._node.health.detection
+        running: list[Any] = [attempt.status() for attempt in self._slots.attempts.values()]
         return {
             "phase": self._phase,
             "is_drained": self._claims.is_drained,
@@ -363,7 +365,7 @@ class Worker:
             "gpu_problems": [*self.gpu_faults, *detection.differences],
             "gpu_notes": detection.notes,
             "slots": self._slots.count,
-            "running": [attempt.status() for attempt in self._slots.attempts.values()],
+            "running": running,
             "claimed_ahead": len(self._slots.backlog),
             "idle_processes": self._services.processes.status(),
             "claimed": self._claims.claimed,

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from ringraft.data import catalog as catalog_module
 from ringraft.data.catalog import ORDER_S, REMOVAL_S, Catalog
 from ringraft.data.plan import Copy, File, Plan, Removal
+from ringraft.requests.files import FileAnnouncement
 from tests.breadth import examples
 
 NODES = ("n1", "n2", "w1")
@@ -22,12 +23,12 @@ def new_catalog() -> Catalog:
 
 
 def announcement(
-    node_id: str, catalog: str | None = "1-1", *files: str, gone: tuple[str, ...] = (), age_s: float = 0
-) -> Any:
-    return {
+    node_id: str, catalog: str | None = "1-1", *files: str, gone: tuple[str, ...] = (), age_s: float = 0, **more: Any
+) -> FileAnnouncement:
+    return FileAnnouncement.of({
         "node_id": node_id, "catalog": catalog, "is_all": True, "room_bytes": 9, "gone": list(gone),
-        "files": [{"sha256": name, "size_bytes": 7, "age_s": age_s} for name in files],
-    }  # fmt: skip
+        "files": [{"sha256": name, "size_bytes": 7, "age_s": age_s} for name in files], **more,
+    })  # fmt: skip
 
 
 def files_of(catalog: Catalog, **options: Any) -> list[File]:
@@ -107,7 +108,7 @@ def test_order_is_repeated_until_it_is_done_fails_or_expires() -> None:
     assert catalog.orders("n1", REMOVAL_S + 1) == ([], []), (
         "the removal expired, since an item may refer to the file by now"
     )
-    catalog.take(announcement("n2", "1-1", "a") | {"faults": [{"sha256": "b", "detail": "no"}]}, 1.0, is_voter=True)
+    catalog.take(announcement("n2", "1-1", "a", faults=[{"sha256": "b", "detail": "no"}]), 1.0, is_voter=True)
     assert [copy.sha256 for copy in catalog.orders("n2", 1.0)[0]] == ["c"]
     assert catalog.faults == [{"node_id": "n2", "sha256": "b", "detail": "no"}]
     assert catalog.in_transit(1.0) == {"c": frozenset({"n2"})}

@@ -45,6 +45,7 @@ from ringraft.duties.duty import DutyContext
 from ringraft.duties.sealer import Sealer
 from ringraft.duties.store_owner import STAMPS_KEPT, FolderLeft, StoreOwner
 from ringraft.problems.files import replication
+from ringraft.requests.files import FileAnnouncement
 from ringraft.rescue.backup import Writer, check
 from ringraft.rescue.live import Backups
 from ringraft.state.commands import Begin, Configure, Tick
@@ -585,7 +586,9 @@ async def test_no_file_expires_and_an_unused_one_stays_while_a_kept_backup_has_i
     one = await leader(retention_s=None)
     node = one.node
     node.replicator.objects = one.store
-    await node.replicator.take({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": []})
+    await node.replicator.take(
+        FileAnnouncement.of({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": []})
+    )
     context = DutyContext(node.replica, node.consensus, one.cluster.clock, node.replicator.leads)
 
     async def delete_unused():
@@ -914,7 +917,9 @@ async def test_a_deleted_runs_files_leave_the_store_once_no_kept_backup_has_them
     node = one.node
     context = DutyContext(node.replica, node.consensus, one.cluster.clock, node.replicator.leads)
     node.replicator.objects = one.store
-    await node.replicator.take({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": []})
+    await node.replicator.take(
+        FileAnnouncement.of({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": []})
+    )
     await Deletions(context, node.archive, node.transfers, node.replicator).release()
     await one.round()
     assert await one.has(own)

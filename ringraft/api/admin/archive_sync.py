@@ -10,7 +10,7 @@ from ringraft.api.server.route import Answer, Call, Route
 from ringraft.archive import folding
 from ringraft.archive.store import last_position, rows_after
 from ringraft.auth.principals import Role
-from ringraft.base.schema import Field, Integer
+from ringraft.requests.admin import ArchiveCopyQuery
 from ringraft.responses.work import ArchiveRows
 
 PAGE_ROWS: Final = 500
@@ -25,7 +25,7 @@ async def page(call: Call) -> ArchiveRows:
     is_whole, archived_index = not archive.is_lacking, archive.archived_index
 
     def read(connection: sqlite3.Connection) -> ArchiveRows:
-        rows, last = rows_after(connection, call.query.get("after", 0), PAGE_ROWS, PAGE_BYTES)
+        rows, last = rows_after(connection, call.query_as(ArchiveCopyQuery).after, PAGE_ROWS, PAGE_BYTES)
         end = last_position(connection)
         return {
             "rows": [[*row[:-1], base64.b64encode(row.body).decode()] for row in rows],
@@ -45,6 +45,5 @@ def routes() -> list[Route]:
     return [
         Route("GET", "/work/archive", page, (Role.PEER,), "Read this voter's archive", "work", is_local=True,
               answers=[Answer(200, "A page of rows. The last one has the totals.", ArchiveRows)],
-              problems=("rate_limited",),
-              query={"after": Field(Integer(0, 2**53), "The position of the last row already read.")}),
+              problems=("rate_limited",), query=ArchiveCopyQuery.schema()),
     ]  # fmt: skip

@@ -18,11 +18,11 @@ from ringraft.archive.outputs import JobOutput, undeleted_outputs
 from ringraft.archive.store import Archive, ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import Boolean, Choice, Field
 from ringraft.client.admin import VERSION_HEADER
 from ringraft.client.slow_links import SLICE_BYTES
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.duties.file_references import CHECKPOINT, KINDS, OTHER, owned_files, references
+from ringraft.requests.admin import BackupQuery
 from ringraft.rescue.live import Backups
 from ringraft.rescue.wrapping import Files, wrapped
 from ringraft.state.tables import Tables
@@ -46,7 +46,7 @@ async def backup(call: Call) -> Reply | web.StreamResponse:
         raise Problem("rate_limited", "another backup is being read from this node; use another node or retry later")
     service.is_backing_up = True
     try:
-        if call.query.get("consistency") != Consistency.STALE:
+        if call.query_as(BackupQuery).consistency != Consistency.STALE:
             await _catch_up(call)
         await call.node.replica.wait_archived()
         return await _stream(call)
@@ -100,7 +100,7 @@ async def _stream(call: Call) -> web.StreamResponse:
 
 def _frames(call: Call) -> AsyncGenerator[bytes, None]:
     node = call.node
-    archive = node.archive if call.query.get("archive", True) else None
+    archive = node.archive if call.query_as(BackupQuery).archive else None
     backups = Backups(lambda: node.replica.machine, archive, node.identity.cluster_id or "", call.service.node_id)
     version = node.replica.machine.tables.version
     if version <= (parse_index(call.request.headers.get(VERSION_HEADER)) or version):
@@ -132,8 +132,5 @@ def routes() -> list[Route]:
               answers=[Answer(200, "A backup file; see `ringraft backup`. A file without its end record is truncated.",
                               str, CONTENT_TYPE)],
               problems=("rate_limited", "no_leader", "no_quorum", "starting", "shutting_down"),
-              query={"consistency": Field(Choice((Consistency.LINEARIZABLE, Consistency.STALE)),
-                                          "`linearizable`, the default, includes every write acknowledged before the "
-                                          "request."),
-                     "archive": Field(Boolean(), "Include this node's archive of finished items. Default: true.")}),
+              query=BackupQuery.schema()),
     ]  # fmt: skip

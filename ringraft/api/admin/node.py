@@ -4,23 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Any
 
-from ringraft.api.server.context import cluster_id_of
+from ringraft.api.server.context import ServedNode, cluster_id_of
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import commit, forward_to_cluster
 from ringraft.api.server.partition import reached_voters, voter_ids
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.auth.principals import Role, may_be_from_browser
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import ID, Boolean, Choice, Field, Object
+from ringraft.requests.admin import NewLogLevel, ResetRequest, Shutdown
 from ringraft.responses.admin import LogLevel, Reset, ShuttingDown
 from ringraft.state.commands import ResetQueue
 from ringraft.state.model import Command
 
 log = logging.getLogger(__name__)
 
-LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR")
 SHUTDOWN_DELAY_S = 0.05
 """The delay before a requested shutdown starts, so that the response is sent first."""
 
@@ -29,7 +27,7 @@ async def shutdown(call: Call) -> ShuttingDown:
     """Shut this node down."""
     if not call.request.body_exists and may_be_from_browser(call.request.headers):
         raise Problem("unsupported_media_type", "a browser may have sent this request; send {} as application/json")
-    graceful = call.body.get("graceful", True)
+    graceful = call.body_as(Shutdown).graceful
     log.info("shutdown requested action=shutdown graceful=%s by=%s", graceful, call.principal.name)
     asyncio.get_running_loop().call_later(SHUTDOWN_DELAY_S, lambda: call.node.request_shutdown(graceful=graceful))
     return {"status": "shutting_down", "node_id": call.service.node_id, "graceful": graceful}
@@ -39,8 +37,9 @@ async def loglevel(call: Call) -> LogLevel:
     """Return this node's log level. With a body, first change it until the node restarts."""
     package = logging.getLogger("ringraft")
     if call.body:
-        package.setLevel(call.body["level"])
-        log.warning("log level changed action=loglevel level=%s by=%s", call.body["level"], call.principal.name)
+        level = call.body_as(NewLogLevel).level
+        package.setLevel(level)
+        log.warning("log level changed action=loglevel level=%s by=%s", level, call.principal.name)
     return {"node_id": call.service.node_id, "level": logging.getLevelName(package.getEffectiveLevel())}
 
 
@@ -49,33 +48,21 @@ def _process_routes() -> list[Route]:
     return [
         Route("POST", "/admin/shutdown", shutdown, (Role.ADMIN,), "Shut this node down", "admin", is_local=True,
               answers=[Answer(200, "The node is shutting down.", ShuttingDown)],
-              body=Object({"graceful": Field(Boolean(), "Drain and transfer leadership first. Default: true.")}),
+              body=Shutdown.schema(),
               body_example={"graceful": True}, body_required=False, doc="A browser must send a body."),
         Route("GET", "/admin/loglevel", loglevel, (Role.ADMIN,), "Get this node's log level", "admin", is_local=True,
               answers=[level]),
         Route("POST", "/admin/loglevel", loglevel, (Role.ADMIN,), "Set this node's log level", "admin", is_local=True,
-              answers=[level],
-              body=Object({"level": Field(Choice(LEVELS), "Applies until the node restarts.", required=True)}),
-              body_example={"level": "DEBUG"}),
+              answers=[level], body=NewLogLevel.schema(), body_example={"level": "DEBUG"}),
     ]  # fmt: skip
-
-
-RESET = Object(
-    {
-        "scope": Field(Choice(("queue", "node")), "Whether to reset the work queue or this node.", required=True),
-        "confirm": Field(
-            ID, "The cluster id from /status. It guards against resetting the wrong cluster.", required=True
-        ),
-    }
-)
 
 
 async def reset(call: Call) -> Reset | Reply:
     """Cancel all work, or shut this node down and empty its data directory."""
-    confirm, cluster_id = call.body["confirm"], cluster_id_of(call.node)
-    if confirm != cluster_id:
-        raise Problem("conflict", f"confirm is {confirm}, but this cluster is {cluster_id}; nothing was changed")
-    return await _reset_queue(call) if call.body["scope"] == "queue" else await _reset_node(call)
+    asked, cluster_id = call.body_as(ResetRequest), cluster_id_of(call.node)
+    if asked.confirm != cluster_id:
+        raise Problem("conflict", f"confirm is {asked.confirm}, but this cluster is {cluster_id}; nothing was changed")
+    return await _reset_queue(call) if asked.scope == "queue" else await _reset_node(call)
 
 
 async def _reset_queue(call: Call) -> Reset | Reply:
@@ -120,7 +107,7 @@ def _voter_faults(call: Call) -> list[str]:
     return faults
 
 
-def _worker_faults(node: Any) -> list[str]:
+def _worker_faults(node: ServedNode) -> list[str]:
     if node.worker is None:
         return []
     worker_status = node.worker.status()
@@ -135,7 +122,7 @@ def _worker_faults(node: Any) -> list[str]:
 def _reset_routes() -> list[Route]:
     return [
         Route("POST", "/admin/reset", reset, (Role.ADMIN,), "Reset the queue or this node", "admin", is_local=True,
-              writes=True, body=RESET, problems=("conflict",),
+              writes=True, body=ResetRequest.schema(), problems=("conflict",),
               answers=[Answer(200, "`count` is the number of items cancelled.", Reset)],
               body_example={"scope": "queue", "confirm": "c-1f2e3d4c5b6a7980"},
               doc="`queue` cancels every item that is not final; final items stay for their retention time. `node` "

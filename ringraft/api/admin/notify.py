@@ -15,13 +15,14 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.schema import Array, Boolean, Checker, Choice, Fault, Field, Object, String
-from ringraft.base.topics import DEFAULT_TOPICS, TOPICS, URL_CHARS_MAX, link
+from ringraft.base.schema import Checker, Fault
+from ringraft.base.topics import TOPICS, link
 from ringraft.consensus.base import ProposalError
 from ringraft.duties.notify import sending
 from ringraft.duties.notify.delivery import send_to
 from ringraft.duties.notify.sealing import Address, Seal
 from ringraft.problems.receivers import fault_of
+from ringraft.requests.admin import NewReceiver, OfReceiver, ReceiversQuery, TestMessage
 from ringraft.responses.admin import (
     FailingReceiver,
     NotifyStatus,
@@ -44,16 +45,7 @@ COMMIT_S = 1.0
 """The part of a request's time that is kept for the write after Apprise has run."""
 TEST_TEXT = "This receiver works. It gets these topics: {}."
 
-URL = String(URL_CHARS_MAX, 1)
-ADD = Object(
-    {
-        "url": Field(URL, "An Apprise URL.", required=True),
-        "topics": Field(Array(Choice(TOPICS), 64, 1), "Default: all but `item_failed`."),
-    }
-)
-RECEIVER = "The receiver's id, or its URL."
-REMOVE = Object({"receiver": Field(URL, RECEIVER, required=True)})
-TEST = Object({"receiver": Field(URL, f"{RECEIVER} Default: all receivers.")})
+ADD, REMOVE = NewReceiver.schema(), OfReceiver.schema()
 ADDED = Verb("notify/add", Role.ADMIN, True, False, Checker(ADD))
 REMOVED = Verb("notify/remove", Role.ADMIN, True, False, Checker(REMOVE))
 RESUMED = Verb("notify/resume", Role.ADMIN, True, False, Checker(REMOVE))
@@ -81,7 +73,8 @@ def _find(call: Call, given: str) -> ReceiverRecord | None:
 async def add(call: Call) -> ReceiverAdded:
     """Check a URL on the leader, and store it encrypted. Adding it again changes its topics."""
     await at_leader(call)
-    url, seal = call.body["url"].strip(), _seal(call)
+    asked, seal = call.body_as(NewReceiver), _seal(call)
+    url = asked.url.strip()
     try:
         masked = await sending.check(url, max(COMMIT_S, call.left_s() - COMMIT_S))
     except sending.NotSent as refusal:
@@ -90,7 +83,7 @@ async def add(call: Call) -> ReceiverAdded:
         raise Problem("rate_limited", "the leader is too busy to check the URL in time; raise timeout_s") from None
     known, digest = _find(call, url), seal.digest(url)
     name = known.receiver_id if known else f"{re.split(r'[^a-z0-9]', masked)[0]}-{digest[:ID_DIGITS]}"
-    topics = tuple(one for one in TOPICS if one in (call.body.get("topics") or DEFAULT_TOPICS))
+    topics = tuple(topic for topic in TOPICS if topic in asked.topics)
     op = SetReceiver(name, seal.close(Address(url, masked)), topics, call.principal.name)
     # The idempotency key's record has a plain hash of the body, against which a password could be guessed.
     return cast(ReceiverAdded, await commit(call, call.command(ADDED, op, {"url": digest, "topics": topics}), ADDED))
@@ -98,7 +91,7 @@ async def add(call: Call) -> ReceiverAdded:
 
 async def remove(call: Call) -> ReceiverRemoved:
     await at_leader(call)
-    given = call.body["receiver"]
+    given = call.body_as(OfReceiver).receiver
     known = _find(call, given)
     op = RemoveReceiver(known.receiver_id if known else "")
     return cast(
@@ -109,7 +102,7 @@ async def remove(call: Call) -> ReceiverRemoved:
 async def resume(call: Call) -> ReceiverResumed:
     """End the pause that a restore has begun. Setting a receiver does that."""
     await at_leader(call)
-    given = call.body["receiver"]
+    given = call.body_as(OfReceiver).receiver
     if (known := _find(call, given)) is None:
         raise Problem("not_found", "there is no such receiver: see ringraft notify list")
     op = SetReceiver(known.receiver_id, known.sealed, known.topics, call.principal.name)
@@ -121,7 +114,7 @@ async def send_test(call: Call) -> Items[TestDelivery]:
     """Send a message from the leader now, and report each receiver's outcome."""
     await at_leader(call)
     receivers = list(_tables(call).receivers.values())
-    if given := call.body.get("receiver"):
+    if given := call.body_as(TestMessage).receiver:
         receivers = list(filter(None, [_find(call, given)]))
         if not receivers:
             raise Problem("not_found", "there is no such receiver: see ringraft notify list")
@@ -138,14 +131,14 @@ async def _test_one(call: Call, one: ReceiverRecord) -> TestDelivery:
 
 
 async def receivers(call: Call) -> Items[Receiver]:
-    tables, seal = _tables(call), _seal(call)
+    tables, seal, reveals = _tables(call), _seal(call), call.query_as(ReceiversQuery).reveal
     rows: list[Receiver] = []
     for name, one in sorted(tables.receivers.items()):
         address = seal.open(one.sealed)
         rows.append(
             {
                 "id": name,
-                "url": (address.url if call.query.get("reveal") else address.masked) if address else None,
+                "url": (address.url if reveals else address.masked) if address else None,
                 "topics": list(one.topics),
                 "waiting": len(waiting_for(tables, one)),
                 "dropped": one.missed,
@@ -182,8 +175,7 @@ def routes() -> list[Route]:
     return [
         Route("GET", "/notify/list", receivers, admin, "List the receivers of notifications", "events",
               answers=[Answer(200, "`url` is null if it was encrypted with another cluster secret.", Items[Receiver])],
-              query={"reveal": Field(Boolean(), "Return the whole URLs, with their credentials.")},
-              consistency=Consistency.LINEARIZABLE),
+              query=ReceiversQuery.schema(), consistency=Consistency.LINEARIZABLE),
         Route("GET", "/notify/status", status, (Role.READER,), "List the receivers that fail", "events",
               answers=[Answer(200, "`dashboard_url` is the start of the links in this node's messages.", NotifyStatus)],
               consistency=Consistency.STALE),
@@ -200,7 +192,8 @@ def routes() -> list[Route]:
               answers=[Answer(200, "The receiver gets the notices that have waited, and all later ones.",
                               ReceiverResumed)],
               problems=("not_found", *keyed), body_example={"receiver": name}),
-        Route("POST", "/notify/test", send_test, admin, "Send a test message", "events", writes=True, body=TEST,
+        Route("POST", "/notify/test", send_test, admin, "Send a test message", "events", writes=True,
+              body=TestMessage.schema(),
               answers=[Answer(200, "The outcome for each receiver.", Items[TestDelivery])],
               doc="A receiver must answer within the request's `timeout_s`. Each request sends again.",
               problems=("not_found",), body_example={"receiver": name}),

@@ -11,15 +11,16 @@ from typing import cast
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import commit_verb, submit
-from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.server.voters import join_target
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.join_token import JoinToken
-from ringraft.base.schema import NODE_ID, Boolean, Checker, Choice, Field, Integer, Number, Object, String
+from ringraft.base.schema import Checker, Object
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
+from ringraft.requests.admin import NewToken, Revocation
+from ringraft.requests.base import Paging
 from ringraft.responses.admin import JoinFacts, Token, TokenCreated, TokenRevoked, TokenRole, TokensConfirmed
 from ringraft.responses.parts import Page
 from ringraft.state.cluster.decide.credential import ROLES
@@ -28,30 +29,7 @@ from ringraft.state.commands import ConfirmTokens, CreateToken, Op, RevokeToken
 from ringraft.state.records import JOIN, TokenRecord
 from ringraft.state.view import rfc3339
 
-EXPIRES_S_MAX = 10 * 366 * 86_400
-NAME_CHARS_MAX = 64
-USES_MAX = 1_000_000
-
-
-TOKEN_ID = String(32, 1, r"^[A-Za-z0-9][A-Za-z0-9.-]*$", "an id without underscores")
-CREATE = Object(
-    {
-        "role": Field(Choice(ROLES), "The token's role.", required=True),
-        "node_id": Field(NODE_ID, "The only node that the token may act for. Required for the role `worker`, "
-                                  "optional for `join`, and not allowed otherwise."),
-        "uses": Field(Integer(1, USES_MAX), "The most workers that a join token enrols."),
-        "trusted": Field(Boolean(), "For the roles `worker` and `join`: the machines are no stranger's. Their workers "
-                                    "get the label `ringraft=trusted`, and have no quota."),
-        "name": Field(String(NAME_CHARS_MAX, 1, r"^[ -~]+$", "printable characters"),
-                      "The token's purpose. Tokens with the same role and name are one principal, so a new one can "
-                      "replace an old one."),
-        "expires_in_s": Field(Number(0, EXPIRES_S_MAX, above=True), "Default: the token never expires."),
-        "token_id": Field(TOKEN_ID, "The id of a token that the client generated. Requires `sha256`."),
-        "sha256": Field(String(64, 64, r"^[0-9a-f]{64}$", "64 hexadecimal digits"),
-                        "The hash of a token `rrt_ID_…` that the client generated. The cluster then never sees the "
-                        "token at creation."),
-    }
-)  # fmt: skip
+CREATE, REVOKE = NewToken.schema(), Revocation.schema()
 _BY_ROLE: tuple[Body, ...] = (
     {"required": ["node_id"], "properties": {"role": {"const": "worker"}, "uses": False}},
     {"required": [], "properties": {"role": {"const": JOIN}}},
@@ -71,31 +49,26 @@ FORMS = tuple(
     for by_origin in _BY_ORIGIN
 )
 """Only worker and join tokens have a node id. A token is generated either by the server or by the client."""
-REVOKE = Object(
-    {
-        "token_id": Field(TOKEN_ID, "The id from the token list.", required=True),
-        "workers": Field(Boolean(), "For a join token: also revoke its workers."),
-    }
-)
 
 
 def _create(body: Body, principal: Principal) -> Op:
-    ttl_s = body.get("expires_in_s")
+    token = NewToken.of(body)
     return CreateToken(
-        token_id=body["token_id"],
-        sha256=bytes.fromhex(body["sha256"]),
-        role=body["role"],
-        node_id=body.get("node_id") or "",
-        name=body.get("name") or "",
-        ttl_ms=None if ttl_s is None else max(1, round(ttl_s * 1000)),
+        token_id=token.token_id,
+        sha256=bytes.fromhex(token.sha256),
+        role=token.role,
+        node_id=token.node_id or "",
+        name=token.name,
+        ttl_ms=None if token.expires_in_s is None else max(1, round(token.expires_in_s * 1000)),
         by=principal.name,
-        uses=body.get("uses"),
-        is_trusted=bool(body.get("trusted")),
+        uses=token.uses,
+        is_trusted=token.trusted,
     )
 
 
 def _revoke(body: Body, principal: Principal) -> Op:
-    return RevokeToken(body["token_id"], principal.name, bool(body.get("workers")))
+    asked = Revocation.of(body)
+    return RevokeToken(asked.token_id, principal.name, asked.workers)
 
 
 CREATED = Verb("tokens", Role.ADMIN, True, False, Checker(CREATE), _create)
@@ -105,20 +78,19 @@ CONFIRMED = Verb("tokens/confirm", Role.ADMIN, True, False, Checker(Object({})),
 
 async def create(call: Call) -> Reply:
     """Generate a token, or register one that the client generated."""
-    if call.service.credentials.is_open and call.body["role"] != JOIN:
+    asked = call.body_as(NewToken)
+    if call.service.credentials.is_open and asked.role != JOIN:
         raise Problem("conflict", "this cluster has no secret, so it does not use tokens; set auth.secret_file first")
-    request = call.body
-    if ("token_id" in request) != ("sha256" in request):
+    if bool(asked.token_id) != bool(asked.sha256):
         raise Problem("invalid_field", "send both token_id and sha256, or neither to have a token generated")
-    token = None
-    if "sha256" in request:
-        body = request
-    else:
+    token, body, sha256 = None, call.body, asked.sha256
+    if not sha256:
         token_id = secrets.token_hex(TOKEN_ID_BYTES)
         token = make_token(token_id)
-        body = {**request, "token_id": token_id, "sha256": digest_of(token).hex()}
+        sha256 = digest_of(token).hex()
+        body = {**body, "token_id": token_id, "sha256": sha256}
     # A retry is the same request even though it generates another token.
-    keyed = {name: value for name, value in request.items() if name not in ("token_id", "sha256")}
+    keyed = {name: value for name, value in call.body.items() if name not in ("token_id", "sha256")}
     command = call.command(CREATED, _create(body, call.principal), keyed)
     outcome = await submit(call, command, Forwarded("POST", "/admin/tokens", {}, body), CREATED)
     if isinstance(outcome, Reply):
@@ -132,14 +104,14 @@ async def create(call: Call) -> Reply:
             "token_id": value["token_id"],
             "token": None,
             "sha256": value["sha256"].hex(),
-            "role": request["role"],
-            "node_id": request.get("node_id"),
+            "role": asked.role,
+            "node_id": asked.node_id,
             "expires_at": rfc3339(expires_at),
         }
-        if request["role"] == JOIN:
+        if asked.role == JOIN:
             fields["join"] = cast(JoinFacts, asdict(join_target(call.node)))
     # A retry gets the first token's id, but never the token itself.
-    is_first = fields["sha256"] == body["sha256"]
+    is_first = fields["sha256"] == sha256
     if not is_first and token is None and not call.is_forwarded:
         raise Problem("idempotency_mismatch", "the idempotency key was used for another token; use a new key")
     if token is not None and "join" in fields:
@@ -151,7 +123,8 @@ async def create(call: Call) -> Reply:
 
 async def tokens(call: Call) -> Page[Token]:
     """Return a page of tokens, sorted by id."""
-    cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
+    query = call.query_as(Paging)
+    cursor, limit = query.cursor, query.limit
     stored = call.node.replica.machine.tables.tokens
     wall_ms = call.service.wall_ms()
     listed = (name for name, one in stored.items() if _is_listed(one, wall_ms))
@@ -189,7 +162,7 @@ def routes() -> list[Route]:
     return [
         Route("GET", "/admin/tokens", tokens, (Role.ADMIN,), "List tokens", "admin",
               answers=[Answer(200, "A page, sorted by id. The tokens themselves cannot be read.", Page[Token])],
-              query=PAGING, consistency=Consistency.STALE),
+              query=Paging.schema(), consistency=Consistency.STALE),
         Route("POST", "/admin/tokens", create, (Role.ADMIN,), "Create a token", "admin", writes=True, body=CREATE,
               body_forms=FORMS,
               answers=[Answer(200, "The token is valid on every node. `token` is returned only once, and is null for "

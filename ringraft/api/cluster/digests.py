@@ -20,6 +20,7 @@ from ringraft.duties.copying.peers import PeerError
 from ringraft.problems.digests import differing_states
 from ringraft.problems.problem import Problem
 from ringraft.replica.replica import WaitersFull
+from ringraft.responses.parts import Digest
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +67,7 @@ class DigestCheck:
         with suppress(PeerError, TimeoutError, aiohttp.ClientError, OSError, WaitersFull):
             async with asyncio.timeout(ASKING_S):
                 while True:
-                    answer = await ask_voter(self._service, node_id, "/raft/digest", {"consistency": "stale"})
+                    answer: Digest = await ask_voter(self._service, node_id, "/raft/digest", {"consistency": "stale"})
                     index = answer["index"]
                     await self._replica.wait_index(index, timeout_s=ASKING_S)
                     if index in own:

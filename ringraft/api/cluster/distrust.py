@@ -6,15 +6,14 @@ from dataclasses import replace
 from typing import Final
 
 from ringraft.api.server import rfc3339 as times
-from ringraft.api.server.bodies import TIME
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.api.training import exclusions
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import NODE_ID, Boolean, Checker, Field, Object, String
-from ringraft.bounds import BAN_REASON_CHARS_MAX
+from ringraft.base.schema import Checker
+from ringraft.requests.cluster import Ban, Unban
 from ringraft.responses.admin import DatasetOfNode, Distrust, TrustChanged
 from ringraft.state.cluster.decide.distrust import FOLLOW_UPS_MAX, follow_ups_of
 from ringraft.state.cluster.decide.drain import original_id
@@ -29,20 +28,7 @@ from ringraft.state.training.outliers import is_outlier, set_aside
 from ringraft.state.view import rfc3339, totals_view
 from ringraft.training.history import influence
 
-COMMON: Final = {
-    "node_id": Field(NODE_ID, "A worker. It may be gone.", required=True),
-    "dry_run": Field(Boolean(), "Only say what would change."),
-}
-BODIES: Final = {
-    "distrust": Object(
-        {
-            **COMMON,
-            "since": Field(TIME, "What it completed before this time still counts. Default: nothing does."),
-            "why": Field(String(BAN_REASON_CHARS_MAX), "The reason, which is shown with the node."),
-        }
-    ),
-    "trust": Object(COMMON),
-}
+BODIES: Final = {"distrust": Ban.schema(), "trust": Unban.schema()}
 VERBS: Final = {name: Verb(name, Role.DEVELOPER, True, False, Checker(body)) for name, body in BODIES.items()}
 
 
@@ -54,15 +40,17 @@ def distrust_view(found: DistrustRecord) -> Distrust:
 async def change(call: Call) -> TrustChanged:
     """Distrust a worker, or trust it again."""
     await at_leader(call)
-    verb, body, tables = VERBS[call.request.path.rpartition("/")[2]], call.body, call.node.replica.machine.tables
-    op: DistrustNode | TrustNode = TrustNode(body["node_id"], call.principal.name)
+    verb, tables = VERBS[call.request.path.rpartition("/")[2]], call.node.replica.machine.tables
+    asked = call.body_as(Unban)
+    op: DistrustNode | TrustNode = TrustNode(asked.node_id, call.principal.name)
     if verb.name == "distrust":
-        since_ms = max(0, times.wall_ms(body["since"]) or 0) if "since" in body else 0
+        ban = call.body_as(Ban)
+        since_ms = 0 if ban.since is None else max(0, times.wall_ms(ban.since) or 0)
         if since_ms > call.service.wall_ms():
-            raise Problem("invalid_field", f"since is {body['since']}, which is in the future: give a past time")
-        op = DistrustNode(body["node_id"], since_ms, call.principal.name, body.get("why", ""))
+            raise Problem("invalid_field", f"since is {ban.since}, which is in the future: give a past time")
+        op = DistrustNode(ban.node_id, since_ms, call.principal.name, ban.why)
     answer = await _effect(call, tables, op)
-    if body.get("dry_run"):
+    if asked.dry_run:
         return answer
     done = await commit(call, call.command(verb, op), verb)
     released, cancelled = done.get("released", 0), done.get("cancelled", 0)

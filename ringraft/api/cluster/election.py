@@ -12,17 +12,14 @@ from ringraft.api.server.route import Answer, Call, Consistency, Handler, Reply,
 from ringraft.api.work.locks import ask_leader_lease, leader_lease
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import NODE_ID, Field, Integer, Number, Object, String
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.consensus.base import Role as LogRole
+from ringraft.requests.base import Request
+from ringraft.requests.consensus import LeaderAnnouncement, LeaderTransfer, NewElection, VoteRequest, VoterHeartbeat
 from ringraft.responses.consensus import Announcement, ElectionStarted, ElectionStatus, Transferred, Vote
 
 log = logging.getLogger(__name__)
 
-REASON_CHARS_MAX = 256
-PRIORITY_MAX = 1000
-EPOCH_MAX = 1 << 50
-TTL_S_MAX = 3600.0
 EXAMPLES = {"node_id": "n2", "holder": "n2", "priority": 0, "epoch": 4, "ttl_s": 10}
 REASON_DEFAULT = "external_request"
 
@@ -67,18 +64,18 @@ async def vote(call: Call) -> Vote:
 
 async def coordinator(call: Call) -> Announcement:
     """Handle another voter's announcement that it holds the leader lease."""
-    return leader_lease(call).handle_announcement(call.body)
+    return leader_lease(call).handle_announcement(call.body_as(LeaderAnnouncement))
 
 
 async def heartbeat(call: Call) -> Announcement:
     """Handle another voter's heartbeat."""
-    return leader_lease(call).handle_heartbeat(call.body)
+    return leader_lease(call).handle_heartbeat(call.body_as(VoterHeartbeat))
 
 
 async def election_start(call: Call) -> Reply:
     """Change the leader: transfer leadership, or start an election if there is no leader."""
     service = call.service
-    reason = call.body.get("reason") or REASON_DEFAULT
+    reason = call.body_as(NewElection).reason or REASON_DEFAULT
     started = Reply(ElectionStarted(started=True, reason=reason), 202)
     status = service.status()
     leader = status.acting_leader_id
@@ -111,7 +108,7 @@ async def election_start(call: Call) -> Reply:
 
 async def election_transfer(call: Call) -> Transferred | Reply:
     """Transfer leadership to a voter, and respond once that voter leads."""
-    service, to = call.service, call.body["to"]
+    service, to = call.service, call.body_as(LeaderTransfer).to
     to = next((voter for voter in voter_ids(service.status()) if voter.lower() == to.lower()), to)
     while (leader := service.status().acting_leader_id) is None:
         if call.is_forwarded or call.left_s() <= 0:
@@ -151,23 +148,19 @@ async def _forward_transfer(call: Call, leader: str) -> Reply:
 
 def _lease_routes() -> list[Route]:
     """The HTTP routes of the leader lease election. Voters themselves send these messages over the Raft transport."""
-    sender = Field(NODE_ID, "The sender.", required=True)
-    own = {"priority": Field(Integer(0, PRIORITY_MAX), "The sender's priority.", required=True)}
-    epoch = Field(Integer(1, EPOCH_MAX), "The epoch (election number) of the sender's leader lease.", required=True)
-    ttl_s = Field(Number(0.1, TTL_S_MAX), "The lease duration.", required=True)
 
-    def row(name: str, handler: Handler, summary: str, fields: dict[str, Field], answer: Answer) -> Route:
+    def row(name: str, handler: Handler, summary: str, request: type[Request], answer: Answer) -> Route:
+        body = request.schema()
         return Route("POST", f"/election/{name}", handler, (Role.PEER,), summary, "election", answers=[answer],
-                     problems=("lease_held", "not_in_this_mode"), body=Object(fields), is_local=True,
-                     body_example={field: EXAMPLES[field] for field in fields})  # fmt: skip
+                     problems=("lease_held", "not_in_this_mode"), body=body, is_local=True,
+                     body_example={field: EXAMPLES[field] for field in body.fields})  # fmt: skip
 
     return [
-        row("vote", vote, "Request the leader lease from a voter", {"holder": sender, **own, "ttl_s": ttl_s},
+        row("vote", vote, "Request the leader lease from a voter", VoteRequest,
             Answer(200, "The lease was granted.", Vote)),
-        row("coordinator", coordinator, "Announce the holder of the leader lease",
-            {"holder": sender, **own, "epoch": epoch},
+        row("coordinator", coordinator, "Announce the holder of the leader lease", LeaderAnnouncement,
             Answer(200, "`accepted` is false if this voter knows a newer epoch.", Announcement)),
-        row("heartbeat", heartbeat, "Send a voter's heartbeat", {"node_id": sender, **own},
+        row("heartbeat", heartbeat, "Send a voter's heartbeat", VoterHeartbeat,
             Answer(200, "This voter's own state.", Announcement)),
     ]  # fmt: skip
 
@@ -180,11 +173,10 @@ def routes() -> list[Route]:
               consistency=Consistency.LINEARIZABLE),
         Route("POST", "/election/start", election_start, (Role.ADMIN,), "Change the leader", "election",
               answers=[Answer(202, "The election or transfer has started.", ElectionStarted)],
-              problems=("conflict",),
-              body=Object({"reason": Field(String(REASON_CHARS_MAX), "A note for the node's log.")}),
+              problems=("conflict",), body=NewElection.schema(),
               body_required=False, body_example={"reason": "maintenance"}, writes=True),
         Route("POST", "/election/transfer", election_transfer, (Role.ADMIN,), "Transfer leadership to a voter",
               "election", answers=[Answer(200, "The voter is now the leader.", Transferred)],
-              problems=("conflict",), body=Object({"to": Field(NODE_ID, "A voter.", required=True)}),
+              problems=("conflict",), body=LeaderTransfer.schema(),
               body_example={"to": "n2"}, writes=True),
     ]  # fmt: skip

@@ -7,15 +7,15 @@ import json
 
 from aiohttp import web
 
-from ringraft.api.server.bodies import WAIT_S_MAX
-from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.visibility.gate import viewer_of
 from ringraft.api.server.visibility.responses import withhold
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
-from ringraft.base.schema import ID, Array, Boolean, Fault, Field, Integer, Number
+from ringraft.base.schema import Fault
 from ringraft.replica.events import EventPage
+from ringraft.requests.base import PAGE_MAX
+from ringraft.requests.cluster import EventsQuery
 from ringraft.responses import cluster
 from ringraft.responses.cluster import Events
 from ringraft.state.model import Event
@@ -26,9 +26,6 @@ KEEPALIVE_S = 15.0
 POLL_S = 1.0
 """The interval at which an idle event stream checks whether this node is shutting down."""
 
-WITHOUT_MAX = 32
-"""The maximum number of event type prefixes in the query parameter ``without``."""
-
 READERS_MAX = 1024
 """The maximum number of event streams per node."""
 
@@ -37,17 +34,17 @@ async def events(call: Call) -> Events | web.StreamResponse:
     """Return a page of events, or stream them with ``Accept: text/event-stream``."""
     if SSE_TYPE in call.request.headers.get("Accept", ""):
         return await _stream(call)
-    ring = call.node.replica.events
-    since, limit = call.query.get("since", 0), call.query.get("limit", PAGE_DEFAULT)
+    ring, query = call.node.replica.events, call.query_as(EventsQuery)
+    since = query.since or 0
     if call.wait_s > 0:
         await ring.wait(since, min(call.wait_s, call.left_s()))
-    found = ring.since(since, limit, newest=call.query.get("newest", False))
+    found = ring.since(since, query.limit, newest=query.newest)
     shown = [event_view(event) for event in _wanted(call, found)]
     return {"items": shown, "next": found.next, "lost": found.lost}
 
 
 def _wanted(call: Call, found: EventPage) -> list[Event]:
-    left_out = tuple(f"{word}_" for word in call.query.get("without", ()))
+    left_out = tuple(f"{word}_" for word in call.query_as(EventsQuery).without)
     return [event for event in found.events if not f"{event.type}_".startswith(left_out)]
 
 
@@ -99,8 +96,8 @@ def _resumed_at(call: Call) -> int:
         if not text.isascii() or not text.isdigit() or len(text) > 16:
             raise problem_from_faults([Fault("Last-Event-ID", "must be the id of an event")])
         return int(text)
-    since: int = call.query.get("since", call.node.replica.events.newest_seq)
-    return since
+    since, newest_seq = call.query_as(EventsQuery).since, int(call.node.replica.events.newest_seq)
+    return newest_seq if since is None else since
 
 
 def _as_sse(call: Call, event: Event) -> bytes:
@@ -120,17 +117,7 @@ def routes() -> list[Route]:
                 Answer(200, "A stream of new events.", str, SSE_TYPE),
             ],
             problems=("rate_limited",),
-            query={
-                "since": Field(Integer(),
-                               "Return only events with a higher sequence number. Default: all retained events."),
-                "limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
-                "newest": Field(Boolean(), "Return the last page instead of the first."),
-                "without": Field(
-                    Array(ID, WITHOUT_MAX, 1),
-                    "Omit these event types, and those with these prefixes (`WORK,LOCK`). `next` still counts them.",
-                ),
-                "wait_s": Field(Number(0, WAIT_S_MAX), "Seconds to wait for an event.", refers=True),
-            },
+            query=EventsQuery.schema(),
             consistency=Consistency.STALE,
         )
     ]  # fmt: skip

@@ -17,6 +17,7 @@ from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.service import Service
 from ringraft.base.clock import STEP_S, SteadyTime
 from ringraft.duties.copying.peers import PeerError
+from ringraft.responses.cluster import Health
 
 
 def agreed_error_s(errors_s: Sequence[float], voters: int) -> float:
@@ -35,7 +36,8 @@ async def take_first_time(service: Service, steady: SteadyTime) -> None:
     async def ask(node_id: str) -> None:
         with suppress(PeerError, TimeoutError, aiohttp.ClientError, OSError, KeyError, TypeError, ValueError):
             sent_s = steady.now_s()
-            at_s = datetime.fromisoformat((await ask_voter(service, node_id, "/health", {}))["at"]).timestamp()
+            health: Health = await ask_voter(service, node_id, "/health", {})
+            at_s = datetime.fromisoformat(health["at"]).timestamp()
             # A slow answer is no difference of the clocks.
             errors_s.append(at_s - min(max(at_s, sent_s), steady.now_s()))
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
-from typing import cast
 
 import ringraft
 from ringraft.api.cluster.distrust import distrust_view
@@ -223,8 +222,9 @@ def _cluster_status(call: Call, members: Mapping[str, Member], rows: dict[str, P
         "config_version": 0,
         "store": None if node.objects is None else node.objects.status(),
     }
-    own = {**_with_log(call, body), "standing": service.status().standing} if service.has_log else body
-    return cast(ClusterStatus, {**own, **node_fields})
+    if service.has_log:
+        return {**_with_log(call, body), "standing": service.status().standing, **node_fields}
+    return {**body, **node_fields}
 
 
 def _with_log(call: Call, body: ClusterSummary) -> ClusterSummary:

@@ -12,11 +12,10 @@ from ringraft.api.server.service import REFUSED_ENROLMENTS_PER_S
 from ringraft.api.server.voters import voter_addresses
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, problem_from_rejection
-from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
 from ringraft.base.join_token import JoinToken, JoinTokenError
-from ringraft.base.schema import NODE_ID, Field, Object, String
 from ringraft.client.tokens import digest_of, id_of
 from ringraft.pools import lifecycle
+from ringraft.requests.cluster import Enrolment, JoinFailure
 from ringraft.responses.cluster import Enrolled, FailureNoted, JoinRefusal
 from ringraft.responses.parts import Items
 from ringraft.state.cluster.decide import enrolment
@@ -31,21 +30,6 @@ log = logging.getLogger(__name__)
 PEM_TYPE = "application/x-pem-file"
 REFUSED = Principal("refused enrolments", Role.WORKER)
 """All callers share one limit, because none of them is known."""
-ENROL = Object(
-    {
-        "secret": Field(String(CREDENTIAL_CHARS_MAX, 1), "The credential inside the join token.", required=True),
-        "node_id": Field(NODE_ID, "The worker's node id, which no other node may have.", required=True),
-        "sha256": Field(String(64, 64, r"^[0-9a-f]{64}$", "64 hexadecimal digits"),
-                        "The hash of the worker's own token.", required=True),
-    }
-)  # fmt: skip
-REASON_CHARS_MAX = 400
-FAILURE = Object(
-    {
-        "token": Field(String(CREDENTIAL_CHARS_MAX, 1), "The join token that its pool gave it.", required=True),
-        "reason": Field(String(REASON_CHARS_MAX, 1), "Why it cannot run a worker.", required=True),
-    }
-)
 TOKENS = re.compile(r"rr(?:t|j\d+)_[\w-]+")
 
 
@@ -56,10 +40,10 @@ async def authority(call: Call) -> Reply:
 
 async def enrol(call: Call) -> Enrolled:
     """Register a new worker's token. A request that will be refused is not written to the log."""
-    body = call.body
+    asked = call.body_as(Enrolment)
     if not call.service.has_log:
         raise Problem("conflict", f"{call.service.node_id} is not a voter; send the request directly to a voter")
-    op = Enrol(id_of(body["secret"]), digest_of(body["secret"]), body["node_id"], bytes.fromhex(body["sha256"]))
+    op = Enrol(id_of(asked.secret), digest_of(asked.secret), asked.node_id, bytes.fromhex(asked.sha256))
     _limit_refusals(call, op)
     # This replica may not have a new join token yet, or the revocation of a worker's token.
     await at_leader(call, Consistency.LINEARIZABLE)
@@ -98,7 +82,8 @@ async def failure(call: Call) -> FailureNoted:
     if (machine := _machine_of(call)) is None:
         raise Problem("forbidden", "the token is not the join token of a pool's machine", members={"reason": "wrong"})
     if machine.state not in LEAVING:
-        text = "".join(one if one.isprintable() else " " for one in TOKENS.sub("***", call.body["reason"]))
+        reason = TOKENS.sub("***", call.body_as(JoinFailure).reason)
+        text = "".join(char if char.isprintable() else " " for char in reason)
         op = lifecycle.failure(call.node.replica.machine.tables, machine, f"it reports: {' '.join(text.split())}")
         await commit(call, Command(op))
         log.warning("machine %s is %s action=pool_machine why=%s", op.node_id, op.state, op.why)
@@ -109,7 +94,7 @@ def _machine_of(call: Call) -> MachineRecord | None:
     """The machine that the request's token was made for. The log says which, whatever the token itself claims."""
     tables = call.node.replica.machine.tables
     try:
-        credential = JoinToken.parse(call.body["token"]).credential
+        credential = JoinToken.parse(call.body_as(JoinFailure).token).credential
     except JoinTokenError:
         return None
     if enrolment.join_refusal(tables, id_of(credential), digest_of(credential), call.service.wall_ms()) is not None:
@@ -149,7 +134,7 @@ def routes() -> list[Route]:
                                    "join token.", str, PEM_TYPE)],
               is_local=True),
         Route("POST", "/join/enrol", enrol, (Role.OPEN,), "Enrol a worker with a join token", "nodes", writes=True,
-              body=ENROL, is_local=True, problems=("forbidden", "conflict", "queue_full", "rate_limited"),
+              body=Enrolment.schema(), is_local=True, problems=("forbidden", "conflict", "queue_full", "rate_limited"),
               answers=[Answer(200, "The worker's token `rrt_ID_…`, with `token_id` as its id, is valid.", Enrolled)],
               body_example={"secret": "rrt_4c1f09ab77_…", "node_id": "gpu-5f2a9c", "sha256": "0" * 64},
               doc="A repeat with the same `node_id` and `sha256` changes nothing and uses no join token. A refusal has "
@@ -160,7 +145,8 @@ def routes() -> list[Route]:
               answers=[Answer(200, "Those of the last 15 minutes. Wrong tokens share one row, without a `token_id`.",
                               Items[JoinRefusal])]),
         Route("POST", "/join/failure", failure, (Role.OPEN,), "Report why a pool's machine has no worker", "nodes",
-              writes=True, body=FAILURE, is_local=True, problems=("forbidden", "conflict", "rate_limited"),
+              writes=True, body=JoinFailure.schema(), is_local=True,
+              problems=("forbidden", "conflict", "rate_limited"),
               answers=[Answer(200, "The pool gives the machine back.", FailureNoted)],
               body_example={"token": "rrj1_…", "reason": "needs Python 3.11 or newer"},
               doc="The reason becomes the machine's `detail`, as one line. A machine that is already leaving keeps "

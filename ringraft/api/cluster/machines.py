@@ -10,10 +10,11 @@ from ringraft.api.cluster.distrust import distrust_view
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.archive.usage import NO_GPU, SPAN_MAX_S, SUMS, Report
 from ringraft.auth.principals import Role
-from ringraft.base.schema import Field, Integer
+from ringraft.base.schema import Integer
 from ringraft.membership.base import HEALTH_FAULT_KEY, Member, MemberState
 from ringraft.membership.machines import IDLE_PERCENT, WORK_IDS_MAX, Machine, figure
 from ringraft.problems.nodes import forgotten_workers
+from ringraft.requests.cluster import MachinesQuery
 from ringraft.responses import cluster
 from ringraft.responses.cluster import Machines, MachineTotals, NodeState, Usage
 from ringraft.scheduling.speeds import keeps_being_late, shown_per_dollar
@@ -23,13 +24,11 @@ from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339, traffic_view
 from ringraft.state.waiting.explain import out_of_service
 
-SPAN_S = 86_400
-
 
 async def machines(call: Call) -> Machines:
     usage = call.node.usage
     assert usage is not None, "only voters serve this route"
-    report = await usage.report(call.query.get("span_s", SPAN_S))
+    report = await usage.report(call.query_as(MachinesQuery).span_s)
     found = usage.machines()
     found += [Machine(one, None, 0) for one in forgotten_members(call, (one.member.node_id for one in found)).values()]
     return {
@@ -137,9 +136,7 @@ def _totals(running: list[Machine], report: Report) -> MachineTotals:
 
 
 def routes() -> list[Route]:
-    span = Field(
-        Integer(1, SPAN_MAX_S), f"Seconds of usage to sum; the start is rounded down to a full hour. Default: {SPAN_S}."
-    )
+    query = MachinesQuery.schema(span_s=Integer(1, SPAN_MAX_S))
     return [
         Route("GET", "/machines", machines, (Role.READER,), "List machines with their GPU usage and cost", "nodes",
               doc=f"A GPU is idle below {IDLE_PERCENT} % load or, where the driver reports no load, while no item "
@@ -147,6 +144,6 @@ def routes() -> list[Route]:
                   "the answering voter's samples from `since` on; a machine's times add up those of its GPUs. "
                   "The costs in `totals` are null unless a node sets `node.cost_per_hour`. "
                   "`traffic` counts from when the cluster first knew the node, and is in no other sum.",
-              answers=[Answer(200, "The machines, running workers first.", Machines)], query={"span_s": span},
+              answers=[Answer(200, "The machines, running workers first.", Machines)], query=query,
               problems=("rate_limited",), consistency=Consistency.STALE),
     ]  # fmt: skip

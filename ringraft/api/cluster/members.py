@@ -17,10 +17,11 @@ from ringraft.api.server.middleware import TIMEOUT_HEADER
 from ringraft.api.server.route import Answer, AnsweredElsewhere, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import NODE_ID, Boolean, Field, Number, Object, String
+from ringraft.base.schema import NODE_ID, Field
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.consensus.base import Role as LogRole
 from ringraft.replica.replica import WaitersFull
+from ringraft.requests.consensus import CATCH_UP_S_MAX, AdditionQuery, NewMember, RemovalQuery
 from ringraft.responses.consensus import Copying, Member, MemberRemoved, Members
 from ringraft.state.commands import AddLearner, Op, RemoveVoter
 from ringraft.state.model import Command, Done
@@ -28,18 +29,11 @@ from ringraft.state.records import VoterRecord
 
 log = logging.getLogger(__name__)
 
-WAIT_S_MAX = 60
 RETRY_S = 0.05
 """The pause before a retry while another membership change is in progress."""
 COMMIT_SHARE = 0.5
 """The share of a removal's time-out that is kept for committing it."""
-ADDRESS_CHARS_MAX = 261
-"""The length limit of an address: the longest host name, a colon and a port."""
-PORT_PATTERN = r"([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
-ADDRESS_PATTERN = rf"^(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9][A-Za-z0-9._-]*):{PORT_PATTERN}$"
-ADDRESS_FORM = "host:port, with a port from 1 to 65535"
 ID = {"id": Field(NODE_ID, "The node's id.")}
-WAIT = {"wait_s": Field(Number(0, WAIT_S_MAX), "Wait up to this many seconds for the voters to catch up.", refers=True)}
 
 
 async def members(call: Call) -> Members:
@@ -77,7 +71,7 @@ async def add(call: Call) -> Reply:
     forwarded = Forwarded.of(call)
     # ``wait_s`` applies to the promotion, not to committing the entry.
     call.wait_s = 0.0
-    await _change(call, lambda basis: AddLearner(node_id, call.body["address"], basis), forwarded)
+    await _change(call, lambda basis: AddLearner(node_id, call.body_as(NewMember).address, basis), forwarded)
     log.info("added a node action=member_add node=%s by=%s", node_id, call.principal.name)
     until_s = asyncio.get_running_loop().time() + min(wait_s, call.left_s())
     await _wait_promoted(call, node_id, until_s)
@@ -172,23 +166,22 @@ async def _hand_over(call: Call, node_id: str, wait_s: float) -> None:
         )
     problem = Problem("conflict", detail, members={"copying": copying})
     # Clients that do not know ``wait_s`` then repeat the request by themselves. The others show the progress.
-    problem.is_passing = "wait_s" not in call.query
+    problem.is_passing = call.query_as(RemovalQuery).wait_s is None
     raise problem
 
 
 async def remove(call: Call) -> MemberRemoved:
     """Remove a voter or learner. A leader transfers leadership before it is removed."""
-    service, node_id = call.service, call.params["id"]
-    confirm, cluster_id = call.query.get("confirm"), cluster_id_of(call.node)
+    service, node_id, query = call.service, call.params["id"], call.query_as(RemovalQuery)
+    confirm, cluster_id = query.confirm, cluster_id_of(call.node)
     if confirm is not None and confirm != cluster_id:
         raise Problem("conflict", f"confirm is {confirm}, but this cluster is {cluster_id}; nothing was changed")
     # ``wait_s`` applies to the copying, not to committing the entry.
     wait_s, call.wait_s = call.wait_s, 0.0
-    is_forced = call.query.get("force", False)
     if TIMEOUT_HEADER not in call.request.headers and call.request.query.keys().isdisjoint(("wait_s", "timeout_s")):
-        wait_s = WAIT_S_MAX  # A plain HTTP client asks only once.
+        wait_s = CATCH_UP_S_MAX  # A plain HTTP client asks only once.
         call.end_s += wait_s
-    if not is_forced:
+    if not query.force:
         await _hand_over(call, node_id, wait_s)
     status = service.status()
     voters = [one for one in call.node.replica.voter_table.voters.values() if one.is_voter]
@@ -200,34 +193,26 @@ async def remove(call: Call) -> MemberRemoved:
         except (Unavailable, Indeterminate) as error:
             raise Problem("conflict", f"{node_id} is the leader and could not transfer leadership: {error}") from None
         log.info("transferred leadership before leaving action=member_hand_over node=%s to=%s", node_id, new_leader)
-    forwarded = replace(Forwarded.of(call), query={"force": True} if is_forced else {})
+    forwarded = replace(Forwarded.of(call), query={"force": True} if query.force else {})
     outcome = await _change(call, lambda basis: RemoveVoter(node_id, basis), forwarded)
     log.info("removed a node action=member_remove node=%s by=%s", node_id, call.principal.name)
     return {"status": "removed", "node_id": node_id, "index": outcome.value["index"]}
 
 
 def routes() -> list[Route]:
-    body = Object(
-        {"address": Field(String(ADDRESS_CHARS_MAX, 3, ADDRESS_PATTERN, ADDRESS_FORM), "The node's address.",
-                          required=True)}
-    )  # fmt: skip
     return [
         Route("GET", "/raft/members", members, (Role.READER,), "List voters and learners", "raft",
               answers=[Answer(200, "Sorted by id.", Members)], consistency=Consistency.STALE),
         Route("POST", "/raft/members/{id}", add, (Role.ADMIN,), "Add a voter", "raft",
               answers=[Answer(200, "The node is a voter.", Member),
                        Answer(202, "The node is a learner, and becomes a voter once it has caught up.", Member)],
-              problems=("conflict", "rate_limited"), path_fields=ID, query=WAIT, body=body,
-              body_example={"address": "127.0.0.1:8773"}, writes=True,
+              problems=("conflict", "rate_limited"), path_fields=ID, query=AdditionQuery.schema(),
+              body=NewMember.schema(), body_example={"address": "127.0.0.1:8773"}, writes=True,
               doc="Start the node with `--voter --join`, before or after this request. Repeating the request returns "
                   "the node's progress. With `wait_s`, `copying` tells what it still lacks beside the log."),
         Route("DELETE", "/raft/members/{id}", remove, (Role.ADMIN,), "Remove a voter or learner", "raft",
               answers=[Answer(200, "The node was removed and shuts down.", MemberRemoved)],
-              problems=("conflict", "not_found"), path_fields=ID, writes=True,
-              query={"confirm": Field(String(ADDRESS_CHARS_MAX), "The cluster id from /status. It guards against "
-                                                                 "removing a voter from the wrong cluster."),
-                     "force": Field(Boolean(), "Do not wait for the copying. What only this voter has is lost."),
-                     **WAIT},
+              problems=("conflict", "not_found"), path_fields=ID, writes=True, query=RemovalQuery.schema(),
               doc="A leader transfers leadership first. The last voter cannot be removed, nor a voter without which "
                   "the reachable voters would not be a majority. The voters that stay first copy its history and "
                   "files. If that outlasts the request, the 409 has the progress in `copying`: repeat the request."),

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.auth.principals import Role
-from ringraft.base.schema import Field, Integer
+from ringraft.requests.cluster import HistoryQuery
 from ringraft.responses.cluster import MetricsHistory
 from ringraft.telemetry.metrics import CONTENT_TYPE
-
-SPAN_S, SPAN_MAX_S = 3600, 86_400
 
 
 async def metrics(call: Call) -> Reply:
@@ -18,7 +16,7 @@ async def metrics(call: Call) -> Reply:
 
 async def history(call: Call) -> MetricsHistory:
     """Return this node's recent samples."""
-    return call.node.history.since(call.node.clock.wall_ms() / 1000 - call.query.get("span_s", SPAN_S))
+    return call.node.history.since(call.node.clock.wall_ms() / 1000 - call.query_as(HistoryQuery).span_s)
 
 
 def routes() -> list[Route]:
@@ -26,7 +24,7 @@ def routes() -> list[Route]:
         Route("GET", "/metrics", metrics, (Role.READER,), "Get Prometheus metrics", "health", is_local=True,
               answers=[Answer(200, "The Prometheus text format.", str, "text/plain")]),
         Route("GET", "/metrics/history", history, (Role.READER,), "Get this node's metric history", "health",
-              is_local=True, query={"span_s": Field(Integer(1, SPAN_MAX_S), f"Seconds of history. Default: {SPAN_S}.")},
+              is_local=True, query=HistoryQuery.schema(),
               answers=[Answer(200, "One row per ten seconds, oldest first, with values in the order of `fields`.",
                               MetricsHistory)]),
     ]  # fmt: skip

@@ -16,7 +16,7 @@ from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.providers import KUBERNETES, PAID
-from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Object
+from ringraft.base.schema import ID, Checker, Fault, Field, Object
 from ringraft.duties.copying.peers import PeerError
 from ringraft.duties.pools import Pools
 from ringraft.gpu_models import is_other_vendor
@@ -26,6 +26,7 @@ from ringraft.pools.images import index_warnings
 from ringraft.pools.providers.base import Cause, Provider, ProviderError, Search
 from ringraft.pools.providers.spec import FIELDS, PLACE
 from ringraft.release.archives import python_version
+from ringraft.requests.cluster import PoolRemovalQuery
 from ringraft.responses.parts import Items, Page
 from ringraft.responses.pools import Offer, Offers, Pool, PoolAccess, PoolChanged, PoolSet
 from ringraft.state.commands import ControlPool, SetPool
@@ -83,8 +84,10 @@ async def add(call: Call) -> PoolSet:
 async def control(call: Call) -> PoolChanged:
     """Pause, resume or remove a pool."""
     assert call.route is not None
-    is_forced, method = bool(call.query.get("force")), call.route.method
-    action = call.route.path.rpartition("/")[2] if method == "POST" else "forget" if is_forced else "remove"
+    if call.route.method == "POST":
+        action = call.route.path.rpartition("/")[2]
+    else:
+        action = "forget" if call.query_as(PoolRemovalQuery).force else "remove"
     call.body, verb = {"name": call.params["name"]}, CONTROL[action]
     command = call.command(verb, ControlPool(call.params["name"].lower(), action, call.principal.name))
     return cast(PoolChanged, await commit(call, command, verb))
@@ -180,9 +183,10 @@ async def _access_of(call: Call, node_id: str, order: PoolOrder) -> _Access:
     pool = pool_of(order)
     query = {"provider": pool.spec.provider} | pool.spec.place
     try:
-        [row] = (await ask_voter(call.service, node_id, f"/pools/{pool.name}/access", query))["items"]
+        answer: Items[PoolAccess] = await ask_voter(call.service, node_id, f"/pools/{pool.name}/access", query)
     except (PeerError, TimeoutError, aiohttp.ClientError, OSError):
         return _Access("it did not answer, so it was not checked")
+    [row] = answer["items"]
     return _Access(row["fault"], row["account"])
 
 
@@ -252,5 +256,5 @@ def routes() -> list[Route]:
         controlled("POST", "/pools/{name}/resume", "Resume a pool", "Its failures are forgotten."),
         controlled("DELETE", "/pools/{name}", "Remove a pool",
                    "Its machines are drained and given back. It stays until the provider has confirmed each deletion.",
-                   query={"force": Field(Boolean(), "Forget the pool at once. Its machines may go on costing money.")}),
+                   query=PoolRemovalQuery.schema()),
     ]  # fmt: skip

@@ -18,7 +18,6 @@ from ringraft.auth import problems as errors
 from ringraft.auth.principals import Role
 from ringraft.auth.sealing import secrets_cipher
 from ringraft.base.clock import STEADY
-from ringraft.base.schema import Field, String
 from ringraft.duties.copying.peers import PeerError
 from ringraft.membership.machines import Machine, machines
 from ringraft.problems import files, nodes, work
@@ -33,13 +32,13 @@ from ringraft.problems.secrets import suspended_tokens, unreadable_secrets
 from ringraft.problems.short_lives import of_short_lives
 from ringraft.problems.strength import of_ratings, of_strength, still_open
 from ringraft.problems.training import of_leagues, of_training
-from ringraft.responses.cluster import Problems
+from ringraft.requests.cluster import ProblemsQuery
+from ringraft.responses.cluster import Health, Problems
 from ringraft.state.tables import Tables
 from ringraft.training.history.lines import VerdictCache
 from ringraft.training.history.loops import is_in_lockstep, run_or_id
 
 LISTED_MAX: Final = 200
-SUBJECT_CHARS_MAX: Final = 512
 
 
 def of_loops(service: Service, tables: Tables) -> Iterator[Problem]:
@@ -157,10 +156,10 @@ async def of_voters(service: Service) -> list[Problem]:
         if node_id == service.node_id:
             return checks(service)
         try:
-            answer = await ask_voter(service, node_id, "/health", {})
+            health: Health = await ask_voter(service, node_id, "/health", {})
         except (PeerError, TimeoutError, aiohttp.ClientError, OSError):
             return []
-        return [(one["name"], one["ok"], one["detail"]) for one in answer["checks"]]
+        return [(check["name"], check["ok"], check["detail"]) for check in health["checks"]]
 
     names = sorted(service.node.voter_addresses())
     answers = zip(names, await asyncio.gather(*map(ask, names)), strict=True)
@@ -190,7 +189,7 @@ async def listed(call: Call) -> Problems:
     """Return what is wrong in the cluster."""
     if not call.service.leads():
         raise errors.Problem("conflict", "only the leader knows the problems; retry without consistency=stale")
-    found = call.service.problems.current(call.query.get("subject"))
+    found = call.service.problems.current(call.query_as(ProblemsQuery).subject)
     items = some_of_each_kind(found, [one.kind for one in found], LISTED_MAX)
     return {"items": [one.view() for one in items], "total": len(found)}
 
@@ -198,7 +197,7 @@ async def listed(call: Call) -> Problems:
 def routes() -> list[Route]:
     return [
         Route("GET", "/problems", listed, (Role.READER,), "List what is wrong in the cluster", "health",
-              query={"subject": Field(String(SUBJECT_CHARS_MAX), "Only those of this node, loop, pool or dataset.")},
+              query=ProblemsQuery.schema(),
               answers=[Answer(200, f"The worst come first. Of more than {LISTED_MAX}, each kind keeps its first ones; "
                                    "`total` counts all.", Problems)],
               problems=("conflict",), consistency=Consistency.LEADER,

@@ -29,9 +29,10 @@ async def of_quotas(service: Service) -> list[Problem]:
         if node_id == service.node_id:
             return []
         try:
-            return list((await ask_voter(service, node_id, PATH, {}))["items"])
+            answer: Items[QuotaRefusal] = await ask_voter(service, node_id, PATH, {})
         except (PeerError, TimeoutError, aiohttp.ClientError, OSError):
             return []
+        return answer["items"]
 
     answers = await asyncio.gather(*map(ask, service.node.voter_addresses()))
     return list(over_quota([one for rows in (service.quotas.refusals(), *answers) for one in rows]))

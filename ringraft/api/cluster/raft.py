@@ -12,9 +12,9 @@ from ringraft.api.cluster.health import voters
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import Field, Integer
 from ringraft.consensus.base import LoggedEntry, SnapshotInfo, Unavailable
 from ringraft.replica.replica import WaitersFull
+from ringraft.requests.consensus import DigestQuery, LogQuery
 from ringraft.responses.consensus import LogEntry, LoggedCommand, RaftLog, RaftStatus, Snapshot
 from ringraft.responses.parts import Digest
 from ringraft.state.commands import Add
@@ -56,7 +56,7 @@ async def raft_status(call: Call) -> RaftStatus:
 
 async def raft_digest(call: Call) -> Digest:
     """Return the state digest, at the requested log index if the query has one."""
-    index = call.query.get("index")
+    index = call.query_as(DigestQuery).index
     replica = call.node.replica
     if index is not None:
         if replica.machine.index < index:
@@ -102,11 +102,10 @@ async def raft_log(call: Call) -> RaftLog:
     """Return entries of this node's log, including uncommitted ones."""
     consensus = call.node.consensus
     status = call.service.status()
-    limit = call.query.get("limit") or LOG_DEFAULT
+    query = call.query_as(LogQuery)
     first_index = consensus.first_index()
-    from_index = call.query.get("from")
-    begin = max(first_index, status.last_index - limit + 1) if from_index is None else max(first_index, from_index)
-    logged = await consensus.read_log(begin, limit)
+    begin = max(first_index, status.last_index - query.limit + 1 if query.from_ is None else query.from_)
+    logged = await consensus.read_log(begin, query.limit)
     next_index = logged[-1].index + 1 if logged else begin
     return {
         "node_id": status.node_id,
@@ -190,7 +189,6 @@ async def _snapshot_once(call: Call) -> SnapshotInfo:
 
 SNAPSHOT_KEYS_MAX = 64
 """The number of snapshot idempotency keys that a node remembers."""
-LOG_DEFAULT, LOG_MAX = 100, 1000
 COMMANDS_SHOWN = 64
 """The number of commands per log entry, and of items per command, that ``/raft/log`` lists."""
 COMMAND_IDS = (
@@ -206,12 +204,10 @@ def routes() -> list[Route]:
         Route("GET", "/raft/digest", raft_digest, (Role.READER,), "Get a hash of the replicated state", "raft",
               answers=[Answer(200, "The digest. It is equal on all nodes at the same index.", Digest)],
               problems=("not_reached", "digest_passed", "rate_limited"), consistency=Consistency.STALE,
-              query={"index": Field(Integer(), "Wait for this index.", refers=True)}),
+              query=DigestQuery.schema()),
         Route("GET", "/raft/log", raft_log, (Role.READER,), "List entries of this node's log", "raft",
               answers=[Answer(200, "Entries, oldest first. Without `from`, the newest entries.", RaftLog)],
-              consistency=Consistency.STALE,
-              query={"from": Field(Integer(0), "The first index to return."),
-                     "limit": Field(Integer(1, LOG_MAX), f"Page size. Default: {LOG_DEFAULT}.")}),
+              consistency=Consistency.STALE, query=LogQuery.schema()),
         Route("POST", "/raft/snapshot", raft_snapshot, (Role.ADMIN,), "Take a snapshot", "raft",
               answers=[Answer(200, "The snapshot is on this node's disk.", Snapshot)],
               problems=("not_reached", "starting", "shutting_down"), is_keyed=True),

@@ -19,6 +19,7 @@ from ringraft.base.problem_kinds import Kind
 from ringraft.duties.copying.peers import PeerError
 from ringraft.problems.problem import WARNING, Problem
 from ringraft.responses.cluster import JoinRefusal
+from ringraft.responses.parts import Items
 from ringraft.state.cluster.decide.enrolment import NEW_TOKEN
 
 SHOWN_S: Final = 900.0
@@ -76,10 +77,10 @@ class RefusedJoins:
 
     async def _ask(self, node_id: str) -> list[JoinRefusal]:
         try:
-            found = (await ask_voter(self._service, node_id, "/join/refusals", {})).get("items", ())
+            answer: Items[JoinRefusal] = await ask_voter(self._service, node_id, "/join/refusals", {})
         except (PeerError, TimeoutError, aiohttp.ClientError, OSError):
             return []
-        return [one for one in found if one["reason"] in REASONS]
+        return [refusal for refusal in answer["items"] if refusal["reason"] in REASONS]
 
     def problems(self) -> Iterator[Problem]:
         """One for each token and reason, the most recent first. Wrong tokens come last, and displace no other."""

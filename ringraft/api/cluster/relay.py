@@ -18,12 +18,13 @@ from ringraft.api.server.stream_proxy import StreamProxy, ask_node
 from ringraft.api.server.visibility.gate import GATE, viewer_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import NODE_ID, Boolean, Field, Integer, String
+from ringraft.base.schema import NODE_ID, Field, String
 from ringraft.relay.headers import REQUEST_HEADERS, only, path_parameters
 from ringraft.relay.link import Link
 from ringraft.relay.registry import Refused
 from ringraft.relay.responder import METHODS
 from ringraft.relay.wire import FRAME_BYTES_MAX
+from ringraft.requests.cluster import TunnelQuery
 from ringraft.responses.cluster import OwnTunnel, RelayStatus
 
 CONNECT_PATH: Final = "/relay/connect"
@@ -36,8 +37,8 @@ PATH: Final = String(PATH_CHARS_MAX, 1, "^[!-~]+$", what="an ASCII path")
 
 async def connect(call: Call) -> Reply | web.StreamResponse:
     """Accept the relay connection of a node that is not directly reachable."""
-    service, query = call.service, call.query
-    node_id, relay = query["node_id"], call.request.app[RELAY]
+    service, query = call.service, call.query_as(TunnelQuery)
+    node_id, relay = query.node_id, call.request.app[RELAY]
     call.principal.check_node(node_id)
     if not service.has_log:
         raise Problem("conflict", f"{service.node_id} is not a voter and holds no relay connections; use a voter")
@@ -45,12 +46,12 @@ async def connect(call: Call) -> Reply | web.StreamResponse:
     if member is None or "voter" in member.roles:
         raise Problem("not_found", f"no worker {node_id} is known here; it must send a heartbeat first")
     try:
-        relay.holder.check(node_id, query["incarnation"])
+        relay.holder.check(node_id, query.incarnation)
     except Refused as fault:
         if fault.code == "rate_limited":
             service.overload.note_limit(f"relay.connections_max ({relay.config.connections_max})")
         raise Problem(fault.code, str(fault)) from None
-    if not query.get("always") and await relay.reaches(member):
+    if not query.always and await relay.reaches(member):
         return Reply({"node_id": node_id, "reachable_via": "direct"})
     if call.request.headers.get("Upgrade", "").lower() != "websocket":
         raise Problem("bad_json", "this route is a WebSocket: connect with Upgrade: websocket")
@@ -58,10 +59,10 @@ async def connect(call: Call) -> Reply | web.StreamResponse:
     await socket.prepare(call.request)
     link = Link(socket, streams_max=relay.config.streams_max)
     closers = [asyncio.create_task(_close_at_shutdown(service, link), name="relay-stopping")]
-    if not query.get("always"):
+    if not query.always:
         closers.append(asyncio.create_task(_close_when_reached(call, node_id, link), name="relay-probing"))
     try:
-        await relay.holder.hold(node_id, query["incarnation"], link)
+        await relay.holder.hold(node_id, query.incarnation, link)
     except Refused as fault:
         await link.close(message=str(fault).encode()[:120])
     finally:
@@ -161,10 +162,7 @@ def routes() -> list[Route]:
     writes = ("bad_json", "commit_unknown")
     return [
         Route("GET", CONNECT_PATH, connect, (Role.WORKER, Role.PEER), "Open the relay connection of a node behind NAT",
-              "relay", upgrades=True, is_local=True,
-              query={"node_id": Field(NODE_ID, "The connecting node.", required=True),
-                     "incarnation": Field(Integer(), "The node's incarnation.", required=True),
-                     "always": Field(Boolean(), "Keep the connection even if the node is directly reachable.")}),
+              "relay", upgrades=True, is_local=True, query=TunnelQuery.schema()),
         Route("GET", "/relay/status", status, (Role.READER,), "Get this node's relay status", "relay", is_local=True,
               answers=[Answer(200, "The relay connections that this node holds for others, and its own outgoing one.",
                               RelayStatus)]),

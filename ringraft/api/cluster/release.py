@@ -19,9 +19,10 @@ from ringraft.api.server.voters import voter_addresses
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.join_token import PREFIX, JoinToken, JoinTokenError
-from ringraft.base.schema import Field, Integer, String
+from ringraft.base.schema import Field, String
 from ringraft.client.tokens import digest_of, id_of
 from ringraft.release import archives
+from ringraft.requests.cluster import ReleasePartQuery
 from ringraft.responses.cluster import Release, ReleaseFault
 from ringraft.state.cluster.decide.enrolment import NEW_TOKEN, join_refusal
 from ringraft.state.view import rfc3339
@@ -170,7 +171,7 @@ async def archive(call: Call) -> web.StreamResponse:
 async def _send(call: Call, file: BinaryIO) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Content-Type": GZIP_TYPE})
     size_bytes = file.seek(0, io.SEEK_END)
-    response.content_length = size_bytes - file.seek(min(size_bytes, call.query.get("offset", 0)))
+    response.content_length = size_bytes - file.seek(min(size_bytes, call.query_as(ReleasePartQuery).offset))
     await response.prepare(call.request)
     try:
         while piece := await asyncio.to_thread(file.read, PIECE_BYTES):
@@ -227,7 +228,6 @@ def routes() -> list[Route]:
               problems=("conflict", "starting")),
         Route("GET", "/release/archives/{name}", archive, (Role.OPEN,), "Download a part of the release", "nodes",
               answers=[Answer(200, "A compressed tar archive of files for `site-packages`.", str, GZIP_TYPE)],
-              is_local=True, path_fields={"name": name}, doc=needs,
-              query={"offset": Field(Integer(0, 1 << 40), "Leave out this many bytes, to resume a download.")},
+              is_local=True, path_fields={"name": name}, doc=needs, query=ReleasePartQuery.schema(),
               problems=(*refusals, "not_found", "starting", "rate_limited")),
     ]  # fmt: skip

@@ -15,6 +15,7 @@ from ringraft.api.server.service import Service
 from ringraft.base.problem_kinds import Kind
 from ringraft.duties.copying.peers import PeerError
 from ringraft.problems.problem import ERROR, WARNING, Problem, then_check
+from ringraft.responses.cluster import ReleaseFault
 
 ASK_S: Final = 15.0
 ASK_DEADLINE_S: Final = 30.0
@@ -35,10 +36,10 @@ class ReleaseFaults:
 
     async def _ask(self, node_id: str) -> str | None:
         try:
-            fault: str | None = (await ask_voter(self._service, node_id, "/release/fault", {})).get("fault")
+            answer: ReleaseFault = await ask_voter(self._service, node_id, "/release/fault", {})
         except (PeerError, TimeoutError, aiohttp.ClientError, OSError):
             return None
-        return fault
+        return answer["fault"]
 
     def problems(self) -> Iterator[Problem]:
         """One for each voter with a fault. They are errors if no voter is left to serve a new machine."""

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 import aiohttp
 from aiohttp import web
 
-from ringraft.api.files.routes import EXAMPLE, SHA256
+from ringraft.api.files.routes import EXAMPLE
 from ringraft.api.files.sync import leader_replicator
 from ringraft.api.server.peer_call import ask_voter
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.service import Service
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
-from ringraft.base.schema import Array, Boolean, Field, Integer, Object
-from ringraft.bounds import WINDOW_FILES_MAX
+from ringraft.client.fields import fields_of
 from ringraft.consensus.base import ProposalError
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.duties.copying.peers import PeerError
-from ringraft.duties.missing_files import ASKED_AT_ONCE, Missing, OwnedFiles, Undecided, find_missing, on_no_voter
-from ringraft.responses.files import DataCheck, Lacking, MissingReference
+from ringraft.duties.missing_files import Missing, OwnedFiles, Undecided, find_missing, on_no_voter
+from ringraft.requests.files import ASKED_AT_ONCE, CheckQuery, LackingRequest
+from ringraft.responses.files import DataCheck, Lacking
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +34,6 @@ CHECK_POLL_S: Final = 1.0
 IDLE_FACTOR: Final = 20
 """The periodic check rests for this many times its duration, so that a large state costs the leader little."""
 REFERENCES_SHOWN: Final = 1000
-FILES_SHOWN: Final = 20
 
 
 class FileCheck:
@@ -123,11 +122,12 @@ class FileCheck:
     async def _ask(self, node_id: str, files: Sequence[str]) -> Collection[str]:
         if node_id == self._service.node_id:
             return await _find_missing(self._service, files)
+        body = fields_of(lambda: LackingRequest)(files=files)
         try:
-            answer = await ask_voter(self._service, node_id, "/data/lacking", {}, {"files": files})
+            answer: Lacking = await ask_voter(self._service, node_id, "/data/lacking", {}, body)
         except (PeerError, TimeoutError, aiohttp.ClientError, OSError) as fault:
             raise Undecided(f"{node_id} cannot be asked for its files: {str(fault) or type(fault).__name__}") from None
-        return list(answer["files"])
+        return answer["files"]
 
 
 FILE_CHECK: Final = web.AppKey("file_check", FileCheck)
@@ -140,15 +140,15 @@ async def _find_missing(service: Service, files: Sequence[str]) -> list[str]:
 
 async def lacking(call: Call) -> Lacking:
     """Return those of the files that this node does not have."""
-    return {"files": await _find_missing(call.service, call.body["files"])}
+    return {"files": await _find_missing(call.service, call.body_as(LackingRequest).files)}
 
 
 async def check(call: Call) -> DataCheck:
     """Run a thorough check, or wait for the one that runs."""
     leader_replicator(call)
-    checker = call.request.app[FILE_CHECK]
+    checker, query = call.request.app[FILE_CHECK], call.query_as(CheckQuery)
     task = checker.requested
-    if task is None or (task.done() and not call.query.get("continues")):
+    if task is None or (task.done() and not query.continues):
         task = checker.requested = asyncio.create_task(checker.check(is_thorough=True))
     await asyncio.wait([task], timeout=call.left_s() / 2)
     found = task.result() if task.done() else None
@@ -159,14 +159,9 @@ async def check(call: Call) -> DataCheck:
         "checked": missing.checked,
         "missing": len(missing.files),
         "references": len(missing.references),
-        "items": list(_rows(missing, call.query.get("files", FILES_SHOWN))),
+        "items": [reference.as_missing(query.files) for reference in missing.references[:REFERENCES_SHOWN]],
         "voters_down": list(missing.down),
     }
-
-
-def _rows(found: Missing, files_max: int) -> Iterator[MissingReference]:
-    for one in found.references[:REFERENCES_SHOWN]:
-        yield one.as_missing(files_max)
 
 
 def routes() -> list[Route]:
@@ -175,12 +170,10 @@ def routes() -> list[Route]:
               answers=[Answer(200, f"`items` has the first {REFERENCES_SHOWN} of the `references` to missing files, "
                                    "each with its first files.", DataCheck)],
               problems=("conflict",), consistency=Consistency.LEADER,
-              query={"continues": Field(Boolean(), "Return the result of the last check instead of starting one."),
-                     "files": Field(Integer(1, WINDOW_FILES_MAX), f"Files listed per item. Default: {FILES_SHOWN}.")},
+              query=CheckQuery.schema(),
               doc="While `state` is `running`, ask again with `continues`. It is `undecided` if a voter or the object "
                   "store cannot be asked."),
         Route("POST", "/data/lacking", lacking, (Role.READER, Role.PEER), "Ask which files this node lacks", "data",
               answers=[Answer(200, "The files that are not on this node.", Lacking)],
-              body=Object({"files": Field(Array(SHA256.type, ASKED_AT_ONCE), "The files' hashes.", required=True)}),
-              body_example={"files": [EXAMPLE]}, is_local=True),
+              body=LackingRequest.schema(), body_example={"files": [EXAMPLE]}, is_local=True),
     ]  # fmt: skip

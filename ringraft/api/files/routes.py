@@ -18,16 +18,14 @@ from aiohttp.abc import AbstractStreamWriter
 
 from ringraft.api.server.leader import commit, commit_verb
 from ringraft.api.server.partition import voter_ids
-from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.trust import is_stranger
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.auth import effects
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
-from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_header
-from ringraft.base.schema import Array, Boolean, Checker, Field, Integer, Object, String
-from ringraft.bounds import BATCH_FILES_MAX, PIN_NOTE_CHARS_MAX
+from ringraft.base.filenames import HEADER, FileName, name_header
+from ringraft.base.schema import Checker, Object
 from ringraft.client.small_files import REPLICATE_HEADER, SMALL_FILE_BYTES_MAX
 from ringraft.data.download import PIECE_BYTES, Peer
 from ringraft.data.files import DiskFault, Gap
@@ -37,6 +35,16 @@ from ringraft.data.small_files import decode_batch, encode_batch, with_their_nam
 from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
 from ringraft.data.traffic import Traffic
 from ringraft.data.transfer import PIECE_TIMEOUT_S, STORE_LABEL, Piece, TransferFailed
+from ringraft.requests.files import (
+    FILE,
+    BatchDownload,
+    DownloadQuery,
+    NewPin,
+    OfFile,
+    PagingByHash,
+    PinsQuery,
+    ReplicationRequest,
+)
 from ringraft.responses.files import BatchUploaded, File, Pin, PinChanged, Replicated, Uploaded, UploadNoted
 from ringraft.responses.parts import Page
 from ringraft.state.commands import NoteUpload, Op, PinFile, UnpinFile
@@ -57,7 +65,6 @@ REPLICATE_AT_ONCE_S = 3.0
 """The same for an upload that asks for replication. Its sender then sends a replication request."""
 REPLICATE_BATCH_S = PIECE_TIMEOUT_S / 2
 """The same for a batch."""
-SHA256 = Field(String(64, 64, "^[0-9a-f]{64}$", what="a SHA-256 of 64 hexadecimal digits"), "The content's SHA-256.")
 EXAMPLE = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 
 Read = Callable[[int, int], Awaitable[Piece]]
@@ -86,7 +93,8 @@ class OpenFile(web.FileResponse):
 async def read(call: Call) -> Reply | web.StreamResponse:
     """Return the file, or the requested range of it."""
     sha256, files = call.params["sha256"], call.node.files
-    skip = call.query["skip"].split(",") if "skip" in call.query else []
+    query = call.query_as(DownloadQuery)
+    skip = query.skip.split(",") if query.skip else []
     try:
         if call.service.node_id not in skip:
             name, file = await files.open_with_name(sha256)
@@ -96,7 +104,7 @@ async def read(call: Call) -> Reply | web.StreamResponse:
     sources: list[Read] = []
     if call.node.objects is not None and not {STORE_LABEL, call.service.node_id}.intersection(skip):
         sources.append(_from_store(call.node.objects, sha256))
-    if call.query.get("anywhere"):
+    if query.anywhere:
         sources.append(partial(call.node.transfers.read, sha256, skip=skip))
     problem = Problem("not_found", f"file {sha256} is not on this node")
     for source in sources:
@@ -111,7 +119,7 @@ async def read(call: Call) -> Reply | web.StreamResponse:
 
 async def read_batch(call: Call) -> web.StreamResponse:
     files = call.node.files
-    packed = await files.on_disk(encode_batch, files.store, call.body["files"])
+    packed = await files.on_disk(encode_batch, files.store, call.body_as(BatchDownload).files)
     call.node.transfers.traffic.count(out_bytes=len(packed))
     return web.Response(body=packed, content_type=CONTENT_TYPE)
 
@@ -201,10 +209,11 @@ def _allowed(call: Call, name: FileName | None) -> FileName | None:
 
 async def replicate(call: Call) -> Replicated:
     """Copy a local file to other nodes, as is done for an artifact before its item completes."""
-    sha256, node = call.body["sha256"], call.node
+    asked, node = call.body_as(ReplicationRequest), call.node
+    sha256 = asked.sha256
     if not await node.files.use(sha256):
         raise Problem("not_found", f"file {sha256} is not on this node; PUT it here first")
-    name = _allowed(call, FileName.of(call.body.get("name") or "", renames=True))
+    name = _allowed(call, FileName.of(asked.name, renames=True))
     try:
         async with asyncio.timeout(REPLICATE_S):
             others = await node.transfers.replicate(sha256, name, needs_other=_needs_other(call))
@@ -256,10 +265,10 @@ async def write(call: Call) -> Uploaded:
 
 async def catalog(call: Call) -> Page[File]:
     """Return a page of this node's files, sorted by hash."""
-    after, limit = call.query.get("cursor", ""), call.query.get("limit", PAGE_DEFAULT)
-    found = await call.node.files.listing(after, limit + 1)
-    items: list[File] = [{"sha256": each.sha256, "size_bytes": each.size_bytes} for each in found[:limit]]
-    return {"items": items, "next_cursor": items[-1]["sha256"] if len(found) > limit else None}
+    query = call.query_as(PagingByHash)
+    files = await call.node.files.listing(query.cursor or "", query.limit + 1)
+    items: list[File] = [{"sha256": file.sha256, "size_bytes": file.size_bytes} for file in files[: query.limit]]
+    return {"items": items, "next_cursor": items[-1]["sha256"] if len(files) > query.limit else None}
 
 
 def _file_routes() -> list[Route]:
@@ -270,16 +279,13 @@ def _file_routes() -> list[Route]:
                        Answer(206, "The requested range.", str, CONTENT_TYPE),
                        Answer(416, "The range is not satisfiable.", str, CONTENT_TYPE)],
               doc="`Content-Disposition` has the file's original name, if it has one. A voter also serves the files in "
-                  "the object store.",
-              query={"anywhere": Field(Boolean(), "Read from another node if this one lacks the file. A range then "
-                                                  f"returns at most {PIECE_BYTES} bytes."),
-                     "skip": Field(String(4096, 1), "Comma-separated ids of nodes whose copies are corrupt.")},
-              problems=("not_found", "store_unavailable"), path_fields={"sha256": SHA256}, is_local=True),
+                  f"the object store. From another node, a range returns at most {PIECE_BYTES} bytes.",
+              query=DownloadQuery.schema(),
+              problems=("not_found", "store_unavailable"), path_fields={"sha256": FILE}, is_local=True),
         Route("POST", "/data/batch", read_batch, readers, "Download many small files", "data", is_local=True,
               doc=f"It leaves out the files that this node lacks, those over {SMALL_FILE_BYTES_MAX} bytes, and those "
                   f"beyond {PIECE_BYTES} bytes in all.",
-              body=Object({"files": Field(Array(SHA256.type, BATCH_FILES_MAX, 1), "Their hashes.", required=True)}),
-              body_example={"files": [EXAMPLE]},
+              body=BatchDownload.schema(), body_example={"files": [EXAMPLE]},
               answers=[Answer(200, "A MessagePack list of `[sha256, name, bytes]`.", str, CONTENT_TYPE)]),
         Route("PUT", "/data/batch", write_batch, (Role.SUBMITTER, Role.WORKER, Role.PEER),
               "Upload many small files", "data",
@@ -295,36 +301,32 @@ def _file_routes() -> list[Route]:
                   f"`{REPLICATE_HEADER}`, a complete file is also copied to other nodes. `copies` counts them all, and "
                   f"is left out if that takes over {REPLICATE_AT_ONCE_S:g} s.",
               answers=[Answer(200, "The upload's progress.", Uploaded)],
-              problems=("conflict", "disk_full", "too_large", "rate_limited"), path_fields={"sha256": SHA256}),
+              problems=("conflict", "disk_full", "too_large", "rate_limited"), path_fields={"sha256": FILE}),
         Route("POST", "/data/replicate", replicate, (Role.SUBMITTER, Role.WORKER, Role.PEER),
               "Copy a file to other nodes", "data", is_local=True,
               doc=f"Send this to a node that has the file. It responds within {REPLICATE_S:g} s; repeat until "
                   "`is_replicated` is true.",
-              body=Object({"sha256": Field(SHA256.type, "The content's SHA-256.", required=True),
-                           "name": Field(String(NAME_BYTES_MAX),
-                                         "The file's original name. It replaces an earlier name.")}),
-              body_example={"sha256": EXAMPLE, "name": "net.onnx"},
+              body=ReplicationRequest.schema(), body_example={"sha256": EXAMPLE, "name": "net.onnx"},
               answers=[Answer(200, "Whether enough nodes have a copy of the file.", Replicated)],
               problems=("not_found", "no_quorum", "disk_full")),
         Route("GET", "/data/catalog", catalog, readers, "List this node's files", "data",
               doc="It names the files of jobs too, so it is only for those who may see them.",
               answers=[Answer(200, "A page, sorted by SHA-256.", Page[File])], is_local=True,
-              query={"limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
-                     "cursor": Field(SHA256.type, "`next_cursor` from the previous page.")}),
+              query=PagingByHash.schema()),
     ]  # fmt: skip
 
 
-FILE = Field(SHA256.type, "The content's SHA-256.", required=True)
-PIN = Object({"sha256": FILE, "note": Field(String(PIN_NOTE_CHARS_MAX), "A human-readable description.")})
-UNPIN = Object({"sha256": FILE})
+PIN, UNPIN = NewPin.schema(), OfFile.schema()
 
 
 def _pin(body: Body, principal: Principal) -> Op:
-    return PinFile(bytes.fromhex(body["sha256"]), body.get("note") or "", principal.name)
+    pin = NewPin.of(body)
+    return PinFile(bytes.fromhex(pin.sha256), pin.note, principal.name)
 
 
 def _unpin(body: Body, principal: Principal) -> Op:
-    return UnpinFile(bytes.fromhex(body["sha256"]), is_pin_only=principal.role not in effects.DROP_KEPT.holders)
+    sha256 = OfFile.of(body).sha256
+    return UnpinFile(bytes.fromhex(sha256), is_pin_only=principal.role not in effects.DROP_KEPT.holders)
 
 
 VERBS = {
@@ -337,20 +339,21 @@ async def pin_or_unpin(call: Call) -> PinChanged:
     """Pin or unpin a file."""
     assert call.route is not None
     verb = VERBS[call.route.path.rpartition("/")[2]]
-    return {"status": (await commit_verb(call, verb))["status"], "sha256": call.body["sha256"]}
+    return {"status": (await commit_verb(call, verb))["status"], "sha256": call.body_as(OfFile).sha256}
 
 
 async def note_upload(call: Call) -> UploadNoted:
-    await commit(call, Command(NoteUpload(bytes.fromhex(call.body["sha256"]))))
-    return {"sha256": call.body["sha256"]}
+    sha256 = call.body_as(OfFile).sha256
+    await commit(call, Command(NoteUpload(bytes.fromhex(sha256))))
+    return {"sha256": sha256}
 
 
 async def pins(call: Call) -> Page[Pin]:
     """Return a page of pins, sorted by hash."""
-    cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
-    after = b"" if cursor is None else bytes.fromhex(cursor)
+    query = call.query_as(PinsQuery)
+    after, limit = bytes.fromhex(query.cursor or ""), query.limit
     tables = call.node.replica.machine.tables
-    stored = chain(tables.pins, tables.uploads.keys() - tables.pins.keys() if call.query.get("uploads") else ())
+    stored = chain(tables.pins, tables.uploads.keys() - tables.pins.keys() if query.uploads else ())
     found = nsmallest(limit + 1, (sha256 for sha256 in stored if sha256 > after))
     rows = [_pin_view(tables, sha256) for sha256 in found[:limit]]
     return {"items": rows, "next_cursor": rows[-1]["sha256"] if len(found) > limit else None}
@@ -370,16 +373,13 @@ def _pin_routes() -> list[Route]:
 
     return [
         Route("GET", "/data/pins", pins, (Role.READER,), "List pinned files", "data", consistency=Consistency.STALE,
-              answers=[Answer(200, "A page, sorted by SHA-256.", Page[Pin])],
-              query={"limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
-                     "cursor": Field(SHA256.type, "`next_cursor` from the previous page."),
-                     "uploads": Field(Boolean(), "Also list the files that are kept as uploads.")}),
+              answers=[Answer(200, "A page, sorted by SHA-256.", Page[Pin])], query=PinsQuery.schema()),
         one("pin", "Pin a file, so that it is never deleted", PIN, "conflict"),
         one("unpin", "Unpin a file or an upload", UNPIN, "not_found"),
         Route("POST", "/data/uploads", note_upload, (Role.SUBMITTER,), "Mark a file as your own upload", "data",
               doc="It then stays until it is unpinned, or until `data.retention_s` if that is set.",
               answers=[Answer(200, "The mark was committed.", UploadNoted)], problems=("upgrading", "conflict"),
-              writes=True, body=Object({"sha256": FILE}), body_example={"sha256": EXAMPLE}),
+              writes=True, body=OfFile.schema(), body_example={"sha256": EXAMPLE}),
     ]  # fmt: skip
 
 

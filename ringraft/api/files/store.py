@@ -2,46 +2,23 @@
 
 from __future__ import annotations
 
-from ringraft.api.files.routes import EXAMPLE, SHA256
+from ringraft.api.files.routes import EXAMPLE
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.trust import is_stranger
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.filenames import NAME_BYTES_MAX, FileName
-from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Number, Object, String
+from ringraft.base.filenames import FileName
+from ringraft.base.schema import String
 from ringraft.client import presigned
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.data.objects.layout import file_key
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.objects.writer import Upload, Writer
+from ringraft.requests.files import FILE, OfFile, UploadProgress
 from ringraft.responses.files import StoredFile, StoreStatus, StoreUpload, Verified
 
 STEP_S = 2.0
 """The longest that a request waits for the store. The sender then asks again."""
-PARTS_MAX = 2049
-"""The parts of a file at the highest ``data.file_bytes_max``."""
-
-HEX_32 = String(32, 32, "^[0-9a-f]{32}$", what="32 hexadecimal digits")
-FILE = Field(SHA256.type, "The content's SHA-256.", required=True)
-UPLOAD = Object(
-    {
-        "sha256": FILE,
-        "size_bytes": Field(Integer(0), required=True),
-        "md5s": Field(Array(HEX_32, PARTS_MAX, 1), "The MD5 of each part.", required=True),
-        "upload": Field(HEX_32, "`upload` from the previous response."),
-        "sent": Field(Integer(0, PARTS_MAX), "The number of parts that were sent for this `upload`."),
-        "new_name": Field(String(NAME_BYTES_MAX), "Replaces the name of a file that is stored already."),
-        "is_checkpoint": Field(Boolean(), "The file belongs to a checkpoint."),
-        "age_s": Field(Number(0), "Seconds since the sender got the file. Default: 0."),
-        "sends_md5": Field(
-            Boolean(),
-            "Each PUT has the part's `Content-MD5`, and `Content-Type: application/octet-stream`. The URL then signs "
-            "both, as AWS requires. Default: true if `is_checkpoint` and `age_s` are given, as ringraft's clients do.",
-        ),
-        "sender": Field(NODE_ID, "The sending node."),
-        "fault": Field(String(presigned.FAULT_CHARS_MAX), "Why the node's last PUT failed. The status shows it."),
-    }
-)
 
 
 def _store(call: Call) -> ObjectStore:
@@ -82,24 +59,26 @@ async def locate(call: Call) -> StoredFile:
 
 async def upload(call: Call) -> StoreUpload:
     """Return the next step of an upload."""
-    writer, store, body = _writer(call), _store(call), call.body
-    size, limit = body["size_bytes"], call.node.settings.data.file_bytes_max
+    writer, store, body = _writer(call), _store(call), call.body_as(UploadProgress)
+    size, limit = body.size_bytes, call.node.settings.data.file_bytes_max
     if size > limit:
         raise Problem("too_large", f"the file has {size} bytes, and the limit is {limit} (data.file_bytes_max)")
-    if len(body["md5s"]) != (parts := len(presigned.part_sizes(size))):
-        raise Problem("invalid_field", f"md5s has {len(body['md5s'])} entries, but {size} bytes are {parts} parts")
-    if (sender := body.get("sender")) is not None:
+    if len(body.md5s) != (parts := len(presigned.part_sizes(size))):
+        raise Problem("invalid_field", f"md5s has {len(body.md5s)} entries, but {size} bytes are {parts} parts")
+    if (sender := body.sender) is not None:
         call.principal.check_node(sender)
+    sends_md5 = body.sends_md5
+    if sends_md5 is None:
+        sends_md5 = body.is_checkpoint is not None and body.age_s is not None
     asked = Upload(
-        body["sha256"], size, tuple(body["md5s"]), body.get("upload"), body.get("sent") or 0,
-        FileName.of(body.get("new_name") or "") if call.principal.may((Role.SUBMITTER,)) else None,
-        bool(body.get("is_checkpoint")), body.get("age_s") or 0.0,
-        sends_md5=body.get("sends_md5", "is_checkpoint" in body and "age_s" in body),
+        body.sha256, size, tuple(body.md5s), body.upload, body.sent,
+        FileName.of(body.new_name) if call.principal.may((Role.SUBMITTER,)) else None,
+        bool(body.is_checkpoint), body.age_s or 0.0, sends_md5=sends_md5,
     )  # fmt: skip
     try:
         store.check_writable()
-        if sender is not None and (body.get("fault") or asked.sent):
-            store.report(sender, body.get("fault"))
+        if sender is not None and (body.fault or asked.sent):
+            store.report(sender, body.fault)
         step = await writer.step(asked, min(STEP_S, call.left_s() / 2))
     except StoreFault as fault:
         if store.probe_fault is None:
@@ -117,11 +96,12 @@ async def upload(call: Call) -> StoreUpload:
 
 async def verify(call: Call) -> Verified:
     """Have the leader read a stored file and compare it with its hash."""
+    sha256 = call.body_as(OfFile).sha256
     try:
-        await _writer(call).verify(call.body["sha256"], min(STEP_S, call.left_s() / 2))
+        await _writer(call).verify(sha256, min(STEP_S, call.left_s() / 2))
     except StoreFault as fault:
         raise Problem("store_unavailable", str(fault)) from None
-    return {"sha256": call.body["sha256"]}
+    return {"sha256": sha256}
 
 
 def routes() -> list[Route]:
@@ -135,18 +115,19 @@ def routes() -> list[Route]:
               answers=[Answer(200, "A presigned URL for each part, or none if the store lacks the file. Without "
                                    "`name`, the store's `Content-Disposition` has it. Verify what you read.",
                               StoredFile)],
-              problems=("not_found", "store_unavailable"), path_fields={"sha256": SHA256}),
+              problems=("not_found", "store_unavailable"), path_fields={"sha256": FILE}),
         Route("POST", "/data/store/upload", upload, writers, "Get the next step of an upload to the store", "data",
               doc=f"A file has parts of {presigned.PART_BYTES} bytes and a last, shorter one, which may be empty. "
                   "Repeat the request until `state` is `stored`. On `send`, PUT that part to `url`, and repeat it "
                   "with `upload` and `sent` = `part` + 1.",
-              body=UPLOAD, body_example={"sha256": EXAMPLE, "size_bytes": 4, "md5s": [md5]},
+              body=UploadProgress.schema(fault=String(presigned.FAULT_CHARS_MAX)),
+              body_example={"sha256": EXAMPLE, "size_bytes": 4, "md5s": [md5]},
               answers=[Answer(200, "The next step.", StoreUpload)],
               problems=("not_found", "conflict", "too_large", "rate_limited", "store_unavailable"),
               consistency=Consistency.LEADER),
         Route("POST", "/data/store/verify", verify, readers, "Report a stored file that seems damaged", "data",
               doc="The leader reads the file. If it is damaged, the status says so, and the next upload replaces it.",
-              body=Object({"sha256": FILE}), body_example={"sha256": EXAMPLE},
+              body=OfFile.schema(), body_example={"sha256": EXAMPLE},
               answers=[Answer(200, "The verification has started.", Verified)],
               problems=("not_found", "conflict", "store_unavailable"), consistency=Consistency.LEADER),
     ]  # fmt: skip

@@ -5,13 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 
 from ringraft.api.files import store as object_store
-from ringraft.api.files.routes import SHA256
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.problem_kinds import Kind
-from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Nullable, Number, Object, String
-from ringraft.data.announcer import FAULT_CHARS_MAX, FAULTS_ANNOUNCED_MAX, FILES_ANNOUNCED_MAX
+from ringraft.base.schema import Object
 from ringraft.data.objects.bucket import StoreFault
 from ringraft.data.objects.service import ObjectStore
 from ringraft.data.plan import plan_view
@@ -19,40 +17,11 @@ from ringraft.data.store import NoSuchFile
 from ringraft.data.transfer import SEARCH_S
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.problems.problem import ERROR, FILE_KINDS
+from ringraft.requests.files import FILE, FileAnnouncement
 from ringraft.responses.files import Announced, FileProblem, SyncPlan, SyncStatus, Whereabouts
 from ringraft.state.cluster.decide.enrolment import trust_of
 
 VOTER_KINDS = (Kind.RELEASE_NOT_PACKED, Kind.JOIN_REFUSED)
-AGE_S_MAX = 100 * 366 * 86_400
-
-STORED_FILE = Object(
-    {
-        "sha256": Field(SHA256.type, required=True),
-        "size_bytes": Field(Integer(0), required=True),
-        "age_s": Field(Number(0, AGE_S_MAX), "Seconds since the node stored the file.", required=True),
-    }
-)
-FAULT = Object(
-    {
-        "sha256": Field(SHA256.type, required=True),
-        "detail": Field(String(FAULT_CHARS_MAX), "The reason why the download failed.", required=True),
-    }
-)
-ANNOUNCEMENT = Object(
-    {
-        "node_id": Field(NODE_ID, "The announcing node.", required=True),
-        "catalog": Field(
-            Nullable(String(64)),
-            "`catalog` from the previous response. null makes the leader forget the files that the node announced.",
-        ),
-        "is_all": Field(Boolean(), "The node has now announced all its files.", required=True),
-        "room_bytes": Field(Integer(0), "The node's free space for files.", required=True),
-        "room_files": Field(Integer(0), "The files that its free inodes allow, if the leader `takes_room_files`."),
-        "files": Field(Array(STORED_FILE, FILES_ANNOUNCED_MAX), "New files."),
-        "gone": Field(Array(SHA256.type, FILES_ANNOUNCED_MAX), "Announced files that the node no longer has."),
-        "faults": Field(Array(FAULT, FAULTS_ANNOUNCED_MAX), "Downloads that failed."),
-    }
-)
 
 
 def leader_replicator(call: Call) -> FileReplicator:
@@ -65,9 +34,10 @@ def leader_replicator(call: Call) -> FileReplicator:
 
 async def announce(call: Call) -> Announced:
     """Record which files a node has, and return the files that it should fetch and remove."""
-    call.principal.check_node(call.body["node_id"])
-    answer = await leader_replicator(call).take(call.body)
-    if call.body["node_id"].lower() in call.node.replica.machine.tables.voters:
+    announcement = call.body_as(FileAnnouncement)
+    call.principal.check_node(announcement.node_id)
+    answer = await leader_replicator(call).take(announcement)
+    if announcement.node_id.lower() in call.node.replica.machine.tables.voters:
         answer["fetch"] = [one for one in answer["fetch"] if _is_in_quota(call, one["from"], one["size_bytes"])]
     return answer
 
@@ -153,13 +123,13 @@ def routes() -> list[Route]:
               answers=[Answer(200, "The files to fetch and to remove. If `is_known` is false, the node must "
                                    "announce all its files again. `only_here` has its files that no voter has; null "
                                    "while that is unknown.", Announced)],
-              problems=("conflict",), consistency=at_leader, body=ANNOUNCEMENT,
+              problems=("conflict",), consistency=at_leader, body=FileAnnouncement.schema(),
               body_example={"node_id": "w1", "catalog": None, "is_all": True, "room_bytes": 10**9, "files": []},
               doc="Nodes announce automatically every `data.sync_s`. An announcement affects only its own node."),
         Route("GET", "/data/where/{sha256}", where, (Role.READER,), "Locate a file", "data",
               answers=[Answer(200, "The nodes that have announced the file. If they are fewer than `data.copies` and "
                                    "the object store lacks it, the voters are asked too.", Whereabouts)],
-              problems=("not_found", "conflict"), consistency=at_leader, path_fields={"sha256": SHA256}),
+              problems=("not_found", "conflict"), consistency=at_leader, path_fields={"sha256": FILE}),
         Route("GET", "/sync/plan", preview, (Role.READER,), "Preview planned file copies and removals", "data",
               answers=[Answer(200, "The planned copies and removals. They are not executed.", SyncPlan)],
               problems=("conflict",), consistency=at_leader,

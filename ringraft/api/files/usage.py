@@ -18,10 +18,10 @@ from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.disk_use import disk_bytes
-from ringraft.base.schema import Boolean, Field
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.duties.run_files import UNGROUPED, UNUSED, Part, RunFiles, Space, Taken, entry_context
 from ringraft.problems.files import lacks_inodes
+from ringraft.requests.files import UsageQuery
 from ringraft.responses import deletion
 from ringraft.responses.deletion import DataUsage, GroupSpace, RunSpace
 from ringraft.state.commands import DeleteRuns
@@ -195,7 +195,8 @@ async def _count(call: Call) -> None:
 
 async def usage(call: Call) -> DataUsage:
     state, replicator = call.request.app[USAGE], leader_replicator(call)
-    is_due = state.last is None or call.query.get("recount") or call.node.clock.monotonic_s() >= state.last.due_s
+    recounts = call.query_as(UsageQuery).recount
+    is_due = state.last is None or recounts or call.node.clock.monotonic_s() >= state.last.due_s
     before = state.last
     if is_due or None in state.counts:
         await state.counts.result(None, lambda: _count(call), min(WAIT_S, call.left_s() / 2))
@@ -230,6 +231,6 @@ def routes() -> list[Route]:
             answers=[Answer(200, "The largest run first. While `is_counting`, ask again for newer sizes.", DataUsage)],
             problems=("conflict", "rate_limited"),
             consistency=Consistency.LEADER,
-            query={"recount": Field(Boolean(), "Count again, although the last count is recent.")},
+            query=UsageQuery.schema(),
         ),
     ]

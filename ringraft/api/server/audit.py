@@ -18,6 +18,8 @@ from ringraft.api.server.route import Call, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import KINDS, Problem
 from ringraft.bounds import AUDIT_DETAIL_CHARS_MAX
+from ringraft.client.fields import fields_of
+from ringraft.requests.admin import AuditNote
 from ringraft.state.cluster.decide.audit import ACTION_CHARS_MAX
 from ringraft.state.commands import Audit
 from ringraft.state.model import Command
@@ -49,11 +51,9 @@ async def audit_request(call: Call, route: Route, path: str, body: Any, node_id:
     if not call.service.has_log and not call.principal.may((Role.ADMIN,)):
         # A worker forwards the request with the developer's token, and the receiving voter audits it.
         return
-    body = {
-        "action": f"{route.method} {path}"[:ACTION_CHARS_MAX],
-        "detail": _summary(call, body) if route.body is not None else "",
-        "node_id": node_id,
-    }
+    action = f"{route.method} {path}"[:ACTION_CHARS_MAX]
+    detail = _summary(call, body) if route.body is not None else ""
+    body = fields_of(lambda: AuditNote)(action=action, detail=detail, node_id=node_id)
     now_s = asyncio.get_running_loop().time()
     needs_log = route.needs_audit or (route.writes and not route.is_local and not route.path.startswith("/election/"))
     end_s = call.end_s if needs_log else min(call.end_s, now_s + LOCAL_S)
@@ -67,9 +67,8 @@ async def audit_request(call: Call, route: Route, path: str, body: Any, node_id:
         if needs_log:
             raise
         message = "could not write the audit entry: %s action=audit_missed by=%s asked=%s"
-        log.warning(message, problem.detail, call.principal.name, body["action"])
-    log.info("privileged request action=audit by=%s asked=%s detail=%s", call.principal.name, body["action"],
-             body["detail"])  # fmt: skip
+        log.warning(message, problem.detail, call.principal.name, action)
+    log.info("privileged request action=audit by=%s asked=%s detail=%s", call.principal.name, action, detail)
 
 
 def _check(answer: Reply) -> None:
@@ -86,11 +85,11 @@ def _check(answer: Reply) -> None:
 
 
 async def append_entry(call: Call) -> Reply:
-    body, forwarded = call.body, Forwarded("POST", PATH, {}, call.body)
+    note, forwarded = AuditNote.of(call.body), Forwarded("POST", PATH, {}, call.body)
     if not call.service.has_log:
         return await forward_to_cluster(call, forwarded)
-    node_id = body.get("node_id") or call.service.node_id
-    op = Audit(call.principal.name, body["action"], body.get("detail") or "", node_id, call.request_id)
+    node_id = note.node_id or call.service.node_id
+    op = Audit(call.principal.name, note.action, note.detail, node_id, call.request_id)
     outcome = await submit(call, Command(op), forwarded)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 

@@ -4,25 +4,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ringraft.base import run_config
 from ringraft.base.rfc3339 import TIME as TIME
 from ringraft.base.schema import (
     ID,
     NODE_ID,
     Array,
-    Boolean,
-    Choice,
-    Field,
     Integer,
-    Map,
     Nullable,
     Number,
-    Object,
     String,
 )
 from ringraft.requests import leases, work
 from ringraft.requests.base import RequestSchema
-from ringraft.requests.leases import GAMES, WORK_TYPES_MAX, Capabilities
 from ringraft.requests.work import WAIT_S_MAX as WAIT_S_MAX
 from ringraft.state.model import Limits
 
@@ -64,27 +57,3 @@ def bodies(limits: Limits) -> dict[str, RequestSchema]:
         "priority": work.NewPriority.schema(),
         "local_refused": work.RefusedOfflineAdd.schema(),
     }
-
-
-REGISTRATION = Object(
-    {
-        "node_id": Field(NODE_ID, required=True),
-        "incarnation": Field(Integer(), "Increases by one at each start of the node.", required=True),
-        "roles": Field(Array(Choice(("voter", "worker")), 2, 1), required=True),
-        "work_types": Field(Nullable(Array(ID, WORK_TYPES_MAX)), "The work types that the node runs; null means all."),
-        "capabilities": Field(Nullable(Capabilities.schema())),
-        "games": Field(
-            Nullable(Map(GAMES, WORK_TYPES_MAX, ID)),
-            "The games that the node plays, by work type. An absent type means any game.",
-        ),
-        "allow_code": Field(Nullable(Boolean()), "Whether the node runs the uploaded code of registered games."),
-        "allow_secrets": Field(run_config.ALLOWED_SECRETS, "The stored secrets that the node takes."),
-        "secrets": Field(
-            Nullable(Array(run_config.VARIABLE, run_config.MEMBERS_MAX)), "The names of the node's secrets."
-        ),
-        "addresses": Field(Nullable(Array(String(256, 1, what="host:port"), 16)), "The addresses of the node's API."),
-        "version": Field(Nullable(String(64))),
-        "cost_per_hour": Field(Nullable(Number(0, 1_000_000)), "The price of the node's machine in dollars."),
-        "slots": Field(Nullable(Integer(1, 4096)), "How many items it runs at once. They share that price."),
-    }
-)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import aiohttp
 
@@ -22,11 +22,16 @@ from ringraft.reach.address_book import AddressBook
 from ringraft.relay.route import NodeRoute
 from ringraft.relay.tunnel import Tunnel
 from ringraft.replica.offline_adds import LocalAdds
+from ringraft.requests.consensus import LeaderAnnouncement, VoterHeartbeat
+from ringraft.responses.cluster import NodeFields
 from ringraft.responses.consensus import Announcement, Election
 from ringraft.state.commands import founding_id
 from ringraft.telemetry.history import History
 from ringraft.telemetry.metrics import Metrics
 from ringraft.tls.channel import Channel
+
+if TYPE_CHECKING:
+    from ringraft.worker.runtime import Worker
 
 
 class LeaderLease(Protocol):
@@ -46,11 +51,11 @@ class LeaderLease(Protocol):
         """Seconds until the leader lease expires: this voter's own, or else the one that it granted to another."""
         ...
 
-    def handle_announcement(self, body: Mapping[str, Any]) -> Announcement:
+    def handle_announcement(self, announcement: LeaderAnnouncement) -> Announcement:
         """Handle another voter's announcement that it holds the leader lease."""
         ...
 
-    def handle_heartbeat(self, body: Mapping[str, Any]) -> Announcement:
+    def handle_heartbeat(self, heartbeat: VoterHeartbeat) -> Announcement:
         """Handle another voter's heartbeat."""
         ...
 
@@ -123,7 +128,7 @@ class ServedNode(VoterNode, Protocol):
         ...
 
     @property
-    def worker(self) -> Any: ...
+    def worker(self) -> Worker | None: ...
 
     @property
     def local_adds(self) -> LocalAdds | None:
@@ -189,7 +194,7 @@ class ServedNode(VoterNode, Protocol):
 
     def request_shutdown(self, *, graceful: bool = True) -> None: ...
 
-    def status_fields(self, members: Mapping[str, Member]) -> Mapping[str, Any]: ...
+    def status_fields(self, members: Mapping[str, Member]) -> NodeFields: ...
 
     def resources(self) -> Mapping[str, Any]: ...
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.service import Service, generate_key
@@ -15,6 +15,8 @@ from ringraft.duties.copying.peers import ANSWER_BYTES_MAX, PeerBehind, PeerErro
 REQUEST_S: Final = 5.0
 DETAIL_CHARS_MAX: Final = 300
 
+T = TypeVar("T")
+
 
 async def ask_voter(
     service: Service,
@@ -24,8 +26,11 @@ async def ask_voter(
     sent: dict[str, Any] | None = None,
     *,
     bytes_max: int = ANSWER_BYTES_MAX,
-) -> dict[str, Any]:
-    """Send ``GET path`` to a voter, or POST ``sent``. Raises PeerError, TimeoutError, aiohttp.ClientError, OSError."""
+) -> T:
+    """Send ``GET path`` to a voter, or POST ``sent``. The caller names the route's response type.
+
+    Raises PeerError, TimeoutError, aiohttp.ClientError, OSError.
+    """
     url = service.node_url(node_id)
     if url is None:
         raise PeerError(f"no address of {node_id} is known")
@@ -51,7 +56,8 @@ async def ask_voter(
             if len(raw) > bytes_max:
                 raise PeerError(f"{node_id} returned more than {bytes_max} bytes")
     try:
-        body = json.loads(raw)
+        response: T = json.loads(raw)
+        body: object = response
     except (ValueError, RecursionError):
         body = None
     if not isinstance(body, dict):
@@ -59,4 +65,4 @@ async def ask_voter(
     if answer.status != 200:
         kind = PeerBehind if body.get("code") in ("conflict", "starting") else PeerError
         raise kind(f"{node_id} refused with status {answer.status}: {str(body.get('detail'))[:DETAIL_CHARS_MAX]}")
-    return body
+    return response

@@ -82,7 +82,8 @@ def _permitted_attempt(call: Call, asked: NewSession) -> Attempt:
         digest = approval_digest(work_id, asked.session, asked.command)
         if directory is None or approval.refusal(directory, digest):
             raise Problem("forbidden", "this cluster has no secret, so only the user who started it can use work exec")
-    attempt: Attempt | None = call.node.worker.attempt_of(work_id)
+    assert call.node.worker is not None
+    attempt = call.node.worker.attempt_of(work_id)
     if attempt is None:
         raise Problem("wrong_state", f"{work_id} does not run on {node_id}; see ringraft work show {work_id}")
     effect = effects.EXEC if attempt.author == call.principal.name else effects.EXEC_ANY

@@ -86,6 +86,7 @@ def _open_tail(path: Path) -> BinaryIO:
 
 
 async def _follow(call: Call, work_id: str, growing: GrowingFile) -> web.StreamResponse:
+    assert call.node.worker is not None
     response = web.StreamResponse(headers={"Content-Type": TEXT_TYPE})
     await response.prepare(call.request)
     loop = asyncio.get_running_loop()

@@ -42,10 +42,12 @@ from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import Body, watchable
 from ringraft.client import ApiError
 from ringraft.client.admin import Admin
+from ringraft.client.fields import fields_of, if_given
 
 if TYPE_CHECKING:
     from ringraft.cli.admin.backup_files import Restore
     from ringraft.client import Client
+    from ringraft.requests.admin import BackupQuery
     from ringraft.rescue.backup import VerifiedBackup
     from ringraft.rescue.restore import Restored
 
@@ -147,8 +149,9 @@ async def create(
         raise click.UsageError("--no-files copies no files, so leave out --files and --prune")
     if not force and await asyncio.to_thread(file.exists):
         raise CommandFailed(ExitCode.USAGE, f"{file} already exists; choose another name, or pass --force")
-    params = {"consistency": "stale"} if stale else {}
-    params |= {"archive": "0"} if no_archive else {}
+    params = fields_of(lambda: BackupQuery)(
+        consistency=if_given("stale" if stale else None), archive=if_given("0" if no_archive else None)
+    )
     require_path(file.parent, kind="directory", code=ExitCode.ERROR)
     with reported_errors(), ExitStack() as stack:
         unfinished = stack.enter_context(scratch_directory(file.parent)) / file.name

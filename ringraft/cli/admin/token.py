@@ -19,9 +19,11 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import ago, echo_err, plural, printed, render
 from ringraft.cli.support.request import Commands, Rows, listed
 from ringraft.client.admin import Admin
+from ringraft.client.fields import fields_of, if_given
 
 if TYPE_CHECKING:
-    from ringraft.responses.admin import JoinFacts, Token
+    from ringraft.requests.admin import NewToken
+    from ringraft.responses.admin import JoinFacts, Token, TokenRole
 
 ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer", "join")
 DAY_S = 86_400
@@ -77,7 +79,7 @@ class Ttl(FloatType):
 )
 @cluster_command
 async def create(
-    target: Target, role: str, out: Path | None, as_command: bool, assignments: tuple[str, ...], **wanted: Any
+    target: Target, role: TokenRole, out: Path | None, as_command: bool, assignments: tuple[str, ...], **wanted: Any
 ) -> None:
     """Create a token and print it, once.
 
@@ -92,17 +94,16 @@ async def create(
       ringraft token create worker --node-id trainer --trusted
     """
     from ringraft.base.join_token import JoinToken
-    from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, id_of, make_token
+    from ringraft.client.tokens import TOKEN_ID_BYTES, make_token
     from ringraft.release.line import start_command
 
-    body = _request(role, **wanted)
+    new_token = make_token(secrets.token_hex(TOKEN_ID_BYTES))
+    body = _request(new_token, role, **wanted)
     if (as_command and role != "join") or (assignments and not as_command):
         raise click.UsageError("--command is only for role join, and --set only for --command")
     settings = _worker_settings(assignments) if assignments else {}
     if out is not None:
         require_path(out.parent, option="--out", kind="directory", code=ExitCode.ERROR)
-    new_token = make_token(secrets.token_hex(TOKEN_ID_BYTES))
-    body |= {"token_id": id_of(new_token), "sha256": digest_of(new_token).hex()}
     answer = await Admin(target.client).add_token(body)
     if role == "join":
         new_token = JoinToken.from_answer(answer, new_token).encode()
@@ -126,10 +127,12 @@ async def create(
 
 
 def _request(
-    role: str, node_id: str | None, name: str | None, ttl_s: float | None, expires_days: float | None, uses: int | None,
-    trusted: bool,
-) -> dict[str, Any]:  # fmt: skip
+    new_token: str, role: TokenRole, node_id: str | None, name: str | None, ttl_s: float | None,
+    expires_days: float | None, uses: int | None, trusted: bool,
+) -> Any:  # fmt: skip
     """The body of ``POST /admin/tokens`` for these options. Raises UsageError."""
+    from ringraft.client.tokens import digest_of, id_of
+
     if role != "join" and (role == "worker") != (node_id is not None):
         raise click.UsageError("--node-id is required for role worker, and allowed only for it and for role join")
     if uses is not None and role != "join":
@@ -142,9 +145,16 @@ def _request(
         ttl_s = expires_days * DAY_S
     elif ttl_s is None and role == "join":
         ttl_s = JOIN_TTL_S
-    body = {"role": role, "node_id": node_id, "name": name, "uses": uses, "expires_in_s": ttl_s}
-    body |= {"trusted": True} if trusted else {}
-    return {field: value for field, value in body.items() if value not in (None, math.inf)}
+    return fields_of(lambda: NewToken)(
+        role=role,
+        node_id=if_given(node_id),
+        name=if_given(name),
+        uses=if_given(uses),
+        expires_in_s=if_given(None if ttl_s == math.inf else ttl_s),
+        trusted=if_given(trusted or None),
+        token_id=id_of(new_token),
+        sha256=digest_of(new_token).hex(),
+    )
 
 
 def _worker_settings(assignments: tuple[str, ...]) -> dict[str, str]:

@@ -17,10 +17,12 @@ from ringraft.base.datadir import StartRefused
 from ringraft.base.join_token import JoinToken
 from ringraft.client import ApiError, Client, ClientError
 from ringraft.client.cluster import CLUSTER_HEADER, FOUNDING_HEADER
+from ringraft.client.fields import fields_of
 from ringraft.client.tokens import digest_of, id_of
 from ringraft.membership.warnings import DedupedWarnings
 from ringraft.node.enrolment.stored import Stored
 from ringraft.reach.backoff import pause_s
+from ringraft.requests.cluster import Enrolment
 from ringraft.state.cluster.decide.enrolment import NEW_TOKEN
 from ringraft.state.view import rfc3339
 from ringraft.tls.trust import PEM_CHARS_MAX, certificates_in, trusting_voters, unverified
@@ -83,7 +85,9 @@ def _is_final(refusal: ApiError) -> bool:
 async def _ask(token: JoinToken, stored: Stored, address: str, pins: Collection[str]) -> dict[str, Any]:
     """Raises _NotTheCluster, ClientError, TimeoutError."""
     context = await _verifying_context(address, pins) if pins else None
-    body = {"secret": token.credential, "node_id": stored.node_id, "sha256": digest_of(stored.token).hex()}
+    body = fields_of(lambda: Enrolment)(
+        secret=token.credential, node_id=stored.node_id, sha256=digest_of(stored.token).hex()
+    )
     headers = {"Content-Type": "application/json", "X-Ringraft-Timeout": f"{ASK_S / 2:g}"}
     headers |= {CLUSTER_HEADER: token.target.cluster_id, FOUNDING_HEADER: token.target.founding_id}
     async with Client([address], tls=lambda: context) as client:

@@ -28,6 +28,7 @@ from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_references import referenced
 from ringraft.problems.files import replication
+from ringraft.requests.files import FileAnnouncement
 from ringraft.state.commands import Add, Configure, PinFile, RegisterNode
 from ringraft.state.model import Command, NewItem
 from tests.api.fake_node import SECRET, ApiClient, FakeCluster, FakeNode
@@ -118,9 +119,13 @@ async def test_nobody_is_advised_to_start_a_machine_that_its_pool_has_deleted(na
         cluster.form()
         labels = msgpack.packb({"labels": {"pool": "trial"}})
         cluster.append(Command(RegisterNode(name, 1, ("worker",), None, labels, (), "1")))
-        await node.replicator.take({"node_id": name, "is_all": True, "room_bytes": 1 << 40, "files": []})
+        await node.replicator.take(
+            FileAnnouncement.of({"node_id": name, "is_all": True, "room_bytes": 1 << 40, "files": []})
+        )
         files = [{"sha256": sha256(DATA), "size_bytes": len(DATA), "age_s": 60}]
-        await node.replicator.take({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": files})
+        await node.replicator.take(
+            FileAnnouncement.of({"node_id": "n1", "is_all": True, "room_bytes": 1 << 40, "files": files})
+        )
         await node.replicator.carry_out(collect_garbage=False)
         assert [problem.fix for problem in replication(node.replicator.status())] == advice
     finally:
@@ -275,13 +280,15 @@ async def test_a_full_node_drops_a_referenced_file_only_if_enough_copies_remain(
         stored = [{"sha256": name, "size_bytes": 5, "age_s": 7200}]
         for node_id, room in (("n1", 0), ("n2", 1000), ("n3", 1000)):
             first = {"node_id": node_id, "catalog": None, "is_all": True, "room_bytes": room, "files": stored}
-            assert (await replicator.take(first))["remove"] == []
+            assert (await replicator.take(FileAnnouncement.of(first)))["remove"] == []
         found = await replicator.carry_out(collect_garbage=True)
         assert [(one.at, one.why) for one in found.removals] == [("n1", "surplus")]
         later = {"catalog": replicator.catalog.catalog_id, "is_all": True, "room_bytes": 0}
-        assert (await replicator.take({**later, "node_id": "n1"}))["remove"] == [name]
-        await replicator.take({**later, "node_id": "n3", "gone": [name]})
-        assert (await replicator.take({**later, "node_id": "n1"}))["remove"] == [], "another copy was lost meanwhile"
+        assert (await replicator.take(FileAnnouncement.of({**later, "node_id": "n1"})))["remove"] == [name]
+        await replicator.take(FileAnnouncement.of({**later, "node_id": "n3", "gone": [name]}))
+        assert (await replicator.take(FileAnnouncement.of({**later, "node_id": "n1"})))["remove"] == [], (
+            "another copy was lost meanwhile"
+        )
     finally:
         await cluster.close()
 
@@ -296,10 +303,10 @@ async def test_no_earlier_removal_is_issued_while_a_new_plan_is_computed(
     assert replicator is not None
     announcement = {"node_id": "n1", "catalog": replicator.catalog.catalog_id, "is_all": True, "room_bytes": 9}
     await replicator.carry_out(collect_garbage=True)
-    assert (await replicator.take(announcement))["remove"] == [name]
+    assert (await replicator.take(FileAnnouncement.of(announcement)))["remove"] == [name]
 
     async def plan(**options: bool) -> Plan:
-        assert (await replicator.take(announcement))["remove"] == []
+        assert (await replicator.take(FileAnnouncement.of(announcement)))["remove"] == []
         return Plan()
 
     monkeypatch.setattr(replicator, "_plan", plan)
