@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.onhost.prefix import CERTIFICATE
 from ringraft.tls.authority import Authority, InvalidAuthority, KeyPair, describe, is_issued_by, make_authority, write
@@ -86,6 +86,7 @@ def days_left(certificate: str | None) -> float | None:
         return None
 
 
-def serves_expired(probed: Mapping[str, Any]) -> bool:
+def serves_expired(probed: Facts) -> bool:
     """Return True if a host's running node presents an expired certificate."""
-    return "certificate has expired" in str((probed.get("health") or {}).get("detail"))
+    health = probed.get("health")
+    return health is not None and "certificate has expired" in health.get("detail", "")

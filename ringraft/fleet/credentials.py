@@ -6,14 +6,14 @@ The secret grants full control, and workers run on rented machines.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 from ringraft.base.credentials import CredentialError, read_credentials
 from ringraft.config import aws_variables
 from ringraft.data.objects.access import BadAccess, access_of
 from ringraft.fleet.drift import SECRET
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.fanout import HostPool
 from ringraft.fleet.hosts import KEY_FILES, Cluster, Host
 from ringraft.fleet.onhost.prefix import PROVIDER_KEYS
@@ -30,7 +30,7 @@ async def credential_of(
     host: Host,
     cluster: Cluster,
     secret: str | None,
-    probed: Mapping[str, Any],
+    probed: Facts,
     *,
     is_first_tls: bool = False,
     dry: bool = False,
@@ -51,7 +51,7 @@ async def credential_of(
     return TOKEN_PLACEHOLDER if dry else await _new_token(pool, host, cluster.voters)
 
 
-def store_keys_of(host: Host, cluster: Cluster, probed: Mapping[str, Any]) -> dict[str, str]:
+def store_keys_of(host: Host, cluster: Cluster, probed: Facts) -> dict[str, str]:
     """Return the file that gives a voter this machine's ``AWS_`` credentials. Without any, the voter keeps its own.
 
     Raises HostFailed.
@@ -68,7 +68,7 @@ def store_keys_of(host: Host, cluster: Cluster, probed: Mapping[str, Any]) -> di
     return {STORE_KEYS: access.as_file()}
 
 
-def provider_keys_of(host: Host, cluster: Cluster, probed: Mapping[str, Any]) -> dict[str, str]:
+def provider_keys_of(host: Host, cluster: Cluster, probed: Facts) -> dict[str, str]:
     """Return the files that give a voter the providers' API keys. It keeps one that this machine lacks.
 
     Raises HostFailed.

@@ -13,6 +13,7 @@ from typing import Any
 from ringraft.fleet.certificates import CA_FILE, CA_KEY_FILE, Certificates, is_shared, serves_expired
 from ringraft.fleet.credentials import credential_of, provider_keys_of, store_keys_of
 from ringraft.fleet.drift import SECRET, Equipment, restart_notice, settings_files, unapplied
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.release import Release
@@ -58,7 +59,7 @@ class Deployment:
         has_use = scheme is None or (scheme == "https" and can_sign)
         return replace(self, scheme=scheme, certificates=self.certificates if has_use else None)
 
-    def gives_first_tls(self, probed: Mapping[str, Any]) -> bool:
+    def gives_first_tls(self, probed: Facts) -> bool:
         """Return True if a probed host has no certificate and will get one."""
         return self.certificates is not None and probed["authority"] is None
 
@@ -119,7 +120,7 @@ async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> lis
     return [results[host.name] for host in hosts]
 
 
-async def _outcome(pool: HostPool, host: Host, plan: Deployment, before: Mapping[str, Any]) -> Result:
+async def _outcome(pool: HostPool, host: Host, plan: Deployment, before: Facts) -> Result:
     """Say what a host's healthy node runs, and what it would take a restart to apply."""
     release = plan.release.release_id if plan.release else before["current"]
     changes = await unapplied(pool, host, None, before)
@@ -133,7 +134,7 @@ async def _outcome(pool: HostPool, host: Host, plan: Deployment, before: Mapping
     return Result(host.name, message, facts={"needs_restart_for": changes})
 
 
-async def _replace_expired(pool: HostPool, host: Host, plan: Deployment, probed: Mapping[str, Any]) -> None:
+async def _replace_expired(pool: HostPool, host: Host, plan: Deployment, probed: Facts) -> None:
     """Have a node use the certificate that replaced its expired one. Under systemd that takes a restart."""
     left = probed["certificate_days_left"]
     if plan.certificates is None and left is not None and left <= 0:
@@ -147,7 +148,7 @@ async def _replace_expired(pool: HostPool, host: Host, plan: Deployment, probed:
         await start_node(pool, host, None)
 
 
-async def stage(pool: HostPool, host: Host, plan: Deployment) -> dict[str, Any]:
+async def stage(pool: HostPool, host: Host, plan: Deployment) -> Facts:
     """Install the release on a host without touching its node. Return the probe result from before the installation."""
     probed = await probe(pool, host)
     remote = await pool.remote(host)
@@ -181,7 +182,7 @@ async def configure(
     pool: HostPool,
     host: Host,
     plan: Deployment,
-    probed: Mapping[str, Any],
+    probed: Facts,
     *,
     dry: bool = False,
     join: Sequence[str] = (),
@@ -246,7 +247,7 @@ async def restore_settings(pool: HostPool, host: Host, earlier: Mapping[str, str
     await remote.call("configure", timeout_s=CONFIGURE_S, files=files, unit=earlier.get(UNIT_FILE), dry=False)
 
 
-def _check_scheme(plan: Deployment, probed: Mapping[str, Any]) -> None:
+def _check_scheme(plan: Deployment, probed: Facts) -> None:
     """Refuse to add certificates to a host whose node runs without TLS. Later probes would wrongly use HTTPS."""
     if probed["pid"] is not None and plan.gives_first_tls(probed):
         raise HostFailed(
@@ -256,11 +257,11 @@ def _check_scheme(plan: Deployment, probed: Mapping[str, Any]) -> None:
         )
 
 
-def _adds_release_key(release: Release, probed: Mapping[str, Any]) -> bool:
+def _adds_release_key(release: Release, probed: Facts) -> bool:
     return release.key is not None and probed["release_key"] is None
 
 
-def _check_signed(release: Release, probed: Mapping[str, Any]) -> None:
+def _check_signed(release: Release, probed: Facts) -> None:
     """Verify the release against the host's release key. A signed release needs a key to verify it with."""
     key = probed["release_key"] or release.key
     try:
@@ -274,7 +275,7 @@ def _check_signed(release: Release, probed: Mapping[str, Any]) -> None:
         raise HostFailed(Kind.FAILED, f"not installed: {fault}") from None
 
 
-def _check_python(release: Release, probed: Mapping[str, Any]) -> None:
+def _check_python(release: Release, probed: Facts) -> None:
     host_python = f"{probed['python']} {probed['machine']}"
     if release.python is not None and release.python != host_python:
         raise HostFailed(

@@ -9,6 +9,7 @@ from typing import Any
 
 from ringraft.base.strict_yaml import parse_yaml
 from ringraft.fleet.certificates import CA_FILE, NODE_FILE
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.fanout import HostPool
 from ringraft.fleet.hosts import KEY_FILES, Cluster, Host, cluster_file, has_worker, node_file
 from ringraft.fleet.onhost.prefix import PROVIDER_KEYS, STATE_DIRECTORY
@@ -35,7 +36,7 @@ class Equipment:
     is_token: bool
 
     @classmethod
-    def of(cls, probed: Mapping[str, Any]) -> Equipment:
+    def of(cls, probed: Facts) -> Equipment:
         return cls(probed["has_systemd"], probed["authority"] is not None, probed["has_secret"], probed["has_token"])
 
 
@@ -74,7 +75,7 @@ async def read_settings(pool: HostPool, host: Host) -> dict[str, Any]:
     return await (await pool.remote(host)).call("settings", timeout_s=READ_S)
 
 
-async def unapplied(pool: HostPool, host: Host, cluster: Cluster | None, probed: Mapping[str, Any]) -> list[str]:
+async def unapplied(pool: HostPool, host: Host, cluster: Cluster | None, probed: Facts) -> list[str]:
     """Name the settings and files that a host's running node has not loaded. Raises HostFailed.
 
     The node is compared with the host list, or without ``cluster`` with the files on the host.

@@ -9,6 +9,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.remote import HostFailed, Kind, Remote
 
@@ -28,7 +29,7 @@ class Result:
     detail: str
     kind: str | None = None
     took_s: float = 0.0
-    facts: dict[str, Any] = field(default_factory=dict)
+    facts: Facts = field(default_factory=Facts)
 
     @property
     def is_ok(self) -> bool:
@@ -97,7 +98,7 @@ class HostPool:
                         self.report(host.name, f"FAILED: {failure.detail}")
                     if failure.kind in BROKEN:
                         await self.forget(host)
-                    facts = {"remedy": failure.remedy} if failure.remedy else {}
+                    facts: Facts = {"remedy": failure.remedy} if failure.remedy else {}
                     result = Result(host.name, failure.detail, failure.kind.value, facts=facts)
                 return replace(result, took_s=time.monotonic() - started_s)
 

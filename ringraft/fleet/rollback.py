@@ -7,9 +7,9 @@ rollback changes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.remote import HostFailed, Kind
@@ -27,7 +27,7 @@ async def newest_update(pool: HostPool, hosts: Sequence[Host]) -> str | None:
     return str(max(updates, key=lambda update: update["at_s"])["to"]) if updates else None
 
 
-def release_before(undone: str | None, probed: Mapping[str, Any]) -> str:
+def release_before(undone: str | None, probed: Facts) -> str:
     """Return the release that a host runs once the update to ``undone`` is undone. Raises HostFailed."""
     if undone is not None and probed["current"] != undone:
         return str(probed["current"])
@@ -41,7 +41,7 @@ def release_before(undone: str | None, probed: Mapping[str, Any]) -> str:
     return str(update["from"])
 
 
-def installed_release(wanted: str, probed: Mapping[str, Any]) -> str:
+def installed_release(wanted: str, probed: Facts) -> str:
     """Return the host's release whose id is ``wanted`` or starts with it. Raises HostFailed."""
     installed: list[str] = probed["releases"]
     found = [wanted] if wanted in installed else [release for release in installed if release.startswith(wanted)]

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from ringraft.fleet.drift import read_settings
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import Kind
@@ -27,7 +27,7 @@ def holders(cluster: Cluster) -> tuple[Host, ...]:
     return cluster.hosts if cluster.shares_secret else cluster.voters
 
 
-def is_in_use(probed: Mapping[str, Any]) -> bool:
+def is_in_use(probed: Facts) -> bool:
     """Return True if a node runs on the host or has left its data there."""
     return bool(probed["has_data"]) or probed["pid"] is not None
 
@@ -51,7 +51,8 @@ async def compare(pool: HostPool, cluster: Cluster, secret: str) -> Comparison:
         found = await remote.call("compare_secret", timeout_s=PROBE_S, url=host.own_url, secret=lines)
         is_loaded = "secret" not in (await read_settings(pool, host))["replaced"]
         reason = objection(len(lines), found["held"], found["accepts_given"], found["accepts_held"], is_loaded)
-        return Result(host.name, reason if reason and is_in_use(probed) else "", facts=found)
+        facts: Facts = {"held": found["held"], "accepts_given": found["accepts_given"]}
+        return Result(host.name, reason if reason and is_in_use(probed) else "", facts=facts)
 
     answers = [one for one in await pool.each(cluster.voters, ask, is_quiet=True) if one.is_ok]
     objecting = [one for one in answers if one.detail]

@@ -10,11 +10,13 @@ from typing import Any
 
 from ringraft.fleet.certificates import CA_FILE, NODE_FILE, days_left, serves_expired
 from ringraft.fleet.drift import SECRET, restart_notice, unapplied
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.onhost.prefix import UNIT_FILE
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollout import View, read_view
+from ringraft.responses.cluster import ClusterStatus
 from ringraft.settings.limits import LIMIT_OF
 from ringraft.tls.contexts import WARN_DAYS
 
@@ -39,7 +41,7 @@ async def survey(pool: HostPool, cluster: Cluster, hosts: Sequence[Host]) -> lis
 
     async def query(host: Host) -> Result:
         probed = await probe(pool, host)
-        facts = {**probed, "needs_restart_for": await unapplied(pool, host, cluster, probed)}
+        facts: Facts = {**probed, "needs_restart_for": await unapplied(pool, host, cluster, probed)}
         detail = f"its certificate has expired; {RENEWS}" if _has_expired(facts) else ""
         return Result(host.name, detail, facts=facts)
 
@@ -48,7 +50,7 @@ async def survey(pool: HostPool, cluster: Cluster, hosts: Sequence[Host]) -> lis
     return [replace(result, facts={**result.facts, "advice": advice(result, usual)}) for result in found]
 
 
-def _has_expired(facts: Mapping[str, Any]) -> bool:
+def _has_expired(facts: Facts) -> bool:
     left = facts.get("certificate_days_left")
     return serves_expired(facts) or (left is not None and left <= 0)
 
@@ -72,12 +74,13 @@ def unapplied_settings(found: Sequence[Result]) -> list[str]:
     return [f"settings have changed since the start of {', '.join(stale)}"] if stale else []
 
 
-async def probe(pool: HostPool, host: Host) -> dict[str, Any]:
+async def probe(pool: HostPool, host: Host) -> Facts:
     """Return the facts that a host reports, such as its release, disk use and node health. Raises HostFailed."""
     remote = await pool.remote(host)
-    probed = await remote.call("probe", timeout_s=PROBE_S, url=host.own_url)
-    probed.pop("ok")
-    left = days_left(probed.pop("certificate"))
+    answer: Any = await remote.call("probe", timeout_s=PROBE_S, url=host.own_url)
+    answer.pop("ok")
+    left = days_left(answer.pop("certificate"))
+    probed: Facts = answer
     return {**probed, "certificate_days_left": left, "reached_at": remote.address}
 
 
@@ -107,17 +110,18 @@ def advice(result: Result, usual: str | None) -> str:
     if facts["pid"] is None:
         return "START"
     if not is_healthy(facts):
-        return "RESTART" if not (facts["health"] or {}).get("status") else "LOOK"
+        return "LOOK" if facts["health"] and facts["health"]["status"] else "RESTART"
     if facts["current"] != usual:
         return "UPDATE"
     return "HIGH DISK" if facts["disk_percent"] > DISK_HIGH_PERCENT else "OK"
 
 
-def is_healthy(facts: Mapping[str, Any]) -> bool:
+def is_healthy(facts: Facts) -> bool:
     """Return True if the host's node runs and serves, even if it is degraded."""
-    health = facts.get("health") or {}
-    body = health.get("body")
-    return health.get("status") == 200 and isinstance(body, Mapping) and bool(body.get("has_quorum", True))
+    health = facts.get("health")
+    if not health or health["status"] != 200:
+        return False
+    return isinstance(health["body"], Mapping) and bool(health["body"].get("has_quorum", True))
 
 
 async def ask(pool: HostPool, host: Host, method: str, path: str, body: Any = None, *, timeout_s: float = ASK_S) -> Any:
@@ -160,7 +164,7 @@ async def unapplied_limits(pool: HostPool, cluster: Cluster) -> list[str]:
     return found
 
 
-async def statuses(pool: HostPool, hosts: Sequence[Host], *, is_nested: bool = False) -> dict[str, Any]:
+async def statuses(pool: HostPool, hosts: Sequence[Host], *, is_nested: bool = False) -> dict[str, ClusterStatus]:
     """Return the ``/status`` of each host whose node responds, by host name."""
 
     async def query(host: Host) -> Result:
@@ -190,12 +194,12 @@ async def deployed_scheme(pool: HostPool, voters: Sequence[Host]) -> str | None:
     return _scheme_of_running(probes) or ("https" if any(probed["authority"] for probed in probes) else None)
 
 
-def _scheme_of_running(probes: Sequence[Mapping[str, Any]]) -> str | None:
+def _scheme_of_running(probes: Sequence[Facts]) -> str | None:
     running = [probed for probed in probes if probed["pid"] is not None]
     return min(("https" if probed["authority"] else "http" for probed in running), default=None)
 
 
-async def _reachable_probes(pool: HostPool, hosts: Sequence[Host]) -> list[Mapping[str, Any]]:
+async def _reachable_probes(pool: HostPool, hosts: Sequence[Host]) -> list[Facts]:
     async def query(host: Host) -> Result:
         return Result(host.name, "", facts=await probe(pool, host))
 

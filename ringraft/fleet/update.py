@@ -26,6 +26,7 @@ from ringraft.fleet.deploy import (
     wait_healthy,
 )
 from ringraft.fleet.drift import restart_notice, unapplied
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host, names
 from ringraft.fleet.onhost.settings import SETTINGS_FILES
@@ -90,7 +91,7 @@ class Update:
     targets: dict[str, str] = field(default_factory=dict)
     """The release that each host should run. In a rollback it can differ by host."""
     results: dict[str, Result] = field(default_factory=dict)
-    _probed: dict[str, dict[str, Any]] = field(default_factory=dict)
+    _probed: dict[str, Facts] = field(default_factory=dict)
     _announced: dict[str, int] = field(default_factory=dict)
     _lock_token: int | None = None
     _started_s: float = field(default_factory=time.time)
@@ -138,7 +139,7 @@ class Update:
     def _holds_up_others(self, staged: Result) -> bool:
         return not staged.is_ok and not (self.is_rollback and staged.kind in OUT_OF_REACH)
 
-    def _target(self, seen: Mapping[str, Any]) -> str:
+    def _target(self, seen: Facts) -> str:
         """Return the release that a host should run. Raises HostFailed."""
         if self.plan.release is not None:
             return self.plan.release.release_id
@@ -166,11 +167,11 @@ class Update:
         has_started_so = runs and set(changes) <= {"secret"}
         if not has_started_so and not self.options.skips(host):
             await self._check_start(host, target, seen)
-        facts = {"from": seen["current"], "to": target, "is_current": is_current, "needs_restart_for": changes}
+        facts: Facts = {"from": seen["current"], "to": target, "is_current": is_current, "needs_restart_for": changes}
         detail = f"already runs {target}" if is_current else restart_notice(changes) if changes else f"has {target}"
         return Result(host.name, detail, facts=facts)
 
-    async def _changes(self, host: Host, seen: Mapping[str, Any]) -> list[str]:
+    async def _changes(self, host: Host, seen: Facts) -> list[str]:
         """Name what only a restart applies. Settings files that need none, as for a new host, are written at once."""
         if not self.plan.configures:
             return await unapplied(self.pool, host, None, seen)
@@ -181,7 +182,7 @@ class Update:
             await configure(self.pool, host, self.plan, seen)
         return changes
 
-    async def _check_start(self, host: Host, target: str, seen: Mapping[str, Any]) -> None:
+    async def _check_start(self, host: Host, target: str, seen: Facts) -> None:
         """Raise HostFailed if the release would refuse to start on the host."""
         if reason := too_old(host, target, seen, self._announced):
             raise HostFailed(Kind.CANNOT_START, reason)
@@ -308,7 +309,9 @@ class Update:
         """Roll a host back to its previous release and settings. Always raises HostFailed, with the outcome."""
         earlier, previous = self._probed[host.name]["current"], self._probed[host.name]["previous"]
         # The last voter raises the command version as soon as it has started.
-        if reason := too_old(host, earlier, self._probed[host.name], await announced_versions(self.pool, self.voters)):
+        if reason := too_old(
+            host, earlier or "", self._probed[host.name], await announced_versions(self.pool, self.voters)
+        ):
             raise HostFailed(failure.kind, f"{failure.detail}; not rolled back, because {reason}")
         self.pool.report(host.name, f"unhealthy on release {self.targets[host.name]}, rolling back to {earlier}")
         remote = await self.pool.remote(host)

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from ringraft.fleet.deploy import Deployment
 from ringraft.fleet.drift import Equipment, read_settings, settings_files
+from ringraft.fleet.facts import Facts
 from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.onhost.settings import TRY_S
@@ -27,7 +27,7 @@ async def announced_versions(pool: HostPool, voters: Sequence[Host]) -> dict[str
     return {row["node_id"]: row["command_version"] for row in rows if row["role"] == "voter" and row["data_id"]}
 
 
-def too_old(host: Host, release: str, probed: Mapping[str, Any], announced: Mapping[str, int]) -> str | None:
+def too_old(host: Host, release: str, probed: Facts, announced: Mapping[str, int]) -> str | None:
     """Return why an installed release cannot read a voter's log, or None."""
     supported, used = probed["command_versions"].get(release), min(announced.values(), default=0)
     if not host.is_voter or supported is None or supported >= used:
@@ -38,9 +38,7 @@ def too_old(host: Host, release: str, probed: Mapping[str, Any], announced: Mapp
     )
 
 
-async def settings_fault(
-    pool: HostPool, host: Host, plan: Deployment, probed: Mapping[str, Any], release: str
-) -> str | None:
+async def settings_fault(pool: HostPool, host: Host, plan: Deployment, probed: Facts, release: str) -> str | None:
     """Return an installed release's objection to the settings that the host has after ``plan``, or None."""
     if not plan.configures:
         files = (await read_settings(pool, host))["written"]
@@ -61,8 +59,9 @@ async def one_way_steps(pool: HostPool, hosts: Sequence[Host], plan: Deployment)
     async def try_previous(host: Host) -> Result:
         probed = await probe(pool, host)
         previous = probed["current"]
-        is_replaced = previous not in (None, release.release_id)
-        fault = await settings_fault(pool, host, plan, probed, previous) if is_replaced else None
+        fault = None
+        if previous is not None and previous != release.release_id:
+            fault = await settings_fault(pool, host, plan, probed, previous)
         return Result(host.name, f"{previous} does not start with the new settings ({fault})" if fault else "")
 
     by_fault: dict[str, list[str]] = {}
@@ -86,7 +85,11 @@ async def version_step(
         return Result(host.name, "", facts=await probe(pool, host))
 
     probed = {one.name: one.facts for one in await pool.each(voters, look, is_quiet=True) if one.is_ok}
-    installed = {name: one["command_versions"].get(one["current"]) for name, one in probed.items() if one["has_data"]}
+    installed = {
+        name: facts["command_versions"].get(facts["current"] or "")
+        for name, facts in probed.items()
+        if facts["has_data"]
+    }
     before = await announced_versions(pool, voters) or {name: known for name, known in installed.items() if known}
     if not before or supported is None:
         return []

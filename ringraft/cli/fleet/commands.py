@@ -99,7 +99,7 @@ async def check(shared: FleetOptions, issues_only: bool) -> int:
         # Only a warning: the host list has a cluster's first limits, and "config set" is the way to change them.
         limits = await unapplied_limits(pool, shared.cluster)
     wrong = [*differences(shared.cluster.hosts, reports, joined), *unapplied_settings(found)]
-    leaders = {report["leader_id"] for report in reports.values()} - {None}
+    leaders = {report["leader_id"] for report in reports.values() if report["leader_id"] is not None}
     print_survey(
         needing_attention(found) if issues_only else found,
         differences=wrong,

@@ -10,7 +10,9 @@ from ringraft.cli.support.quantity import Quantity
 from ringraft.cli.support.tables import print_table
 
 if TYPE_CHECKING:
+    from ringraft.fleet.facts import Facts
     from ringraft.fleet.fanout import Result
+    from ringraft.responses.cluster import Health
 
 SURVEY = ("NODE", "!SSH", "STATE", "ROLE", "RELEASE", "?UPTIME#", "DISK#", "?NAT", "?CONTAINER", "!ADVICE~")
 RESULTS = ("NODE", "STATE", "TOOK#", "!DETAIL~")
@@ -59,8 +61,10 @@ def survey_row(result: Result) -> tuple[str, ...]:
     facts = result.facts
     if not result.is_ok:
         return (result.name, str(result.kind), *("-" for _ in SURVEY[3:]), str(facts.get("advice", "-")))
-    health = facts["health"] or {}
-    body = health.get("body") if isinstance(health.get("body"), Mapping) else None
+    health = facts["health"]
+    body: Health | None = health["body"] if health else None
+    if not isinstance(body, dict):  # Another program may have the port.
+        body = None
     running = "not running" if facts["pid"] is None else str(body["status"]) if body else "no answer"
     return (
         result.name,
@@ -76,7 +80,7 @@ def survey_row(result: Result) -> tuple[str, ...]:
     )
 
 
-def nat(facts: Mapping[str, Any]) -> str:
+def nat(facts: Facts) -> str:
     """Return the NAT column: ``yes`` if the machine's own address differs from the one that SSH connected to.
 
     The result is ``-`` if either address is unknown.
