@@ -22,6 +22,7 @@ from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.membership.pace import Advice
 from ringraft.responses.cluster import WorkerStatus
+from ringraft.responses.work import ItemsOfNode
 from ringraft.settings.choices import GroupUse
 from ringraft.worker.attempt.driver import Attempt, Services
 from ringraft.worker.attempt.input_checks import InputChecks
@@ -453,11 +454,14 @@ class Worker:
     async def _release_unknown(self) -> None:
         """Release the items that the cluster granted in a claim whose answer the worker missed by shutting down."""
         try:
-            held = await self._node.cluster.get(f"/work/for-node/{self._node.node_id}", deadline_s=FINAL_REPORT_S)
+            held: ItemsOfNode = await self._node.cluster.get(
+                f"/work/for-node/{self._node.node_id}", deadline_s=FINAL_REPORT_S
+            )
         except ClientError as error:
             logger.info("cannot list this node's leases action=release_unknown_failed error=%s", error)
             return
         for item in held["work_items"]:
-            grant = (item["work_id"], item["lease"]["token"])
-            if item["state"] == "ASSIGNED" and grant not in self._reports:
+            if item["state"] != "ASSIGNED" or item["lease"] is None:
+                continue
+            if (grant := (item["work_id"], item["lease"]["token"])) not in self._reports:
                 await self._reports.put("release", *grant, {})

@@ -12,7 +12,9 @@ from typing import Any, Final
 import ringraft
 from ringraft.base.clock import Clock
 from ringraft.client import ClientError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.reach.backoff import jittered_s
+from ringraft.requests import nodes
 from ringraft.responses.cluster import Registered
 from ringraft.worker.executors import Executors
 from ringraft.worker.machine import resources
@@ -80,17 +82,8 @@ class Registration:
         self.gpus.offer(gpus.offered, tuple(gpus.gpus))
         while True:
             incarnation = self.next_incarnation() if self.incarnation is None else self.incarnation
-            body = {
-                "node_id": self.node_id,
-                "incarnation": incarnation,
-                "roles": ["worker"],
-                "work_types": self.executors.work_types,
-                "capabilities": self.capabilities,
-                "addresses": list(self.addresses),
-                "version": ringraft.__version__,
-            }
             try:
-                answer = await self._send_registration(body)
+                answer = await self._send_registration(incarnation)
                 break
             except ClientError as error:
                 logger.warning("cannot register the worker; retrying action=register_waits error=%s", error)
@@ -101,14 +94,23 @@ class Registration:
         self.on_registered(answer)
         logger.info("the worker has registered action=registered incarnation=%d freed=%s", incarnation, answer["freed"])
 
-    async def _send_registration(self, body: dict[str, Any]) -> Registered:
+    async def _send_registration(self, incarnation: int) -> Registered:
         """Register with the games, slots and price. Raises ClientError."""
-        offer = {"games": self.executors.games(), "allow_code": bool(self.executors.bundled), "slots": self.slots}
-        if self.executors.secrets:
-            offer["secrets"] = list(self.executors.secrets)
-        if self.allow_secrets:
-            offer["allow_secrets"] = list(self.allow_secrets)
-        answer: Registered = await self.cluster.post("/nodes/register", {**body, **offer, **self.price})
+        body = fields_of(lambda: nodes.Registration)(
+            node_id=self.node_id,
+            incarnation=incarnation,
+            roles=["worker"],
+            work_types=self.executors.work_types,
+            capabilities=self.capabilities,
+            addresses=list(self.addresses),
+            version=ringraft.__version__,
+            games=self.executors.games(),
+            allow_code=bool(self.executors.bundled),
+            slots=self.slots,
+            secrets=if_given(list(self.executors.secrets) or None),
+            allow_secrets=if_given(list(self.allow_secrets) or None),
+        )
+        answer: Registered = await self.cluster.post("/nodes/register", {**body, **self.price})
         if refused := [name for name in self.allow_secrets if name not in answer["allow_secrets"]]:
             message = "worker.allow_secrets needs a trusted token, or a pool that lists %s action=secrets_refused"
             logger.warning(message, ", ".join(refused))

@@ -16,11 +16,12 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol, TypedDict
 
 from ringraft.base import invocation
 from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, ProgramFailed, raised
 from ringraft.base.item_fields import ENGINE_GRACE_DEFAULT_S
+from ringraft.payloads.games import ModelConfig
 from ringraft.responses.work import WorkItem
 from ringraft.state.training.results import UNPLAYED_GAMES
 from ringraft.worker.executors import Executor
@@ -72,6 +73,20 @@ class Answer(NamedTuple):
     successor: WorkItem | None = None
     stop: str | None = None
     """Why the engine must stop. With neither field, the item goes on."""
+
+
+class EngineFacts(TypedDict, total=False):
+    """The ``engine`` of an item's result."""
+
+    item: int
+    """The number of this item among the engine's."""
+    warms_up: bool
+    game_us: int
+    """The time for one game, once it has warmed up."""
+    warm_up_ms: int
+    stopped: str
+    crashed: bool
+    killed: bool
 
 
 class Succession(Protocol):
@@ -224,7 +239,7 @@ class ContinuousProgram(Program):
 
     def _expect_model(self) -> None:
         assert self._engine is not None
-        if (model := self._item.config.get("model")) is not None:
+        if (model := ModelConfig.of(self._item.config).model) is not None:
             self._engine.expect_model(model)
 
     async def _launch(self) -> None:
@@ -350,7 +365,7 @@ class ContinuousProgram(Program):
     def _facts(self, engine: Engine, fault: AttemptFailure | None, *, has_successor: bool) -> dict[str, Any]:
         """Return what an item's result says of its engine. ``crashed`` marks a fault that fails no later item."""
         assert engine.command is not None
-        about: dict[str, Any] = {"item": engine.items}
+        about: EngineFacts = {"item": engine.items}
         games, run_s = engine.earlier_games + engine.games, self._loop.time() - engine.started_s
         if games < self._num_games or run_s < WARM_UP_FACTOR * (engine.first_games_s or math.inf):
             about["warms_up"] = True

@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, Protocol
 
 from ringraft.client import ApiError, ClientError
+from ringraft.client.fields import fields_of
+from ringraft.requests.leases import ByToken
 from ringraft.responses.parts import Items
 from ringraft.responses.work import Completion
 from ringraft.telemetry.trace import serving, trace_headers, traced_request
@@ -67,7 +69,8 @@ class Batches:
 
     def start(self, work_id: str, token: int, on_failure: Callable[[], None]) -> None:
         """Queue an item's start. ``on_failure`` is called if the cluster does not confirm it."""
-        self._starts.append(({"work_id": work_id, "token": token, **trace_headers(traced_request())}, on_failure))
+        body = fields_of(lambda: ByToken)(work_id=work_id, token=token)
+        self._starts.append((body | trace_headers(traced_request()), on_failure))
         self._linger()
 
     async def report(
