@@ -8,6 +8,7 @@ from ringraft.api.files.check import FILE_CHECK
 from ringraft.archive.row import to_row
 from ringraft.duties.disk_space import DiskSpace
 from ringraft.duties.duty import DutyContext
+from ringraft.requests.files import FileAnnouncement
 from ringraft.state import commands as ops
 from ringraft.state.model import Command, NewItem
 from tests.api.fake_node import ApiClient, FakeCluster
@@ -71,7 +72,9 @@ class Cluster(FakeCluster):
                 {"sha256": name_of(one), "size_bytes": size_bytes, "age_s": age} for one, age in (ages or {}).items()
             ]
             room_bytes = (room or {}).get(node, 1 << 40)
-            await self.files.take({"node_id": node, "is_all": True, "room_bytes": room_bytes, "files": files})
+            await self.files.take(
+                FileAnnouncement.of({"node_id": node, "is_all": True, "room_bytes": room_bytes, "files": files})
+            )
 
     async def expiring(self, ages):
         await self.announce(ages)

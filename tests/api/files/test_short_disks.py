@@ -8,6 +8,7 @@ from ringraft.data import catalog
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.eviction import Eviction
 from ringraft.duties.file_references import lacking
+from ringraft.requests.files import FileAnnouncement
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits, NewItem
 from tests.api.files.keeping import DAY_S, HEX, MIB, VOTERS, name_of
@@ -49,7 +50,9 @@ async def announce(voters, age_s, *rooms):
     """Each of the first voters has one of ``rooms``, and the others have the last."""
     files = [{"sha256": name_of(label), "size_bytes": len(label), "age_s": age_s} for label in voters.stored]
     for node, room in zip(VOTERS, (*rooms, *[rooms[-1]] * 2), strict=False):
-        await voters.files.take({"node_id": node, "is_all": True, "room_bytes": PLENTY, "files": files} | room)
+        await voters.files.take(
+            FileAnnouncement.of({"node_id": node, "is_all": True, "room_bytes": PLENTY, "files": files} | room)
+        )
 
 
 async def going(voters):
@@ -151,7 +154,7 @@ async def test_a_workers_copy_of_an_evicted_file_goes_too_and_is_not_copied_back
     voters.stored.remove("old")
     await announce(voters, 60, {})
     left = [{"sha256": name_of("old"), "size_bytes": 3, "age_s": 60}]
-    await voters.files.take({"node_id": "w", "is_all": True, "room_bytes": PLENTY, "files": left})
+    await voters.files.take(FileAnnouncement.of({"node_id": "w", "is_all": True, "room_bytes": PLENTY, "files": left}))
     assert name_of("old") not in [copy.sha256 for copy in (await voters.files.preview()).copies]
     assert voters.files.retention.of(name_of("old")) < 60
 
@@ -183,7 +186,7 @@ async def test_a_deleted_groups_files_go_at_once_although_its_jobs_are_in_the_qu
     assert [row["fix"] for row in await problems(voters, "disk_short")] == [Naming("wait a minute", "8 KiB")] * 3
     await voters.files.collect_if_hurried()
     again = {"node_id": "n2", "catalog": voters.files.catalog.catalog_id, "is_all": True, "room_bytes": 0}
-    answer = await voters.files.take(again)
+    answer = await voters.files.take(FileAnnouncement.of(again))
     assert (answer["remove"], answer["again_s"]) == ([name_of("unwanted")], 1)
     assert answer["idle_s"] == {name_of("unwanted"): pytest.approx(15, abs=1)}
 
@@ -238,4 +241,4 @@ async def test_a_deleted_file_stays_for_a_running_job_that_has_made_the_same_byt
     assert not await files.expire([name_of("same")], {name_of("same"): -1}), "an attempt keeps its copy"
     voters.do(ops.Complete(work_id, token, b"\x80", msgpack.packb(artifacts("same"))))
     again = {"node_id": "n2", "catalog": voters.files.catalog.catalog_id, "is_all": True, "room_bytes": 0}
-    assert voters.files.last.removals and (await voters.files.take(again))["remove"] == []
+    assert voters.files.last.removals and (await voters.files.take(FileAnnouncement.of(again)))["remove"] == []

@@ -4,6 +4,7 @@ import msgpack
 
 from ringraft.duties.deletions import Deletions
 from ringraft.duties.duty import DutyContext
+from ringraft.requests.files import FileAnnouncement
 from ringraft.state import commands as ops
 from ringraft.state.model import NewItem
 from tests.api.fake_node import ApiClient
@@ -70,7 +71,9 @@ class Voters(Cluster):
         age_s = (self.clock.wall_ms() - self.started_ms) / 1000
         files = [{"sha256": name_of(label), "size_bytes": len(label), "age_s": age_s} for label in self.stored]
         for node in VOTERS:
-            await self.files.take({"node_id": node, "is_all": True, "room_bytes": 1 << 40, "files": files})
+            await self.files.take(
+                FileAnnouncement.of({"node_id": node, "is_all": True, "room_bytes": 1 << 40, "files": files})
+            )
 
     async def delete(self, **subject):
         await self.settle()
