@@ -77,13 +77,14 @@ async function refresh() {
   const number = ++loadNumber;
   const startMs = performance.now();
   const asked = address;
+  const { page } = currentPage();
   try {
     session.user ??= await get("whoami");
     session.clusterId ??= (await optional(get("status")))?.cluster_id ?? null;
     const loadHealth = async () => {
       session.health = await get("health");
     };
-    const [data] = await Promise.all([currentPage().page.load(asked), loadHealth()]);
+    const [data] = await Promise.all([page.load(asked), loadHealth()]);
     if (number !== loadNumber) return;
     [loaded, failure, failuresInRow] = [{ data, address: asked, atMs: now() }, null, 0];
     if (otherVoters === null) findOtherVoters();

@@ -149,7 +149,7 @@ async function fork(config, generation, title) {
   const settings = isKept ? page.items[0].settings : {};
   const text =
     "A new loop starts with this generation's model, trainer's state and games, and with " +
-    `${isKept ? "the settings above, which trained it unless you change them" : "the default settings"}. ` +
+    `${isKept ? "the settings above. Those that you leave are the ones that trained it" : "the default settings"}. ` +
     "This run goes on as it is.";
   const { boardType, players } = partsOf(config);
   const start = { board_type: boardType, num_players: players, from: `${config}@${generation}`, keep_settings: isKept };

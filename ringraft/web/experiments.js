@@ -166,10 +166,10 @@ function runsTable(comparison, experiments, top) {
   const hasPoints = experiments.some((one) => one.points);
   const isRanked = experiments.length > 2 && !groupVerdict && !hasPoints;
   const columns = [
-    ["Of generation", (one) => one.rated_generation ?? muted(NONE)],
+    ["Of generation", (one) => one.rated_generation ?? muted(NONE), "wide"],
     isRanked && [`Estimated against ${label(top.name)}`, behind],
     ["Loop", (one) => (one.loop ? planBadge(one) : muted(NONE))],
-    ["Generations", (one) => count(one.generations)],
+    ["Generations", (one) => count(one.generations), "wide"],
     ["Self-play games", (one) => count(one.games), "wide"],
     ["Running time", (one) => (one.hours > 0 ? duration(3600 * one.hours) : muted(NONE)), "wide"],
     ["Cost", costCell],

@@ -31,6 +31,12 @@ TOO_WIDE = """[...document.querySelectorAll('body *')]
     .filter(node => !node.closest('.scroll *, .tabs *, data-chart *') && node.checkVisibility())
     .filter(node => node.getBoundingClientRect().right > document.documentElement.clientWidth + 1)
     .map(node => `${node.tagName}.${node.className}`)"""
+CUT = """[...document.querySelectorAll('main :is(.notice, .notice *, .summary code, .scroll, th, td)')]
+    .filter(node => node.checkVisibility() && getComputedStyle(node).overflowX !== 'visible')
+    .filter(node => !node.closest('.results, #matrix .scroll') && !node.querySelector('.results'))
+    .filter(node => node.scrollWidth > node.clientWidth + 1 || node.scrollHeight > node.clientHeight + 1)
+    .map(node => node.innerText)"""
+"""The warnings and tables of which a part is hidden. The matrix and a sweep's results have any number of columns."""
 ROW_NAMES = "#items td.name > a"
 
 
@@ -139,6 +145,7 @@ async def test_every_page_fits_phone_and_desktop_and_labels_its_controls(page, c
             await page.until(f"document.documentElement.dataset.theme === '{scheme}'")
             await page.until(f"document.documentElement.scrollWidth <= {width}")
             assert await page.evaluate(TOO_WIDE) == [], (path, width)
+            assert width > 360 or await page.evaluate(CUT) == [], path
             backgrounds.add(await page.evaluate("getComputedStyle(document.body).backgroundColor"))
             if by_tier(False, long=True):
                 await page.screenshot(tmp_path / f"{number}-{scheme}.png")

@@ -13,7 +13,7 @@ from tests.api.training.experiments import HEX, A
 from tests.api.training.test_rollback import KEY
 from tests.breadth import by_tier
 from tests.dashboard.browser import browser, needs_chromium
-from tests.dashboard.test_dashboard import TOO_WIDE, sign_in
+from tests.dashboard.test_dashboard import CUT, TOO_WIDE, sign_in
 
 pytestmark = needs_chromium
 
@@ -126,6 +126,10 @@ async def test_a_collapse_check_is_shown_from_the_side_of_the_fallen_model(run, 
         assert "Against Generation" in (text := await page.text(card)) and not re.search("[0-9a-f]{64}", text)
         async for _ in each_look(page, tmp_path / path.partition("/")[0]):
             assert await boxes(page, f"{card} .track .green") == []
+    await page.width(360)
+    for path in ("overview", f"plan/loop/{toy.id}", f"run/{KEY}?tab=models"):
+        await page.go(f"#/{path}")
+        assert await page.evaluate(CUT) == [], path
     cleared = json.dumps({"id": check, "state": "done", "decision": "not_better", "verdict": CLEARED})
     shown = await page.evaluate(f"import('/web/plans.js').then(module => module.planBadge({cleared}))")
     assert (shown["children"], shown["props"]["class"]) == (["No collapse"], "badge green")
