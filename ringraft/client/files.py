@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from ringraft.client.errors import ApiError, ClientError
 from ringraft.client.fields import fields_of, if_given
-from ringraft.client.subject import given, if_found, part
+from ringraft.client.subject import given, or_none, part
 from ringraft.client.training import _Deleting
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class Files(_Deleting):
 
     async def exists(self, sha256: str) -> bool:
         """Whether any node, or the object store, has the file."""
-        if await if_found(self.where(sha256)):
+        if await or_none(self.where(sha256)):
             return True
         # The leader may not know of a new file on a worker or in the store yet, so the nodes are asked too.
         target = f"/data/file/{part(sha256)}?anywhere=true"

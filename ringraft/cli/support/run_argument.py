@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +16,7 @@ from ringraft.run_key import FORM, RUN_FORM, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses import training
 
 ABOUT_RUNS = (
     "A run is a line of training with its own games and models. It is written GAME, or GAME:NAME for each further run "
@@ -87,10 +88,10 @@ async def model_of(client: Client, run: RunKey) -> str:
     return best_model(await Models(client).get(run.run))
 
 
-def best_model(models: Mapping[str, Any]) -> str:
+def best_model(models: training.Models) -> str:
     """Return the best model in the answer about a run. Raises CommandFailed if it has none."""
     if models["model"] is None:
         others = models.get("experiments")
         hint = f"try {', '.join(others[:5])}" if others else "see `ringraft model list`"
         raise CommandFailed(ExitCode.NOT_FOUND, f"{models['config']} has no best model yet; {hint}")
-    return str(models["model"])
+    return models["model"]

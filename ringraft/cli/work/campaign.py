@@ -16,9 +16,11 @@ from ringraft.cli.support.request import Commands, Rows, listed
 from ringraft.cli.support.run_argument import add_field, parse_run, split_run
 from ringraft.cli.work.requirements import with_requirements
 from ringraft.client.automation import Campaigns
+from ringraft.client.fields import fields_of, if_given
 from ringraft.run_key import RUN_FORM, RunKey
 
 if TYPE_CHECKING:
+    from ringraft.requests.campaigns import NewCampaign, SprtRule, StopRules, TrainingRule
     from ringraft.responses.scheduling import Campaign, CampaignChanged
 
 
@@ -66,7 +68,20 @@ def campaign() -> None:
     "--window-games", type=click.IntRange(1), help="Train on the newest self-play items that hold this many games."
 )
 @cluster_command
-async def create(target_: Target, **given: Any) -> None:
+async def create(
+    target_: Target,
+    work_type: str,
+    words: tuple[str, ...],
+    requirements: dict[str, Any],
+    until_elo: int | None,
+    sprt: str | None,
+    normalized: bool,
+    min_games: int | None,
+    cooldown_s: float | None,
+    window: int | None,
+    window_games: int | None,
+    **plain: Any,
+) -> None:
     """Create a campaign and print its id.
 
     The items of a game use the games and models of the run GAME[:NAME], and KEY=VALUE is their config. A training
@@ -77,50 +92,53 @@ async def create(target_: Target, **given: Any) -> None:
       ringraft campaign create selfplay hex8 --target 100000
       ringraft campaign create training hex8:big --min-games 2000
     """
-    body = _body(given)
-    done = await Campaigns(target_.client).create(**body)
+    text, pairs = split_run(words)
+    config = dict(parse_pairs(pairs))
+    experiment = None if text is None else _add_run(config, text)
+    stop = fields_of(lambda: StopRules)(elo=if_given(until_elo), sprt=if_given(_sprt(sprt, normalized)))
+    training = fields_of(lambda: TrainingRule)(
+        min_games=if_given(min_games),
+        cooldown_s=if_given(cooldown_s),
+        window=if_given(window),
+        window_games=if_given(window_games),
+    )
+    body = fields_of(lambda: NewCampaign)(
+        work_type=work_type,
+        config=config,
+        experiment=if_given(experiment),
+        requirements=if_given(requirements or None),
+        stop=if_given(stop or None),
+        training=if_given(training or None),
+    )
+    done = await Campaigns(target_.client).create(**plain, **body)
     same = "an identical campaign already exists; nothing was changed" if done["status"] == "exists" else ""
     render(done, printed(done["campaign_id"]), same, lambda _: warn(done["warnings"]))
 
 
-def _body(given: dict[str, Any]) -> dict[str, Any]:
-    plain = ("campaign_id", "target", "unit", "item_units", "priority", "share", "max_attempts", "timeout_s")
-    text, pairs = split_run(given["words"])
-    body: dict[str, Any] = {"work_type": given["work_type"], "config": dict(parse_pairs(pairs))}
-    body |= {name: given[name] for name in plain if given[name] is not None}
-    if text is not None:
-        _add_run(body, text)
-    if given["requirements"]:
-        body["requirements"] = given["requirements"]
-    stop: dict[str, Any] = {"elo": given["until_elo"]} if given["until_elo"] is not None else {}
-    if given["sprt"] is not None:
-        stop["sprt"] = {**_sprt(given["sprt"]), **({"elo_model": "normalized"} if given["normalized"] else {})}
-    elif given["normalized"]:
-        raise CommandFailed(ExitCode.USAGE, "--normalized is the unit of --sprt; add that, as in --sprt 0,2")
-    rule = {
-        name: given[name] for name in ("min_games", "cooldown_s", "window", "window_games") if given[name] is not None
-    }
-    return body | ({"stop": stop} if stop else {}) | ({"training": rule} if rule else {})
-
-
-def _add_run(body: dict[str, Any], text: str) -> None:
+def _add_run(config: dict[str, Any], text: str) -> str | None:
+    """Put a run's game into a config, and return the run's name."""
     run = parse_run(text, takes_generation=False, hint=f"give model={text} to play with that one")
-    add_field(body["config"], "board_type", run.variant, run, "game")
-    if run.name:
-        body["experiment"] = run.name
+    add_field(config, "board_type", run.variant, run, "game")
+    return run.name or None
 
 
 def _run_of(campaign: Campaign) -> str | None:
     return RunKey.join(campaign["class"] or "", campaign["experiment"]) or None
 
 
-def _sprt(text: str) -> dict[str, float]:
+def _sprt(text: str | None, is_normalized: bool) -> object:
+    if text is None:
+        if is_normalized:
+            raise CommandFailed(ExitCode.USAGE, "--normalized is the unit of --sprt; add that, as in --sprt 0,2")
+        return None
     parts = text.split(",")
     try:
         elo0, elo1 = (float(part) for part in parts)
     except ValueError:
         raise CommandFailed(ExitCode.USAGE, f"--sprt {text}: expected ELO0,ELO1, such as 0,50") from None
-    return {"elo0": elo0, "elo1": elo1}
+    return fields_of(lambda: SprtRule)(
+        elo0=elo0, elo1=elo1, elo_model=if_given("normalized" if is_normalized else None)
+    )
 
 
 ROWS: Rows[Campaign] = Rows(

@@ -141,7 +141,9 @@ Commands(Items, work).read(
 @click.option("--history", is_flag=True, help="List finished items, newest first, including archived ones.")
 @cluster_command
 @watchable
-async def list_items(target: Target, limit: int, quiet: bool, history: bool, **filters: Any) -> None:
+async def list_items(
+    target: Target, limit: int, quiet: bool, history: bool, state: str | None, group: str | None, **filters: Any
+) -> None:
     """List work items, oldest first.
 
     If they exceed the limit at a prompt, the running items come first, then the waiting and the last finished ones.
@@ -153,8 +155,7 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
       ringraft work list --state failed
       ringraft work list --history --type training --limit 10
     """
-    if filters["state"]:
-        filters["state"] = filters["state"].upper()
+    filters |= {"state": state and state.upper(), "group": group}
     params = {name: value for name, value in filters.items() if value}
     reader = Items(target.client)
     is_table = not (history or quiet or wants_document()) and output_options().has_headings
@@ -163,7 +164,7 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
     params |= {"arrays": False} if groups else {}
     found: Sequence[WorkItem] = await (reader.history if history else reader.all)(limit, **params)
     shown = f"the {'newest' if history else 'oldest'} {plural(limit, 'item')}"
-    if "group" in params and "node_id" not in params and not history:
+    if group and "node_id" not in params and not history:
         merged = await _with_archived(target.client, params, found, limit + 1)
         if len(merged) > limit + len(found):  # The archive is read from its newest item, and has more.
             found, shown = merged[-limit:], plural(limit, "recent item")
@@ -171,7 +172,7 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
             found = merged[:limit]
     is_cut = len(found) == limit
     if is_cut and is_table and is_terminal() and not params.keys() & {"state", "group", "node_id"}:
-        found = await _current(reader, params, limit, {group["group"] for group in groups})
+        found = await _current(reader, params, limit, {array["group"] for array in groups})
         shown = f"{plural(len(found), 'item')}, with the running ones first"
 
     def for_people(_: object) -> None:
@@ -181,8 +182,8 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
             if found:
                 echo()
             arrays.print_arrays(groups)
-        if "group" in params and len(found) > 1 and is_terminal() and not quiet:
-            echo_err(f"for their parameters and results: ringraft work compare --group {shlex.quote(params['group'])}")
+        if group and len(found) > 1 and is_terminal() and not quiet:
+            echo_err(f"for their parameters and results: ringraft work compare --group {shlex.quote(group)}")
 
     render({"items": found}, for_people)
     if is_cut:

@@ -37,11 +37,12 @@ async def read_program(client: Client, item: WorkItem) -> Program | None:
 
     from ringraft.base import invocation, run_config
     from ringraft.client.output import read_invocation
+    from ringraft.payloads.job import JobConfig
 
     config = item["config"]
     if item.get("runs_code") and "withheld" not in item:
         values = run_config.values_of(config)
-        arguments = [run_config.fill(argument, values) for argument in config["command"]]
+        arguments = [run_config.fill(argument, values) for argument in JobConfig.of(config).command]
         return Program(None, invocation.shell_line(arguments), None, None, {})
     if "board_type" not in config or not (item["history"] or item["lease"]):
         return None

@@ -63,6 +63,7 @@ async def rerun(
     values: tuple[str, ...],
     env: tuple[str, ...],
     env_files: tuple[Path, ...],
+    secrets: tuple[str, ...],
     fields: dict[str, Any],
     **program: Any,
 ) -> None:
@@ -85,8 +86,8 @@ async def rerun(
     earlier = await _chosen(target.client, work_ids, fields.pop("group", None))
     are_commands = all(item["work_type"] == RUN_TYPE for item in earlier)
     new_values = name_value_pairs("--set", values) if are_commands else dict(items.parse_pairs(values))
-    variables = read_variables(env, env_files, program["secrets"])
-    changes = reruns.Changes(env=variables, values=new_values, fields=fields, **program)
+    variables = read_variables(env, env_files, secrets)
+    changes = reruns.Changes(env=variables, secrets=secrets, values=new_values, fields=fields, **program)
     with local_errors(), adding_bar() as progress:
         added, warnings = await reruns.rerun(target.client, earlier, changes, resume=resume, progress=progress)
     warn(warnings)
@@ -99,6 +100,7 @@ async def _chosen(client: Client, work_ids: Sequence[str], group: str | None) ->
     from ringraft.client import TransferError
     from ringraft.client.artifacts import group_items
     from ringraft.client.reruns import STOPPED, current_items
+    from ringraft.payloads.job import JobConfig
 
     if bool(work_ids) == bool(group):
         raise click.UsageError("give either work ids or --group")
@@ -114,7 +116,9 @@ async def _chosen(client: Client, work_ids: Sequence[str], group: str | None) ->
         message = f"the group {group} has no failed or cancelled item; to run a completed one again, give its id"
         raise CommandFailed(ExitCode.NOT_FOUND, message)
     # The dependencies of an item are older, and a batch must have them before it.
-    return sorted(stopped, key=lambda item: (item["created_at"], item["config"].get("index", 0), item["work_id"]))
+    return sorted(
+        stopped, key=lambda item: (item["created_at"], JobConfig.of(item["config"]).index or 0, item["work_id"])
+    )
 
 
 def _row(new: Rerun, resume: bool) -> RerunAdded:

@@ -81,7 +81,13 @@ LINE_CHARS_MAX = 65_536
               help="Wait, then download the command's files into DIR (an array: DIR/WORK_ID).")  # fmt: skip
 @cluster_command
 async def run(
-    target: Target, wait: bool, wait_s: float | None, follow: bool, download: Path | None, **given: Any
+    target: Target,
+    wait: bool,
+    wait_s: float | None,
+    follow: bool,
+    download: Path | None,
+    fields: dict[str, Any],
+    **given: Any,
 ) -> int:
     """Run a command on the workers.
 
@@ -105,9 +111,9 @@ async def run(
             # Fail now, not after hours of waiting.
             await asyncio.to_thread(download.mkdir, parents=True, exist_ok=True)
     queue = Queue(target.client)
-    job = await _submit(queue, **given)
+    job = await _submit(queue, fields=fields, **given)
     warn(job.warnings)
-    if "gpu" not in given["fields"].get("requirements", {}) and await _has_gpus(target.client):
+    if "gpu" not in fields.get("requirements", {}) and await _has_gpus(target.client):
         echo_err("note: this job sees no GPU; --gpus 1 would give it one")
     if not (wait or follow or download) and wait_s is None:
         render(_added(job), lambda _: _print_job(job))
@@ -116,7 +122,7 @@ async def run(
     with _detaching(job), outlasting_outages():
         async with items.within(wait_s), items.explaining_delay(target.client, job.work_ids, job.group):
             if follow:
-                await _follow(queue, job, given["fields"].get("gang", {}).get("size", 1))
+                await _follow(queue, job, fields.get("gang", {}).get("size", 1))
             with count_bar("finished") as progress:
                 found = [item.raw for item in await queue.wait_all(job, progress=progress)]
         files = [] if download is None else await _download(queue, job, found, download)
@@ -168,14 +174,15 @@ async def _submit(
     env_files: tuple[Path, ...],
     each: str | None,
     commas: Any,
+    secrets: tuple[str, ...],
     fields: dict[str, Any],
     **program: Any,
 ) -> Job:
-    variables = read_variables(env, env_files, program["secrets"])
+    variables = read_variables(env, env_files, secrets)
     rows = None if each is None else from_file.read(each, commas)
     with local_errors(), adding_bar() as progress:
         try:
-            return await queue.run(env=variables, each=rows, progress=progress, **program, **fields)
+            return await queue.run(env=variables, secrets=secrets, each=rows, progress=progress, **program, **fields)
         except BaseException as error:
             for note in getattr(error, "__notes__", ()):
                 echo_err(note)
