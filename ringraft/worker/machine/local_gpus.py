@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ringraft.state.matching import fits_gpu, gpu_count
+from ringraft.worker.item import Needs
 from ringraft.worker.machine.gpu_detection import detect
 from ringraft.worker.machine.gpus import Gpus
 from ringraft.worker.visibility import CUDA, given_amd_gpus, given_gpus
@@ -22,7 +23,7 @@ class LocalGpus(NamedTuple):
 
 def local_gpus(requirements: Mapping[str, Any] | None, *, may_borrow: bool = False) -> LocalGpus:
     """Return the GPUs that a worker on this machine would give, or else those that there are. Queries the driver."""
-    wanted = (requirements or {}).get("gpu")
+    wanted = Needs.of(requirements).gpu
     if wanted is None and not may_borrow:
         return LocalGpus(())
     count, found = max(1, math.ceil(gpu_count(wanted))), detect({})

@@ -17,6 +17,7 @@ from ringraft.client import ApiError, Client, Queue
 from ringraft.client.output import read_invocation
 from ringraft.games.arguments import GAMES_MAX
 from ringraft.games.manifest import TOTALS
+from ringraft.payloads.games import GameConfig
 from ringraft.responses.training import Dataset
 from ringraft.responses.work import AttemptRow, WorkItem
 from ringraft.worker.attempt.given import FILLED_FIELDS, AttemptInputs
@@ -92,7 +93,7 @@ async def find_config(client: Client, original: Original, executor: Executor) ->
         if item["work_type"] == "selfplay" and original.seed is not None:
             config["seed"] = original.seed
         if games := original.games_before_fault:
-            config["num_games"] = min(GAMES_MAX, games + config.get("num_games", 1))
+            config["num_games"] = min(GAMES_MAX, games + (GameConfig.of(config).num_games or 1))
     elif executor.resolve is not None:
         config = dict(await _resolve_now(client, original, executor))
     if fault := executor.fault({name: value for name, value in config.items() if name not in TOTALS}):

@@ -10,6 +10,7 @@ from ringraft.base import run_config
 from ringraft.base.invocation import shell_line
 from ringraft.games.manifest import Manifest
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.payloads.games import GameConfig
 from ringraft.payloads.job import JobConfig
 from ringraft.worker.item import ProgramRun
 
@@ -32,7 +33,7 @@ def about_game(item: ProgramRun, game: Manifest) -> str:
     """Return the question for a stage. ``game`` is from the bundle that would run."""
     assert item.game is not None
     stage = game.stages.get(STAGE_NAMES.get(item.work_type, ""))
-    params = item.config.get("params")
+    params = GameConfig.of(item.config).params
     return _question(
         f"version {item.game['version']} of the game {item.game['name']}",
         {

@@ -22,6 +22,7 @@ from ringraft.config import inherited_environment
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.games import manifest
+from ringraft.payloads.games import GameConfig
 from ringraft.payloads.job import JobConfig
 from ringraft.worker.attempt.secrets import named_secrets
 from ringraft.worker.bundles.cache import run_setup
@@ -148,7 +149,7 @@ class Reproduction:
         config = await find_config(self._client, original, executor)
         if original.inputs is not None and (games := original.games_before_fault):
             self._options.on_note(
-                f"the program failed after {games:,} games, so it now plays up to {config['num_games']:,}; "
+                f"the program failed after {games:,} games, so it now plays up to {GameConfig.of(config).num_games:,}; "
                 "it gets only this item's model, so a fault in the change of models will not show"
             )
         item = msgspec.structs.replace(self._item, config=config, token=0, progress=None)
