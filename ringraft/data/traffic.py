@@ -7,6 +7,8 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 from ringraft.client import Client, ClientError
+from ringraft.client.fields import fields_of
+from ringraft.requests.nodes import LoopTraffic, TrafficReport
 from ringraft.responses.work import WorkItem
 from ringraft.state.legacy.ids import loop_id_in
 from ringraft.state.traffic import LOOPS_MAX
@@ -49,16 +51,18 @@ class Traffic:
         """Send what is new, if anything."""
         if self._report is None and self._counts:
             counts, self._counts, self._number = self._counts, {}, self._number + 1
-            self._report = {
-                "node_id": node_id,
-                "incarnation": incarnation,
-                "number": self._number,
-                "in_bytes": sum(one[0] for one in counts.values()),
-                "out_bytes": sum(one[1] for one in counts.values()),
-                "loops": [
-                    {"id": name, "in_bytes": one[0], "out_bytes": one[1]} for name, one in counts.items() if name
+            self._report = fields_of(lambda: TrafficReport)(
+                node_id=node_id,
+                incarnation=incarnation,
+                number=self._number,
+                in_bytes=sum(in_bytes for in_bytes, _ in counts.values()),
+                out_bytes=sum(out_bytes for _, out_bytes in counts.values()),
+                loops=[
+                    fields_of(lambda: LoopTraffic)(id=name, in_bytes=in_bytes, out_bytes=out_bytes)
+                    for name, (in_bytes, out_bytes) in counts.items()
+                    if name
                 ],
-            }
+            )
         if self._report is not None:
             try:
                 await cluster.post(PATH, self._report, deadline_s=deadline_s)

@@ -74,7 +74,7 @@ from ringraft.relay.route import NodeRoute
 from ringraft.relay.tunnel import Tunnel
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
-from ringraft.responses.cluster import NodeFields
+from ringraft.responses.cluster import MachineLoad, NodeFields
 from ringraft.responses.consensus import Election
 from ringraft.run.executor import with_run, with_trial
 from ringraft.settings.tree import Settings
@@ -236,7 +236,7 @@ class Node:
         """Return the route to a node, which may lead through a relaying voter."""
         return self._network.route_to(node_id)
 
-    def resources(self) -> Mapping[str, Any]:
+    def resources(self) -> MachineLoad:
         """Return the latest ``{cpu_percent, memory_percent, disk_percent, gpus}``."""
         return self.load.resources()
 
@@ -627,13 +627,12 @@ class Node:
 
     def _gossip_state(self) -> dict[str, Any]:
         """Return the state that this node publishes through gossip."""
-        load = dict(self.resources())
-        gpus = load.pop("gpus", [])
+        load = self.resources()
         promoted = self.gossip.promoted() if self.replica is None else promoted_models(self.replica.machine.tables)
         files = self.files.newest_only_here() if self.membership.pace_s else self.files.newest()
         return {
-            "resources": load,
-            "gpus": list(gpus),
+            "resources": {name: value for name, value in load.items() if name != "gpus"},
+            "gpus": list(load["gpus"]),
             "addresses": list(self._advertised),
             "files": {file_tag(sha256): size_bytes for sha256, size_bytes in files.items()},
             "models": {one.config: one.encode() for one in promoted if self.announcer.has(one.sha256)},

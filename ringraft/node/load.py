@@ -15,6 +15,7 @@ import psutil
 from ringraft.base.disk_use import inodes_percent
 from ringraft.gpu_models import with_memory
 from ringraft.membership.machines import WORK_IDS_MAX, is_idle
+from ringraft.responses.cluster import Loads, MachineLoad
 from ringraft.worker.machine import container, nvml_process
 from ringraft.worker.machine.gpu_detection import detect
 from ringraft.worker.machine.nvml import Gpu
@@ -51,7 +52,7 @@ class Load:
         reports in a large cluster. Only the GPUs are sampled more often than that, to tell how long they are idle.
         """
         self._pace_s = pace_s
-        self._figures: dict[str, float] = {}
+        self._figures: Loads = {"cpu_percent": 0.0, "memory_percent": 0.0, "disk_percent": 0.0}
         self._figures_due_s = 0.0
         self._data_dir = data_dir
         self._capabilities = capabilities
@@ -60,7 +61,7 @@ class Load:
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-load")
         # Until the first sample, the GPUs are shown as they are declared.
         gpus = [asdict(Gpu(gpu["name"])) | with_memory(gpu) for gpu in capabilities.get("gpus") or ()]
-        self._resources: dict[str, Any] = {"cpu_percent": 0.0, "memory_percent": 0.0, "disk_percent": 0.0, "gpus": gpus}
+        self._resources: MachineLoad = {**self._figures, "gpus": gpus}
         self._holders = holders
         self._with_programs = with_programs
         self._unused: dict[str, tuple[float, float]] = {}
@@ -72,8 +73,8 @@ class Load:
         self.lag_s = 0.0
         """The recent peak lag of the event loop, decaying over time."""
 
-    def resources(self) -> Mapping[str, Any]:
-        """Return the latest ``{cpu_percent, memory_percent, disk_percent, gpus}``."""
+    def resources(self) -> MachineLoad:
+        """Return the latest sample."""
         return self._resources
 
     async def sample(self) -> None:
@@ -101,7 +102,7 @@ class Load:
             self._unused[name] = (self._unused[name][0] if name in self._unused else now_s), now_s
         return {name: round(last_s - first_s) for name, (first_s, last_s) in self._unused.items()}
 
-    def _measure(self, pace_s: float) -> tuple[dict[str, float], dict[str, Gpu]]:
+    def _measure(self, pace_s: float) -> tuple[Loads, dict[str, Gpu]]:
         if (now_s := time.monotonic()) >= self._figures_due_s:
             self._figures = {
                 "cpu_percent": self._cpu.percent(),

@@ -82,6 +82,10 @@ class Loads(TypedDict):
     disk_percent: float | None
 
 
+class MachineLoad(Loads):
+    gpus: list[Any]
+
+
 class Leadership(TypedDict):
     node_id: str
     role: Literal["leader", "follower", "candidate", "worker"]

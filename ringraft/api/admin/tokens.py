@@ -30,23 +30,19 @@ from ringraft.state.records import JOIN, TokenRecord
 from ringraft.state.view import rfc3339
 
 CREATE, REVOKE = NewToken.schema(), Revocation.schema()
-_BY_ROLE: tuple[Body, ...] = (
-    {"required": ["node_id"], "properties": {"role": {"const": "worker"}, "uses": False}},
-    {"required": [], "properties": {"role": {"const": JOIN}}},
-    {"required": [], "properties": {"role": {"enum": [one for one in ROLES if one not in ("worker", JOIN)]},
-                                    "node_id": False, "uses": False, "trusted": False}},
+_Form = tuple[list[str], dict[str, object]]
+"""The required fields, and the schemas of some."""
+_BY_ROLE: tuple[_Form, ...] = (
+    (["node_id"], {"role": {"const": "worker"}, "uses": False}),
+    ([], {"role": {"const": JOIN}}),
+    ([], {"role": {"enum": [role for role in ROLES if role not in ("worker", JOIN)]},
+          "node_id": False, "uses": False, "trusted": False}),
 )  # fmt: skip
-_BY_ORIGIN: tuple[Body, ...] = (
-    {"required": [], "properties": {"token_id": False, "sha256": False}},
-    {"required": ["token_id", "sha256"], "properties": {}},
-)
+_BY_ORIGIN: tuple[_Form, ...] = (([], {"token_id": False, "sha256": False}), (["token_id", "sha256"], {}))
 FORMS = tuple(
-    {
-        "required": ["role", *by_role["required"], *by_origin["required"]],
-        "properties": by_role["properties"] | by_origin["properties"],
-    }
-    for by_role in _BY_ROLE
-    for by_origin in _BY_ORIGIN
+    {"required": ["role", *role_needs, *origin_needs], "properties": of_role | of_origin}
+    for role_needs, of_role in _BY_ROLE
+    for origin_needs, of_origin in _BY_ORIGIN
 )
 """Only worker and join tokens have a node id. A token is generated either by the server or by the client."""
 

@@ -22,6 +22,7 @@ from ringraft.responses import parts
 from ringraft.responses.cluster import ClusterStatus, ClusterSummary, Health, Leadership, Peer
 from ringraft.scheduling.speeds import keeps_being_late, shown_per_dollar
 from ringraft.settings.tree import NodeEntry
+from ringraft.state.machine import StateMachine
 from ringraft.state.model import Rejected
 from ringraft.state.view import rfc3339, traffic_view
 from ringraft.state.waiting.explain import out_of_service
@@ -69,7 +70,7 @@ def checks(service: Service) -> list[Check]:
     else:
         leader = node.leader_url()
         out.append(("cluster", leader is not None, leader or node.membership.explain_no_leader()))
-    disk = node.resources().get("disk_percent")
+    disk = node.resources()["disk_percent"]
     if disk is not None:
         out.append(("disk", disk < DISK_PERCENT_MAX, f"{disk:.0f} % used"))
     if node.worker is not None:
@@ -114,10 +115,10 @@ async def health(call: Call) -> Reply:
         "uptime_s": round(time.monotonic() - call.service.started_s, 3),
         "version": ringraft.__version__,
         "checks": [{"name": name, "ok": ok, "detail": detail} for name, ok, detail in found],
-        "cpu_percent": resources.get("cpu_percent"),
-        "memory_percent": resources.get("memory_percent"),
-        "disk_percent": resources.get("disk_percent"),
-        "gpus": resources.get("gpus") or [],
+        "cpu_percent": resources["cpu_percent"],
+        "memory_percent": resources["memory_percent"],
+        "disk_percent": resources["disk_percent"],
+        "gpus": resources["gpus"],
     }
     return Reply(body, 503 if is_unavailable else 200)
 
@@ -228,7 +229,8 @@ def _cluster_status(call: Call, members: Mapping[str, Member], rows: dict[str, P
 
 
 def _with_log(call: Call, body: ClusterSummary) -> ClusterSummary:
-    service, machine = call.service, call.node.replica.machine
+    service = call.service
+    machine: StateMachine = call.node.replica.machine
     consensus = service.status()
     work = machine.work_status()
     rows = voters(call)

@@ -23,7 +23,7 @@ from ringraft.relay.route import NodeRoute
 from ringraft.relay.tunnel import Tunnel
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.requests.consensus import LeaderAnnouncement, VoterHeartbeat
-from ringraft.responses.cluster import NodeFields
+from ringraft.responses.cluster import MachineLoad, NodeFields
 from ringraft.responses.consensus import Announcement, Election
 from ringraft.state.commands import founding_id
 from ringraft.telemetry.history import History
@@ -196,7 +196,7 @@ class ServedNode(VoterNode, Protocol):
 
     def status_fields(self, members: Mapping[str, Member]) -> NodeFields: ...
 
-    def resources(self) -> Mapping[str, Any]: ...
+    def resources(self) -> MachineLoad: ...
 
     def rates(self) -> Mapping[str, float]: ...
 
