@@ -207,7 +207,7 @@ class Run:
             ".rating." in item["work_id"] and MILESTONE_PART not in item["work_id"]
         )
         counts = self._play(item["work_id"], config)
-        finished = {**item, "state": "COMPLETED", "result": counts, "parent": "a plan"}
+        finished: Any = {**item, "state": "COMPLETED", "result": counts, "parent": "a plan"}
         if "origin" in item:
             finished["origin"] = dict(zip(("generation", "purpose"), item["origin"], strict=True))
         if result := result_of(finished, self.games):

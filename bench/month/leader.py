@@ -22,6 +22,7 @@ from ringraft.problems import strength, training, work
 from ringraft.problems.lineage import of_lineages
 from ringraft.problems.problem import Problem
 from ringraft.responses.ratings import Verdict
+from ringraft.responses.work import WorkItem
 from ringraft.scheduling import engines, upkeep
 from ringraft.scheduling.scheduler import Scheduler
 from ringraft.state import commands as ops
@@ -148,7 +149,7 @@ class Leader:
         """Change records without a command, which only a simulation may do."""
         self.machine._put_records(records)
 
-    def rate(self, item: Mapping[str, Any] | None) -> None:
+    def rate(self, item: WorkItem | None) -> None:
         """Add the result of a match that has just been completed."""
         if item is not None and (result := result_of(item, self.wall_ms)) is not None:
             self._sums.add([result])

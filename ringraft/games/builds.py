@@ -42,10 +42,6 @@ def for_item(builds: Builds, agents: Iterable[Any]) -> dict[str, Builds]:
     return {FIELD: own} if own else {}
 
 
-def for_status(builds: Builds) -> dict[str, Builds]:
-    return {FIELD: builds} if builds else {}
-
-
 def without_notes(build: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in build.items() if name not in NOTES}
 

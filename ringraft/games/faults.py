@@ -42,7 +42,7 @@ def read_seats(field: object, seats: int) -> list[Mapping[str, int]] | None:
     return [{} if kind is None else {kind: 1} for kind in field]
 
 
-def added(faults: Faults, more: Iterable[tuple[str, Mapping[str, int]]]) -> Faults:
+def added(faults: Faults, more: Iterable[tuple[str, Mapping[str, int]]]) -> dict[str, dict[str, int]]:
     """Return ``faults`` plus the counts in ``more``, each of which comes with its side or agent. Zeros are left out."""
     sums = {name: Counter(counts) for name, counts in faults.items()}
     for name, counts in more:

@@ -76,6 +76,17 @@ class FitnessConfig(GameConfig, frozen=True):
     options: Mapping[str, Any] = {}
 
 
+class RecordedConfig(Payload, frozen=True):
+    """The config of an ``elo_result`` item: one result of games that were played elsewhere, or a batch of them."""
+
+    config: object = None
+    """The variant."""
+    agents: object = None
+    counts: object = None
+    points: object = None
+    results: object = None
+
+
 class StageResult(Payload, frozen=True):
     """What every stage may report."""
 

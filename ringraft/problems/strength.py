@@ -139,7 +139,7 @@ def _far_weaker(tables: Tables, loop: LoopRecord, rejected: Sequence[dict[str, A
     players = players_of(loop.class_key)
     routed = takewhile(lambda one: between_two(one["score"], players) <= COLLAPSED_SCORE_MAX, scored)
     run_lead = protection.lead_points(tables, loop.key)
-    return list(takewhile(lambda one: not is_slight(one, run_lead), routed))
+    return list(takewhile(lambda one: not is_slight(one.get("points"), run_lead), routed))
 
 
 def _fall_text(loop: LoopRecord, fall: Check) -> str:

@@ -447,6 +447,13 @@ class PlanRow(Plan, Outcome):
     created_at: Time
 
 
+class Counts(TypedDict):
+    games: int
+    wins: int
+    draws: int
+    losses: int
+
+
 class Score(TypedDict, total=False):
     decision: str
     games: int
@@ -455,7 +462,14 @@ class Score(TypedDict, total=False):
     losses: int
 
 
-class Opponent(Score):
+class Pairs(TypedDict, total=False):
+    pairs: int
+    """The openings that were played from every seat, if the test counts those."""
+    pentanomial: list[int]
+    """With two players: the pairs in which the candidate scored 0, ½, 1, 1½ and 2."""
+
+
+class Opponent(Score, Pairs):
     opponent: str
     distinct: NotRequired[int | None]
     score: Interval | None
@@ -463,10 +477,6 @@ class Opponent(Score):
     llr: float
     bounds: list[float]
     points: NotRequired[MatchPoints]
-    pairs: NotRequired[int]
-    """The openings that were played from every seat, if the test counts those."""
-    pentanomial: NotRequired[list[int]]
-    """With two players: the pairs in which the candidate scored 0, ½, 1, 1½ and 2."""
     llr_range: NotRequired[list[float]]
     """``llr`` if the void games were lost, and if they were won. A decision needs both beyond one bound."""
     games_left: NotRequired[int]
@@ -480,8 +490,8 @@ class Build(TypedDict, total=False):
     agent: str
     options: Json
     signature: str
-    git: Json
-    """The ``commit`` of its source, and whether that ``has_changes``."""
+    git: GitCommit
+    """That of its source."""
     files: dict[str, str]
     """The files that were added to its source, each by its name and the start of its SHA-256."""
 
@@ -519,7 +529,7 @@ class GauntletRow(PlanRow, GauntletFigures):
     pass
 
 
-class Gauntlet(PlanStatus, GauntletFigures, total=False):
+class GauntletReport(Report, GauntletFigures, total=False):
     signatures: dict[str, str]
     """By build: the signature that most workers have reported."""
     faults: dict[str, dict[str, int]]
@@ -528,6 +538,10 @@ class Gauntlet(PlanStatus, GauntletFigures, total=False):
     """By worker: its games that do not count."""
     void: dict[str, int]
     """By worker: the games that it reported without a result."""
+
+
+class Gauntlet(PlanStatus, GauntletReport):
+    pass
 
 
 class SearchFigures(TypedDict, total=False):
@@ -554,7 +568,7 @@ class SearchGeneration(TypedDict):
     sigma: float
 
 
-class Search(PlanStatus, SearchFigures, total=False):
+class SearchReport(Report, SearchFigures, total=False):
     features: list[str]
     best: BestWeights | None
     """The mean of the search's distribution, with the mean score of its last generation."""
@@ -562,6 +576,10 @@ class Search(PlanStatus, SearchFigures, total=False):
     """The same weights by their names, if they have any."""
     mean_weights: list[float]
     history: list[SearchGeneration]
+
+
+class Search(PlanStatus, SearchReport):
+    pass
 
 
 class TuningFigures(NamedAgents, total=False):
@@ -585,7 +603,7 @@ class TunedParameter(TypedDict):
     value: float
 
 
-class Tuning(PlanStatus, TuningFigures, total=False):
+class TuningReport(Report, TuningFigures, total=False):
     builds: dict[str, Build]
     estimate: dict[str, float]
     """The values by their names, as a build takes them for its options."""
@@ -594,6 +612,10 @@ class Tuning(PlanStatus, TuningFigures, total=False):
     """By agent: the games that it lost by a ``crash``, a ``hang``, an ``illegal`` move or on ``time``."""
     trace: list[list[float]]
     """Each entry has a number of games, and then the values of the ``parameters`` at that time."""
+
+
+class Tuning(PlanStatus, TuningReport):
+    pass
 
 
 class TournamentFigures(NamedAgents, total=False):
@@ -618,10 +640,14 @@ class Standing(TypedDict):
     """Its lead over the opponents that it has played."""
 
 
-class Tournament(PlanStatus, TournamentFigures, total=False):
+class TournamentReport(Report, TournamentFigures, total=False):
     given_up: list[int]
     builds: dict[str, Build]
     standings: list[Standing]
+
+
+class Tournament(PlanStatus, TournamentReport):
+    pass
 
 
 class LoopSetup(TypedDict):

@@ -18,6 +18,8 @@ from ringraft.games.builds import builds_of
 from ringraft.games.description import Description, Params, why_fixed
 from ringraft.games.manifest import NO_OPPONENT
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.payloads.games import BuildConfig, GameConfig
+from ringraft.payloads.plans import PlanConfig
 from ringraft.run_key import RunKey
 from ringraft.state.records import GameRecord
 from ringraft.state.training.declaration import Declaration
@@ -48,12 +50,13 @@ _MODEL: Final = re.compile(r"[0-9a-f]{64}")
 
 def of_item(item: Mapping[str, Any]) -> Description:
     """The game of a stage's item, in the API's format."""
-    return named(item["config"].get("board_type"), BUNDLE if item.get("game") else None)
+    return named(GameConfig.of(item["config"]).board_type, BUNDLE if item.get("game") else None)
 
 
 def of_plan(config: Mapping[str, Any], default: str | None = None) -> Description:
     """The game in the config of a plan's item."""
-    return named(config.get("board_type", default), config.get("source"))
+    plan = PlanConfig.of(config)
+    return named(plan.board_type or default, plan.source)
 
 
 def named(name: object, source: object = None) -> Description:
@@ -88,7 +91,7 @@ def _from_declaration(name: str, agents: tuple[str, ...], declared: Declaration)
     if players:
         plan_fields |= {"num_players": players[0], "baselines": list(agents)}
     if declared.trainer_plays:
-        plan_fields["trainer_plays"] = True
+        plan_fields |= {"trainer_plays": True}
     return Description(
         **vars(declared),
         name=name,
@@ -122,7 +125,8 @@ def faults_of(game: Description, config: Mapping[str, Any], work_types: Iterable
         for stage in dict.fromkeys(STAGE_NAMES[work_type] for work_type in work_types)
         if stage not in game.stages
     ]
-    players, params = config.get("num_players"), config.get("params") or {}
+    given = GameConfig.of(config)
+    players, params = given.num_players, given.params
     if game.players and players is not None and players not in game.players:
         counts = " or ".join(map(str, game.players))
         why = "plays rounds between two sides; leave it out" if game.seats else f"is for {counts} players"
@@ -144,19 +148,19 @@ def faults_of(game: Description, config: Mapping[str, Any], work_types: Iterable
                 fix = hint(agent, game.agents, otherwise)
                 faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is not an agent of {game.name}; {fix}"))
     for name, build in builds_of(config).items():
-        faults += (Fault(f"{at}/builds/{name}", why) for why in _build_faults(game, build))
+        faults += (Fault(f"{at}/builds/{name}", why) for why in _build_faults(game, BuildConfig.of(build)))
     return faults
 
 
-def _build_faults(game: Description, build: Mapping[str, Any]) -> Iterator[str]:
-    if "source" in build and not game.has_build:
+def _build_faults(game: Description, build: BuildConfig) -> Iterator[str]:
+    if build.source and not game.has_build:
         yield f"has a source, but {game.name} cannot compile one; add 'build' to its game.yaml"
-    if "signature" in build and "source" not in build:
+    if build.signature and not build.source:
         yield "has a signature, but no source to compile; leave it out"
-    if (build.get("options") or "source" not in build) and "match" not in game.option_stages:
+    if (build.options or not build.source) and "match" not in game.option_stages:
         yield NO_OPTIONS.format(game.name)
-    if "agent" in build:
-        yield from (fault.message for fault in faults_of(game, {"candidate": build["agent"]}, ["evaluation"]))
+    if build.agent:
+        yield from (fault.message for fault in faults_of(game, {"candidate": build.agent}, ["evaluation"]))
 
 
 def hint(name: str, known: Iterable[str], otherwise: str) -> str:

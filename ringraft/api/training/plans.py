@@ -175,7 +175,7 @@ class Plans:
         return body.get("board_type", self._kind.default_game) not in catalog.RESERVED
 
     async def _first_op(self, call: Call, name: str, config: Body) -> Op:
-        return call.service.submission.verbs["add"].build(plan_item(name, name, config), call.principal)
+        return call.service.submission.verbs["add"].build(dict(plan_item(name, name, config)), call.principal)
 
     def _config(self, tables: Tables, name: str, body: Mapping[str, Any]) -> Body:
         """Build the config of a plan's first step: the request plus facts about the game. Raises Problem."""
@@ -224,7 +224,7 @@ class Plans:
         stages = [game.item("it", "it", work_type, {}) for work_type in self._stages(config)]
         is_for_leader = self._kind.name in ("loop", *STREAMING_PLANNERS) or builds.FIELD in config
         steps = [] if is_for_leader else [plan_item("it", "it", {})]
-        items = (call.service.submission.new_item(one, call.principal, "", []) for one in (*steps, *stages))
+        items = (call.service.submission.new_item(dict(one), call.principal, "", []) for one in (*steps, *stages))
         return [ItemSpec("it", 0, with_game(tables, new), None, 0).shape for new in items]
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:

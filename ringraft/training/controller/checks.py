@@ -17,6 +17,8 @@ import msgpack
 
 from ringraft.base.endings import ArgumentError
 from ringraft.games.arguments import GAMES_PER_ITEM
+from ringraft.payloads.plans import gauntlet_report
+from ringraft.responses.training import GauntletReport
 from ringraft.state.commands import NoteCheck
 from ringraft.state.model import NewItem, Origin, Purpose
 from ringraft.state.payloads import unpacked_map
@@ -95,17 +97,18 @@ def _follow(tables: Tables, key: str, check: Check) -> Check:
         return replace(check, step="", rise_elo=0)
     if step.end is None:
         return check
-    result = unpacked_map(step.end.result)
+    result = gauntlet_report(unpacked_map(step.end.result))
     if step.end.then is not None:
         return replace(check, step=step.end.then)
     if any(check.rise_between):
         older, newer = check.rise_between
-        rise_elo = result["opponents"][0]["elo"]["value"] / (newer - older) if result.get("passed") else 0
+        lead = result["opponents"][0]["elo"] if result.get("passed") else None
+        rise_elo = 0 if lead is None else lead["value"] / (newer - older)
         return replace(check, step="", rise_elo=round(rise_elo))
     return _conclude(tables, key, replace(check, step="", void_percent=0), result)
 
 
-def _conclude(tables: Tables, key: str, check: Check, result: Mapping[str, Any]) -> Check:
+def _conclude(tables: Tables, key: str, check: Check, result: GauntletReport) -> Check:
     """Return the check with the outcome of its gauntlet."""
     matches = result.get("opponents")
     if not matches:
@@ -113,14 +116,14 @@ def _conclude(tables: Tables, key: str, check: Check, result: Mapping[str, Any])
     if result["decision"] == Decision.UNDECIDED:
         if not decline.passes_without_void(result):
             return check
-        if any(match["elo"]["low"] < 1 for match in matches):
+        if any(decline.least_lead(match) < 1 for match in matches):
             void_share = result["errors"] / (result["errors"] + result["games"])
             return replace(check, void_percent=math.ceil(100 * void_share))
     newest = matches[0]
     check = replace(check, record=(newest["losses"], newest["draws"], newest["wins"]))
     if not decline.confirms_fall(result, protection.lead_points(tables, key)):
         return check
-    return replace(check, fall_elo=round(newest["elo"]["low"]))
+    return replace(check, fall_elo=round(decline.least_lead(newest)))
 
 
 def _start(tables: Tables, loop: LoopRecord, strength: Strength) -> NoteCheck | None:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.base.endings import ArgumentError
+from ringraft.payloads.plans import PlanConfig
 from ringraft.state import view
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import sha256_of, unpacked_map
@@ -131,7 +132,7 @@ def with_strength(standing: Standing, tables: Tables, loop: LoopRecord) -> Stand
 def _read_from_game(tables: Tables, loop: LoopRecord, config: dict[str, Any]) -> dict[str, Any]:
     """Return the changes that replace what a step has carried over from an earlier version of its game."""
     game = game_of_variant(tables, loop.class_key)
-    if game is None or config.get("source") != catalog.BUNDLE:
+    if game is None or PlanConfig.of(config).source != catalog.BUNDLE:
         return {}
     return {"baselines": list(game.agents), "gate": settings_of(loop).gate}
 

@@ -25,6 +25,7 @@ from dataclasses import replace
 from typing import Final
 
 from ringraft.base.run_name import players_of
+from ringraft.payloads.plans import PlanConfig
 from ringraft.run_key import RunKey
 from ringraft.state.commands import SetLeague, StartLoop
 from ringraft.state.payloads import sha256_of, unpacked_map
@@ -37,7 +38,6 @@ from ringraft.state.training.league import spread, with_opponent
 from ringraft.training import catalog
 from ringraft.training.history.league import PROOFS_MIN, faults_of, recent_scores, score_among, sum_scores
 from ringraft.training.history.loops import best_of, config_of, settings_of
-from ringraft.training.plan_item import ORIGIN_FIELD
 from ringraft.training.planners.loop_progress import Progress
 from ringraft.training.planners.steps import Step
 
@@ -134,8 +134,8 @@ def with_opponents(tables: Tables, loop: LoopRecord, step: Step) -> Step:
         places = [place for place, item in enumerate(spawn) if item["work_type"] == work_type]
         for number, place in enumerate(places):
             item = spawn[place]
-            generation, _ = item[ORIGIN_FIELD]
-            turn = generation * len(places) + number
+            generation, _ = item["origin"]
+            turn = (generation or 0) * len(places) + number
             spawn[place] = {**item, "config": with_opponent(tables, loop.key, league, item["config"], turn)}
     return replace(step, spawn=tuple(spawn))
 
@@ -167,7 +167,7 @@ def _work_types(tables: Tables, loop: LoopRecord) -> tuple[str, ...]:
     work_types: Sequence[str] = ()
     if (game := game_of_variant(tables, loop.class_key)) is not None:
         work_types = game.declaration.opponent_types
-    elif settings.league_names and config_of(loop).get("source") == catalog.EXECUTOR:
+    elif settings.league_names and PlanConfig.of(config_of(loop)).source == catalog.EXECUTOR:
         work_types = ("selfplay",)
     return tuple(each for each in work_types if each != "selfplay" or not settings.games_from)
 

@@ -12,6 +12,7 @@ from ringraft.base.item_fields import packed_requirements
 from ringraft.state.records import CampaignOrder, EndlessOrder
 from ringraft.state.tables import Tables
 from ringraft.state.training.games import TRAINING, game_of
+from ringraft.training.plan_item import PlannedItem
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.standing import Standing
@@ -24,7 +25,7 @@ def order_of(tables: Tables, loop_id: str, config: Mapping[str, Any]) -> Endless
     loop = Loop.of(config, standing=Standing(item_games={} if game is None else game.declaration.item_games))
     settings = loop.settings
 
-    def campaign(item: Mapping[str, Any]) -> CampaignOrder:
+    def campaign(item: PlannedItem) -> CampaignOrder:
         return CampaignOrder(
             item["work_type"],
             msgpack.packb(item["config"]),

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -12,6 +12,7 @@ from ringraft.base.endings import ArgumentError
 from ringraft.base.item_fields import packed_requirements
 from ringraft.base.schema import ID, Checker
 from ringraft.games.loop_settings import changed
+from ringraft.payloads.plans import PlanConfig, PlanResult
 from ringraft.state.commands import TakeStep
 from ringraft.state.fields import codec_for
 from ringraft.state.model import ATTEMPTS_DEFAULT, OPTIONAL_MATCHES, NewItem, Origin, Purpose, WorkState
@@ -25,7 +26,7 @@ from ringraft.state.training.completion import purpose_in_gauntlet
 from ringraft.state.training.games import with_game
 from ringraft.state.training.league import has_failed_against_member
 from ringraft.training.controller import failures, inputs, league
-from ringraft.training.plan_item import ORIGIN_FIELD, WORK_TYPE
+from ringraft.training.plan_item import WORK_TYPE, PlannedItem
 from ringraft.training.planners import streams
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.planning import PLANNER_FAULTS, compute_step
@@ -57,7 +58,7 @@ def _may_stream(tables: Tables, step: Item) -> bool:
     """A loop's tests keep to their share of its games, so they play in rounds."""
     if loops.loop_id_of(tables, step):
         return False
-    return unpacked_map(step.spec.new.config).get("planner") in plans.STREAMING_PLANNERS
+    return PlanConfig.of(unpacked_map(step.spec.new.config)).planner in plans.STREAMING_PLANNERS
 
 
 def _is_due_early(tables: Tables, step: Item, now_wall_ms: int) -> bool:
@@ -116,9 +117,10 @@ def _plan(tables: Tables, loop: LoopRecord | None, item: Item, done: Finished) -
         unfinished, uncounted = len(has_ended) - sum(has_ended.values()), len(has_ended) - len(done)
         standing = replace(standing, stream=Stream(_count_slots(tables, workers), unfinished, uncounted))
     step = compute_step(item.spec.work_id, config, done, standing)
-    if loop is None or "failed_error" not in step.result:
+    result = PlanResult.of(step.result)
+    if loop is None or result.failed_error is None:
         return step, None
-    failed = tables.item(step.result["failed_item"])
+    failed = tables.item(result.failed_item)
     purpose = Purpose.TRAIN if failed is None else loops.purpose_of(failed)
     failed_tries = None
     # The state machine has already counted a training, and a failure against a member of the league.
@@ -128,8 +130,8 @@ def _plan(tables: Tables, loop: LoopRecord | None, item: Item, done: Finished) -
         if count >= failures.TRIES_MAX:
             return step, None
         stage = Purpose.PLAY if purpose is Purpose.PLAY else Purpose.GATE
-        failed_tries = Failures(count, stage, step.result["failed_item"], step.result["failed_error"])
-    again = config | {"resumed": True, "first_error": step.result["why"]}
+        failed_tries = Failures(count, stage, result.failed_item, result.failed_error)
+    again = config | {"resumed": True, "first_error": result.why}
     return compute_step(item.spec.work_id, again, {}, standing), failed_tries
 
 
@@ -140,12 +142,12 @@ def _match_workers(tables: Tables, step: Item, game: Game) -> list[str]:
     return sorted(able_workers(tables, shape))
 
 
-def _follow_up(tables: Tables, loop: LoopRecord | None, parent: Item, step: Step, fields: Mapping[str, Any]) -> NewItem:
+def _follow_up(tables: Tables, loop: LoopRecord | None, parent: Item, step: Step, fields: PlannedItem) -> NewItem:
     generation = loops.generation_of(tables, parent)
     if fields["work_type"] == WORK_TYPE:
         purpose = Purpose.STEP
-    elif ORIGIN_FIELD in fields:
-        planned_generation, purpose = fields[ORIGIN_FIELD]
+    elif "origin" in fields:
+        planned_generation, purpose = fields["origin"]
         generation = generation if planned_generation is None else planned_generation
     else:
         purpose = purpose_in_gauntlet(parent.spec.new, is_awaited=step.then is not None)
@@ -165,7 +167,7 @@ def _has_waiting_matches(tables: Tables, loop: LoopRecord) -> bool:
     return any(item.is_ready and loops.purpose_of(item) in OPTIONAL_MATCHES for item in items)
 
 
-def _new_item(parent: Item, fields: Mapping[str, Any]) -> NewItem:
+def _new_item(parent: Item, fields: PlannedItem) -> NewItem:
     """Convert a planner's item, which has the API's format, to the log's."""
     dataset = fields.get("game_dataset", {})
     for name in (fields["work_id"], fields["group"], dataset.get("name")):

@@ -77,7 +77,7 @@ def _has_lost_few_points(line: Line, agents: Sequence[str], peak_elo: float, run
     """Return whether the newest models' games against those of the peak already show that a check would not count."""
     newest, earlier = agents[-decline.LASTING :], agents[: -decline.LASTING]
     of_peak = {agent for agent in earlier if line.ratings.elo_of(agent) >= peak_elo - decline.WOBBLE_ELO}
-    return decline.is_slight({"points": points.among(line.ratings, newest, of_peak)}, run_lead)
+    return decline.is_slight(points.among(line.ratings, newest, of_peak), run_lead)
 
 
 def _games_against_peak(line: Line, agents: Sequence[str]) -> Tally:

@@ -20,6 +20,7 @@ from ringraft.base.endings import ArgumentError
 from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.games.description import Description
 from ringraft.games.loop_settings import LoopSettings, changed
+from ringraft.payloads.plans import PlanConfig
 from ringraft.run_key import RunKey
 from ringraft.state.commands import ChangeLoop
 from ringraft.state.payloads import unpacked_map
@@ -63,10 +64,11 @@ class _Order(NamedTuple):
 def follow(tables: Tables, loop: LoopRecord) -> ChangeLoop | None:
     """Return the command that renews what a loop stores of its game. None if that is current, or cannot be."""
     game, config = game_of_variant(tables, loop.class_key), config_of(loop)
-    if game is None or config.get("source") != catalog.BUNDLE:
+    plan = PlanConfig.of(config)
+    if game is None or plan.source != catalog.BUNDLE:
         return None
     changes, trainer_plays = unpacked_map(loop.changes), registered(game).trainer_plays
-    is_outdated = config.get("trainer_plays", False) != trainer_plays
+    is_outdated = plan.trainer_plays != trainer_plays
     if is_outdated:
         if obstacle_of(tables, loop, game) is not None:
             return None

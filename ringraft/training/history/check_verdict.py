@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ringraft.payloads.plans import gauntlet_report
 from ringraft.responses.ratings import CheckVerdict
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.statistics import Decision
@@ -14,13 +15,14 @@ CHECK_ID: Final = re.compile(r"loop-[0-9a-f]{12}\.g\d+\.check\Z")
 """As ``controller.checks`` names it."""
 
 
-def judge_check(report: Mapping[str, Any], run_lead: float) -> CheckVerdict:
+def judge_check(progress: Mapping[str, Any], run_lead: float) -> CheckVerdict:
     """Word a finished check. Its candidate is an earlier model, and its opponents are the suspects, newest first."""
+    report = gauntlet_report(progress)
     newest = report["opponents"][0]
     if decline.confirms_fall(report, run_lead):
         detail = "Every checked model is much weaker than the earlier one."
         return {"state": "collapsed", "answer": "Collapsed", "detail": detail}
-    if decline.is_slight(newest, run_lead):
+    if decline.is_slight(newest.get("points"), run_lead):
         detail = "The newest model is too few points behind the earlier one for a collapse."
     elif report["decision"] == Decision.UNDECIDED:
         detail = "The games do not tell whether every checked model is much weaker than the earlier one."

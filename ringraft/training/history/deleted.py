@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from ringraft.archive.store import Archive
+from ringraft.payloads.plans import PlanConfig
+from ringraft.responses.work import WorkItem
 from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.times import wall_ms_of
@@ -51,18 +53,19 @@ async def hidden_models(archive: Archive, tables: Tables, variant: str) -> set[s
 
 def runs_in_match(variant: str, config: Mapping[str, Any]) -> list[str]:
     """Return the two runs of a match from the config of one of its steps. Any other plan has none."""
-    match config.get("sides"):
+    match PlanConfig.of(config).sides:
         case {"first": {"name": str(first)}, "second": {"name": str(second)}}:
             return [RunKey.join(variant, name) for name in (first, second)]
     return []
 
 
-def is_deleted_plan(tables: Tables, key: str, first: Mapping[str, Any]) -> bool:
+def is_deleted_plan(tables: Tables, key: str, first: WorkItem) -> bool:
     """Return whether the plan with this first step, which was started for the run ``key``, went with a deletion."""
     config, variant = first["config"], RunKey.of(key).variant
     deleted_ms = [deletions.game_deleted_wall_ms(tables, key)]
     # A tournament or a test of two files has its variant's key too, without being a part of the unnamed run.
-    if RunKey.of(key).name or config.get("planner") == "loop" or config.get("promote"):
+    plan = PlanConfig.of(config)
+    if RunKey.of(key).name or plan.planner == "loop" or plan.promote:
         deleted_ms.append(deletions.deleted_wall_ms(tables, key))
     deleted_ms += (deletions.deleted_wall_ms(tables, run) for run in runs_in_match(variant, config))
     return wall_ms_of(first["created_at"]) <= max(deleted_ms)

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from ringraft.base.endings import ArgumentError
 from ringraft.games.loop_settings import fields_where
+from ringraft.payloads.games import GameConfig
 from ringraft.responses.parts import Json
 from ringraft.run_key import UNNAMED, RunKey
 from ringraft.state.records import LoopRecord
@@ -41,7 +42,7 @@ def newest_loop(tables: Tables, key: str) -> LoopRecord | None:
 
 
 def params_of(config: Mapping[str, Any]) -> Json:
-    params = config.get("params")
+    params = GameConfig.of(config).params
     return params if isinstance(params, dict) else {}
 
 

@@ -8,7 +8,10 @@ from typing import Any
 from ringraft.archive.store import Archive
 from ringraft.base.outcomes import label
 from ringraft.base.run_name import players_of
+from ringraft.payloads.plans import PlanConfig, PlanResult, gauntlet_report
 from ringraft.responses.ratings import Match
+from ringraft.responses.training import GauntletReport, Opponent
+from ringraft.responses.work import WorkItem
 from ringraft.state.training.decide.promotion import PLAN_TYPE
 from ringraft.state.training.results import MATCH_PREFIX
 from ringraft.training.ratings.answers import between, interval_view
@@ -20,69 +23,67 @@ async def finished_match(archive: Archive, name: str) -> Match | None:
     """The result of a match, from its last step; None if it is not done. Raises ArchiveBusy."""
     steps, _ = await archive.history(work_type=PLAN_TYPE, group=name, limit=3, cursor=None)
     for step in steps:
-        match step:
-            case {"config": {"sides": {"variant": str(variant)}}, "result": {"state": "done"} as report}:
-                if is_match(step, variant):
-                    return {**match_view(step, report), "id": name}
+        sides = PlanConfig.of(step["config"]).match_sides
+        if sides is not None and PlanResult.of(step["result"]).state == "done" and is_match(step, sides.variant):
+            return {**match_view(step, step["result"]), "id": name}
     return None
 
 
-def is_match(item: Mapping[str, Any], variant: str) -> bool:
+def is_match(item: WorkItem, variant: str) -> bool:
     """Anybody can add an item with such an id, so its config is checked."""
-    match item["config"]:
-        case {
-            "num_games": int(),
-            "sides": {
-                "variant": str(own),
-                "first": {"name": str(), "generation": int() | None},
-                "second": {"name": str(), "generation": int() | None},
-            },
-        }:
-            return own == variant and item["work_id"].startswith(MATCH_PREFIX)
-    return False
+    plan = PlanConfig.of(item["config"])
+    if not isinstance(plan.num_games, int) or (sides := plan.match_sides) is None:
+        return False
+    return sides.variant == variant and item["work_id"].startswith(MATCH_PREFIX)
 
 
-def match_view(first: Mapping[str, Any], report: Mapping[str, Any]) -> Match:
-    """``first`` is the match's first step, and ``report`` its gauntlet's progress."""
-    sides = [first["config"]["sides"][side] for side in ("first", "second")]
-    names, counts = [side["name"] for side in sides], dict.fromkeys(("games", "wins", "draws", "losses"), 0)
-    elo, verdict, points_lead = None, None, None
-    match report.get("opponents"):
-        case [
-            {
-                "games": int(games),
-                "elo": {"value": int() | float(), "low": int() | float(), "high": int() | float()},
-            } as one
-        ]:
-            counts, elo = {name: one.get(name, 0) for name in counts}, one["elo"] if games else None
-            if games and report["state"] == "done":
-                lead = Lead(Interval(*(one["elo"][at] for at in ("value", "low", "high"))), _points_lead(one))
-                labels = [label(name) for name in names]
-                if names[0] == names[1]:
-                    labels = [f"generation {side['generation']}" for side in sides]
-                verdict, points_lead = between(labels[0], labels[1], lead), interval_view(lead.points)
+def match_view(first: WorkItem, progress: Mapping[str, Any]) -> Match:
+    """``first`` is the first step of a plan that ``is_match``, and ``progress`` the report of its gauntlet."""
+    plan, report, state = PlanConfig.of(first["config"]), gauntlet_report(progress), PlanResult.of(progress).state
+    sides = plan.match_sides
+    assert sides is not None and plan.num_games is not None and state is not None
+    row = _only_opponent(report)
     shown: Match = {
         "id": first["work_id"],
-        "state": report["state"],
+        "state": state,
         "created_at": first["created_at"],
-        "names": names,
-        "generations": [side["generation"] for side in sides],
-        "num_players": players_of(first["config"]["sides"]["variant"]),
-        "num_games": first["config"]["num_games"],
-        "games": counts["games"],
-        "wins": counts["wins"],
-        "draws": counts["draws"],
-        "losses": counts["losses"],
-        "elo": elo,
-        "verdict": verdict,
+        "names": [sides.first.name, sides.second.name],
+        "generations": [sides.first.generation, sides.second.generation],
+        "num_players": players_of(sides.variant),
+        "num_games": plan.num_games,
+        "games": 0 if row is None else row["games"],
+        "wins": 0 if row is None else row.get("wins", 0),
+        "draws": 0 if row is None else row.get("draws", 0),
+        "losses": 0 if row is None else row.get("losses", 0),
+        "elo": row["elo"] if row is not None and row["games"] else None,
+        "verdict": None,
         "why": report.get("why") or report.get("warning") or report.get("first_error"),
     }
-    return shown if points_lead is None else {**shown, "points_lead": points_lead}
+    if row is None or shown["elo"] is None or state != "done":
+        return shown
+    lead = Lead(Interval(shown["elo"]["value"], shown["elo"]["low"], shown["elo"]["high"]), _points_lead(row))
+    if sides.first.name == sides.second.name:
+        labels = f"generation {sides.first.generation}", f"generation {sides.second.generation}"
+    else:
+        labels = label(sides.first.name), label(sides.second.name)
+    shown["verdict"] = between(*labels, lead)
+    if (points_lead := interval_view(lead.points)) is not None:
+        shown["points_lead"] = points_lead
+    return shown
 
 
-def _points_lead(opponent: Mapping[str, Any]) -> Interval | None:
+def _only_opponent(report: GauntletReport) -> Opponent | None:
+    """Return the row of a gauntlet against one opponent. A worker may have written it, so it is checked."""
+    match report.get("opponents"):
+        case [{"games": int(), "elo": {"value": int() | float(), "low": int() | float(), "high": int() | float()}}]:
+            return report["opponents"][0]
+    return None
+
+
+def _points_lead(opponent: Opponent) -> Interval | None:
     """Return the candidate's lead in points from a gauntlet's row, if that has one."""
     match opponent.get("points"):
-        case {"lead": {"value": int() | float(), "low": int() | float(), "high": int() | float()} as lead}:
+        case {"lead": {"value": int() | float(), "low": int() | float(), "high": int() | float()}}:
+            lead = opponent["points"]["lead"]
             return Interval(lead["value"], lead["low"], lead["high"])
     return None

@@ -11,7 +11,10 @@ from typing import Any
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, Checker
+from ringraft.payloads.plans import PlanResult
 from ringraft.responses.parts import Json
+from ringraft.responses.work import WorkItem
+from ringraft.state.times import wall_ms_of
 from ringraft.state.training.plans import PAUSED
 from ringraft.training.plan_item import WORK_TYPE
 from ringraft.training.planners import streams
@@ -23,8 +26,7 @@ STEPS_FOLLOWED_MAX = 2000
 FINAL = ("COMPLETED", "FAILED", "CANCELLED")
 IS_ID = Checker(ID)
 
-Step = Mapping[str, Any]
-"""A work item as the API shows it."""
+Step = WorkItem
 Lookup = Callable[[str], Step | None]
 """Finds an item in the state."""
 Find = Callable[[str], Awaitable[Step | None]]
@@ -47,7 +49,7 @@ async def report_of(name: str, item: Step, reporter: Reporter, standing: Standin
             report |= await _report_at_cancel(ended, reporter, standing, find)
         report |= {"state": ended["state"].lower()} | ({"why": ended["error"]} if ended["state"] == "FAILED" else {})
     if following is None and ended["state"] == "PENDING" and ended["config"].get(PAUSED) is True:
-        report["state"] = "paused"
+        report |= {"state": "paused"}
     if following is not None:
         report |= progress_of(following, reporter, lookup, standing)
     return {"id": name, "error": ended["error"], **report}
@@ -58,8 +60,7 @@ async def _next(ended: Step, find: Find) -> Step | None:
 
     A worker's result is not trusted, so the item that it names must be a plan step and a child of ``ended``.
     """
-    result = ended["result"]
-    name = result.get("next") if isinstance(result, dict) else None
+    name = PlanResult.of(ended["result"]).next
     found = await find(name) if isinstance(name, str) and IS_ID.accepts(name) else None
     is_step = found is not None and found["work_type"] == WORK_TYPE and found["parent"] == ended["work_id"]
     return found if is_step else None
@@ -72,7 +73,7 @@ async def _report_at_cancel(step: Step, reporter: Reporter, standing: Standing, 
         if (item := await find(work_id)) is None:
             return {}
         # The games that were cancelled with the plan are not void: nobody waits for them.
-        is_cut_off = item["state"] == "CANCELLED" and item["finished_at"] >= step["finished_at"]
+        is_cut_off = item["state"] == "CANCELLED" and wall_ms_of(item["finished_at"]) >= wall_ms_of(step["finished_at"])
         items[item["work_id"]], has_ended[item["work_id"]] = item, item["state"] in FINAL and not is_cut_off
     return _count(step, items, has_ended, reporter, standing)
 
@@ -83,7 +84,7 @@ def progress_of(waiting: Step, reporter: Reporter, lookup: Lookup, standing: Sta
     has_ended = {work_id: item["state"] in FINAL for work_id, item in items.items()}
     report = _count(waiting, items, has_ended, reporter, standing)
     if waiting["config"].get(PAUSED) is True:
-        report["state"] = "paused"
+        report |= {"state": "paused"}
     return report | {"items": dict(Counter(item["state"] for item in items.values()))}
 
 
@@ -92,7 +93,7 @@ def _count(
 ) -> Json:
     try:
         done = {name: FinishedItem.of(items[name]) for name in streams.to_count(step["config"], has_ended)}
-        return reporter(step["work_id"], step["config"], done, standing)
+        return dict(reporter(step["work_id"], step["config"], done, standing))
     except (LookupError, TypeError, ValueError, AttributeError, ArgumentError) as fault:
         return {"state": "running", "why": f"the finished items cannot be counted: {fault!r}"}
 
@@ -104,4 +105,4 @@ def scalars(report: Mapping[str, Any]) -> Json:
 def result_of(step: Step) -> Json:
     """A step's report. A result without a ``state`` was not written by a planner, and is none."""
     result = step["result"]
-    return dict(result) if isinstance(result, dict) and isinstance(result.get("state"), str) else {}
+    return dict(result) if isinstance(PlanResult.of(result).state, str) else {}

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from ringraft.archive.row import item_of
 from ringraft.archive.store import Archive
+from ringraft.payloads.games import MatchConfig
 from ringraft.state.legacy import ids
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.records import ItemSpec
@@ -56,10 +57,10 @@ def match_of(result: GameResult, spec: ItemSpec | None = None) -> tuple[object, 
         return source.name, source.born, result.agents, hour
     if spec.new.group is None and spec.parent is None:
         return None
-    config = unpacked_map(spec.new.config)
-    first = config.get("first_game")
+    config = MatchConfig.of(unpacked_map(spec.new.config))
+    first = config.first_game
     first_seat = first % result.players if uneven and type(first) is int else 0
-    settings = repr([config.get("params"), config.get("simulations"), spec.new.game, origin_of(spec)])
+    settings = repr([config.params, config.simulations, spec.new.game, origin_of(spec)])
     return spec.new.group or spec.parent, settings, result.agents, uneven, first_seat
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
 from ringraft.games.points import PointSums
 from ringraft.state.model import AVOIDED_NODES_MAX
@@ -49,6 +49,17 @@ class ExtraGames(NamedTuple):
     """Whether the test just goes on, so that its games may stream."""
 
 
+class StoredLedger(TypedDict):
+    """A ``Ledger`` in a plan's config. Each row begins with an opponent's index, and a worker or None for all."""
+
+    shares: list[list[Any]]
+    extra: int
+    checks: int
+    details: NotRequired[list[list[Any]]]
+    points: NotRequired[list[list[Any]]]
+    rotations: NotRequired[list[list[Any]]]
+
+
 def stored_counts(tally: Tally) -> list[float]:
     """Return a tally as the list that a plan's config stores."""
     counts: list[float] = [tally.wins, tally.draws, tally.losses]
@@ -58,22 +69,22 @@ def stored_counts(tally: Tally) -> list[float]:
 class Ledger:
     """The games of one candidate against its opponents."""
 
-    def __init__(self, judge: Judge, stored: Mapping[str, Any] | None, totals: Mapping[str, Tally]) -> None:
+    def __init__(self, judge: Judge, stored: StoredLedger | None, totals: Mapping[str, Tally]) -> None:
         """``stored`` is from the last step's ledger. ``totals`` has the earlier games by opponent, in a fixed order."""
-        known, opponents = stored or {}, list(totals)
+        stored, opponents = stored or StoredLedger(shares=[], extra=0, checks=0), list(totals)
         self._judge, self._standing = judge, judge.standing
         self.totals = dict(totals)
         """All games, including those that do not count."""
-        self.extra_games: int = known.get("extra", 0)
-        self._checks: int = known.get("checks", 0)
+        self.extra_games = stored["extra"]
+        self._checks = stored["checks"]
         self._shares: dict[str, dict[str, Share]] = {opponent: {} for opponent in opponents}
-        for index, node, last_ms, *tally in known.get("shares", ()):
+        for index, node, last_ms, *tally in stored["shares"]:
             self._shares[opponents[index]][node] = Share(Tally(*tally), last_ms)
-        for index, node, void, *shared in known.get("details", ()):
+        for index, node, void, *shared in stored.get("details", ()):
             self._restore(opponents[index], node, shared=tuple(shared), void=void)
-        for index, node, rounds, *sums in known.get("points", ()):
+        for index, node, rounds, *sums in stored.get("points", ()):
             self._restore(opponents[index], node, points=PointSums.read(sums, rounds))
-        for index, node, *counts in known.get("rotations", ()):
+        for index, node, *counts in stored.get("rotations", ()):
             self._restore(opponents[index], node, rotations=sum_rotations([counts]))
 
     def _restore(self, opponent: str, node: str | None, **fields: Any) -> None:
@@ -87,7 +98,7 @@ class Ledger:
     def add(self, opponent: str, item: FinishedItem) -> None:
         if (tally := item.tally) is None:
             # No worker is blamed, or the games would leave the count with those of that worker.
-            self.totals[opponent] += Tally(void=void_games({}, 0, (item.config or {}).get("num_games")))
+            self.totals[opponent] += Tally(void=void_games({}, 0, item.match.num_games))
             return
         self.totals[opponent] += tally + Tally(void=item.games_lost_in_retries)
         shares = self._shares[opponent]
@@ -95,7 +106,7 @@ class Ledger:
             before = shares.get(item.node, Share(Tally(), 0))
             shares[item.node] = Share(before.tally + tally, max(before.last_wall_ms, item.finished_wall_ms))
 
-    def stored(self) -> dict[str, Any] | None:
+    def stored(self) -> StoredLedger | None:
         """Return the next step's ``by_worker``, or None if it is empty. The planner carries the ``totals`` itself."""
         self._drop_smallest_shares()
         shares = [
@@ -116,16 +127,16 @@ class Ledger:
             for index, node, tally in tallies
             if tally.points.rounds
         ]
-        known = {"shares": shares, "extra": self.extra_games, "checks": self._checks}
+        stored = StoredLedger(shares=shares, extra=self.extra_games, checks=self._checks)
         if details:
-            known["details"] = details
+            stored["details"] = details
         if points:
-            known["points"] = points
+            stored["points"] = points
         if rotations := [
             [index, node, *map(list, tally.rotations)] for index, node, tally in tallies if tally.rotations
         ]:
-            known["rotations"] = rotations
-        return known if shares or details or points or rotations else None
+            stored["rotations"] = rotations
+        return stored if shares or details or points or rotations else None
 
     def _drop_smallest_shares(self) -> None:
         shares = [(share.tally, node, own) for own in self._shares.values() for node, share in own.items()]

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.extras import missing_extra
@@ -20,10 +20,12 @@ from ringraft.base.schema import ID, INTEGER_MAX, Array, Field, Integer, Number,
 from ringraft.games.arguments import PARAMS, PLAYERS, POPULATION_MAX
 from ringraft.games.description import Tuning
 from ringraft.games.work_types import DEFAULT_GAMES
+from ringraft.payloads.games import FitnessResult
+from ringraft.responses.training import SearchReport
 from ringraft.training import catalog
-from ringraft.training.plan_item import plan_item
+from ringraft.training.plan_item import PlannedItem, plan_item
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.parameters import PARAMETERS, Parameter, estimate, parameters_of
+from ringraft.training.planners.parameters import PARAMETERS, Given, Parameter, estimate, parameters_of
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import ConfigPart, Finished, Step
 from ringraft.training.seeds import derived_seed
@@ -71,7 +73,7 @@ BODY: Final = Object(
 
 
 class Settings(ConfigPart):
-    parameters: Mapping[str, Mapping[str, float]] = {}
+    parameters: Given = {}
     dimensions: int | None = None
     mean: Sequence[float] = ()
     population: int = 10
@@ -79,6 +81,13 @@ class Settings(ConfigPart):
     num_games: int = DEFAULT_GAMES["cmaes"]
     sigma: float = 1.0
     seed: int = 0
+
+
+class Position(TypedDict):
+    """The optimiser's mean and step size, for display."""
+
+    mean_weights: list[float]
+    sigma: float | None
 
 
 class Progress(ConfigPart):
@@ -91,7 +100,7 @@ class Progress(ConfigPart):
     tries: int = 0
     scores: Sequence[float | None] = ()
     """While failed evaluations are repeated: the candidates' scores so far."""
-    place: Mapping[str, Any] | None = None
+    place: Position | None = None
     shown: Sequence[Any] = ()
     """For the status: the optimiser's mean and step size, and each generation's scores."""
 
@@ -186,34 +195,35 @@ def _rounded(score: float) -> float:
     return round(score, 4) if abs(score) >= 0.1 else float(f"{score:.4g}")
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> dict[str, object]:
     """Report the progress of a CMA-ES search while its current candidates are being scored."""
     search = Search.of(config, work_id)
     scores, _ = _scores(search, done)
     progress = search.progress
-    found = _report(search, list(progress.shown), progress.place, max(0, progress.generation - 1), 0)
-    return found | {"state": "running", "evaluated": sum(score is not None for score in scores)}
+    report = _report(search, list(progress.shown), progress.place, max(0, progress.generation - 1), 0)
+    return {**report, "state": "running", "evaluated": sum(score is not None for score in scores)}
 
 
-def _report(
-    search: Search, history: list[Any], place: Mapping[str, Any] | None, generation: int, failed: int
-) -> dict[str, Any]:
+def _report(search: Search, history: list[Any], place: Position | None, generation: int, failed: int) -> SearchReport:
     place = place or {"mean_weights": list(search.settings.mean), "sigma": None}
     weights, features = place["mean_weights"], [one.name for one in search.parameters] or search.tuning.features
     named = estimate(search.parameters, weights) if search.parameters else dict(zip(features, weights, strict=False))
-    found = {
+    report: SearchReport = {
         "board_type": search.game.board_type,
         "features": list(features),
         "generation": generation,
         "generations": search.settings.generations,
         "population": search.settings.population,
-        "best": None,
-        **({"estimate": named} if named else {}),
+        "best": {"score": history[-1][1], "weights": weights} if history else None,
+    }
+    if named:
+        report["estimate"] = named
+    return {
+        **report,
         **place,
         "history": [{"best": each[0], "mean": each[1], "sigma": each[2]} for each in history],
         "failed": failed,
     }
-    return with_mean_as_best(found)
 
 
 def with_mean_as_best(report: dict[str, Any]) -> dict[str, Any]:
@@ -224,8 +234,7 @@ def with_mean_as_best(report: dict[str, Any]) -> dict[str, Any]:
     return report
 
 
-def _position(state: Mapping[str, Any] | None) -> dict[str, Any] | None:
-    """Return the optimiser's mean and step size, for display."""
+def _position(state: Mapping[str, Any] | None) -> Position | None:
     if state is None:
         return None
     return {"mean_weights": [round(value, 6) for value in state["_mean"]], "sigma": round(state["_sigma"], 6)}
@@ -237,13 +246,14 @@ def _scores(search: Search, done: Finished) -> tuple[list[float | None], list[in
     scores = list(progress.scores or [None] * (search.settings.population if progress.generation else 0))
     for place in range(len(scores)):
         ended = done.get(f"{search.name}.g{progress.generation}.c{place}.{progress.tries}")
-        score = None if ended is None else ended.reported.get("fitness", ended.reported.get("score"))
+        result = FitnessResult.of(None if ended is None else ended.reported)
+        score = result.score if result.fitness is None else result.fitness
         if isinstance(score, int | float) and not isinstance(score, bool):
             scores[place] = float(score)
     return scores, [place for place, score in enumerate(scores) if score is None]
 
 
-def _item(search: Search, generation: int, candidates: Any, place: int, tries: int) -> dict[str, Any]:
+def _item(search: Search, generation: int, candidates: Any, place: int, tries: int) -> PlannedItem:
     config: dict[str, Any] = {
         "weights": candidates[place],
         "num_games": search.settings.num_games,
@@ -252,7 +262,7 @@ def _item(search: Search, generation: int, candidates: Any, place: int, tries: i
         "seed": derived_seed(search.settings.seed, generation, bits=search.tuning.seed_bits),
     }
     if search.parameters:
-        config["options"] = estimate(search.parameters, candidates[place])
+        config |= {"options": estimate(search.parameters, candidates[place])}
     return search.game.item(f"{search.name}.g{generation}.c{place}.{tries}", search.name, "cmaes", config)
 
 

@@ -12,7 +12,11 @@ from ringraft.games import builds
 from ringraft.games.arguments import MATCH_PRIORITY
 from ringraft.games.description import Description
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.payloads.games import MatchConfig
+from ringraft.payloads.plans import PlanConfig
+from ringraft.responses.training import Build
 from ringraft.training import catalog
+from ringraft.training.plan_item import PlannedItem
 
 GAME_KEYS: Final = (
     "board_type", "num_players", "params", "source", "baselines", "requirements", "stage_requirements", "name",
@@ -35,15 +39,16 @@ class Game:
     experiment: str | None
     trainer_plays: bool
     """As in ``Description``, when the plan was started."""
-    builds: builds.Builds
+    builds: dict[str, Build]
     priority: int
 
     @classmethod
     def of(cls, config: Mapping[str, Any], default: str | None = None) -> Game:
         """Read the game from the config of a planner's item. Raises ArgumentError."""
-        game, players, params = catalog.of_plan(config, default), config.get("num_players"), config.get("params") or {}
+        game, plan = catalog.of_plan(config, default), PlanConfig.of(config)
+        players, params = plan.num_players, plan.params or {}
         if not (variant := game.variant(config)):
-            name = config.get("board_type", default)
+            name = plan.board_type or default
             raise ArgumentError(f"board_type {name!r} with num_players {players!r} is not a valid game")
         if why := catalog.why_invalid(game.name, players, params):
             raise ArgumentError(why)
@@ -51,37 +56,33 @@ class Game:
             game,
             players_of(variant),
             params,
-            tuple(config.get("baselines") or game.agents or ("random",)),
-            config.get("requirements") or {},
-            config.get("stage_requirements") or {},
-            config.get("name"),
-            config.get("trainer_plays") is True,
-            builds.builds_of(config),
-            config.get("priority", MATCH_PRIORITY),
+            tuple(plan.baselines or game.agents or ("random",)),
+            plan.requirements or {},
+            plan.stage_requirements or {},
+            plan.name,
+            plan.trainer_plays is True,
+            {name: plan.builds[name] for name in builds.builds_of(config)},
+            MATCH_PRIORITY if plan.priority is None else plan.priority,
         )
 
     @property
     def board_type(self) -> str:
         return self.description.name
 
-    @property
-    def report_fields(self) -> dict[str, Any]:
-        """What the status of a test or a tuning says of them."""
-        fields = {"board_type": self.board_type, "num_players": self.players, "priority": self.priority}
-        return fields | builds.for_status(self.builds)
-
-    def item(self, work_id: str, group: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:
+    def item(self, work_id: str, group: str, work_type: str, config: Mapping[str, Any]) -> PlannedItem:
         """Build a work item for one of the game's stages. Fields of ``config`` that are None are left out."""
         fields = {"board_type": self.board_type, "num_players": self.players, "params": self.params or None, **config}
-        agents = config.get("seats") or (config.get("candidate"), config.get("opponent"))
-        fields |= builds.for_item(self.builds, agents)
-        item = {
+        match = MatchConfig.of(config)
+        fields |= builds.for_item(self.builds, match.seats or (match.candidate, match.opponent))
+        item: PlannedItem = {
             "work_id": work_id,
             "work_type": work_type,
             "config": {name: value for name, value in fields.items() if value is not None},
             "group": group,
             "priority": self.priority,
-            **({"game_dataset": {"name": self.experiment}} if self.experiment else {}),
         }
-        requirements = {**self.requirements, **self.stage_requirements.get(STAGE_NAMES[work_type], {})}
-        return item | ({"requirements": requirements} if requirements else {})
+        if self.experiment:
+            item["game_dataset"] = {"name": self.experiment}
+        if requirements := {**self.requirements, **self.stage_requirements.get(STAGE_NAMES[work_type], {})}:
+            item["requirements"] = requirements
+        return item

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from statistics import median
-from typing import Any, Final
+from typing import Final
 
+from ringraft.responses.training import LoopGeneration
+from ringraft.training.plan_item import PlannedItem
 from ringraft.training.planners.checking import ExtraGames, Ledger
-from ringraft.training.planners.judging import Gate, Item, Judge, MinScore
+from ringraft.training.planners.judging import Gate, Judge, MinScore
 from ringraft.training.planners.steps import FinishedItem
 from ringraft.training.ratings.agreement import Checked
 from ringraft.training.ratings.score import Score
@@ -93,7 +95,7 @@ def _size_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
     return None
 
 
-def is_needless(text: str, history: Sequence[Mapping[str, Any]]) -> bool:
+def is_needless(text: str, history: Sequence[LoopGeneration]) -> bool:
     """Return whether a warning calls a loop's last gate too small, although it rules out half of a usual gain."""
     judged = [entry for entry in history if entry.get("points")]
     gains = [entry["points"]["lead"]["value"] for entry in judged if entry.get("promoted")][-GAINS_COMPARED:]
@@ -116,7 +118,7 @@ def _void_warning(gate: Gate, matches: Mapping[str, Checked]) -> str | None:
     return None
 
 
-def make_checks(judge: Judge, part: str, candidate: str, best: str) -> list[Item]:
+def make_checks(judge: Judge, part: str, candidate: str, best: str) -> list[PlannedItem]:
     """Create the games of each model against itself, which show whose fault it is that their match failed."""
     games = range(CHECK_ROTATIONS * judge.game.players)
     return [
@@ -127,5 +129,5 @@ def make_checks(judge: Judge, part: str, candidate: str, best: str) -> list[Item
 
 def is_best_broken(checks: Collection[FinishedItem], candidate: str) -> bool:
     """Return whether the games of ``make_checks`` show that only the candidate can play. It then passes."""
-    able = {check.config["candidate"] for check in checks if check.tally is not None and check.tally.games}
+    able = {check.match.candidate for check in checks if check.tally is not None and check.tally.games}
     return able == {candidate} and all(check.state != "CANCELLED" for check in checks)

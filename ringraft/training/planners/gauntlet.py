@@ -42,10 +42,11 @@ from ringraft.games.arguments import (
     RATING_SHARE,
     SPRT_FIELDS,
 )
+from ringraft.responses.training import GauntletReport, Opponent
 from ringraft.state.model import Purpose
 from ringraft.state.training.results import with_replaced
 from ringraft.training.catalog import AGENT, BOARD
-from ringraft.training.plan_item import plan_item
+from ringraft.training.plan_item import PlannedItem, plan_item
 from ringraft.training.planners import budget, checking, gate, signatures, streams
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore, whole_rotations
@@ -137,7 +138,7 @@ class Progress(streams.Streaming):
     """The games that each undecided opponent has been given."""
     tallies: Mapping[str, Sequence[Any]] = {}
     repeats: Mapping[str, Sequence[Any]] = {}
-    by_worker: Mapping[str, Any] | None = None
+    by_worker: checking.StoredLedger | None = None
     """The games of earlier rounds: both halves of a ``Tally`` by opponent, and a ``Ledger``."""
     errors: int = 0
     """The games without a result."""
@@ -150,7 +151,7 @@ class Progress(streams.Streaming):
     traces: Mapping[str, streams.Trace] = {}
     """By opponent: the log-likelihood ratio over the games."""
     signatures: Mapping[str, Mapping[str, Sequence[str]]] = {}
-    agent_faults: Mapping[str, Mapping[str, int]] = {}
+    agent_faults: dict[str, dict[str, int]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,10 +250,9 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
     else:
         more = gate.take_next_games(judge.gate, ledger, matches, progress.asked, settings.games_per_round, uncounted)
     if more is None:
-        report["state"] = "done"
         if warning := gate.warning(judge.gate, matches) or _limit_warning(gauntlet, report):
             report["warning"] = warning
-        return _conclude(gauntlet, config, report) if settings.promote else Step(report)
+        return _conclude(gauntlet, config, report) if settings.promote else Step(report | {"state": "done"})
     if standing.best not in (None, progress.over) and gauntlet.plays_only(progress.over):
         del report["rounds"]  # They are counted anew.
         return _restart_against_best(gauntlet, config, report)
@@ -264,8 +264,8 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
     progress.round += 1
     progress.asked += more.games
     then = plan_item(f"{judge.name}.{progress.round}", judge.name, _next_config(gauntlet, config, ledger))
-    report |= {"state": "running", "next": then["work_id"]}
-    return Step(report, tuple(spawn), then, keeps_items=progress.refill_at is not None)
+    running = report | {"state": "running", "next": then["work_id"]}
+    return Step(running, tuple(spawn), then, keeps_items=progress.refill_at is not None)
 
 
 def _count_streamed_games(gauntlet: Gauntlet, stream: Stream, opponents: int, games_left: int) -> int:
@@ -279,7 +279,7 @@ def _count_streamed_games(gauntlet: Gauntlet, stream: Stream, opponents: int, ga
     return min(games_left, size * math.ceil(items / opponents))
 
 
-def _matches(gauntlet: Gauntlet, more: checking.ExtraGames) -> list[dict[str, Any]]:
+def _matches(gauntlet: Gauntlet, more: checking.ExtraGames) -> list[PlannedItem]:
     """Create the items of the next games."""
     settings, progress, judge, size = gauntlet.settings, gauntlet.progress, gauntlet.judge, gauntlet.item_games
     # A sequential test checks its workers between its rounds, as a gate does.
@@ -304,7 +304,7 @@ def _matches(gauntlet: Gauntlet, more: checking.ExtraGames) -> list[dict[str, An
     ]
 
 
-def _limit_warning(gauntlet: Gauntlet, report: Mapping[str, Any]) -> str | None:
+def _limit_warning(gauntlet: Gauntlet, report: GauntletReport) -> str | None:
     """Explain a test that its limit has left undecided. A match of one round is meant to end there."""
     limit, left = gauntlet.judge.gate.games, max(row["games_left"] for row in report["opponents"])
     is_cut = gauntlet.settings.games_per_round < limit <= gauntlet.progress.asked
@@ -330,7 +330,7 @@ def _next_config(gauntlet: Gauntlet, config: Mapping[str, Any], ledger: checking
     progress, totals = gauntlet.progress, ledger.totals.items()
     fixed: dict[str, Any] = {"gate": not gauntlet.judge.gate.is_open, "opponents": list(gauntlet.opponents)}
     if gauntlet.generations:
-        fixed["opponent_generations"] = gauntlet.generations
+        fixed |= {"opponent_generations": gauntlet.generations}
     progress.gauntlet = gauntlet.judge.name
     progress.tallies = {opponent: [total.wins, total.draws, total.losses] for opponent, total in totals}
     progress.repeats = {opponent: [total.pairs, total.equal_pairs] for opponent, total in totals if total.pairs}
@@ -340,7 +340,7 @@ def _next_config(gauntlet: Gauntlet, config: Mapping[str, Any], ledger: checking
     return progress.stored_in({**config, **fixed})
 
 
-def _without_games(gauntlet: Gauntlet, config: Mapping[str, Any], done: Finished, report: dict[str, Any]) -> Step:
+def _without_games(gauntlet: Gauntlet, config: Mapping[str, Any], done: Finished, report: GauntletReport) -> Step:
     """Fail, unless the fault is the best model's: the candidate replaces one that cannot even play against itself."""
     name, candidate, best = gauntlet.judge.name, gauntlet.settings.candidate, gauntlet.standing.best
     progress = gauntlet.progress
@@ -380,19 +380,19 @@ def model_name(agent: str) -> str:
     return agent.partition("@")[0]
 
 
-def _conclude(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
+def _conclude(gauntlet: Gauntlet, config: Mapping[str, Any], report: GauntletReport) -> Step:
     """Promote a passing candidate, and add the best model's rating games and its milestone.
 
     A candidate that has not played the current best model is tested again.
     """
     standing, candidate, judge = gauntlet.standing, model_name(gauntlet.settings.candidate), gauntlet.judge
-    best, earlier, step = standing.best, standing.earlier, Step(report)
+    best, earlier, step = standing.best, standing.earlier, Step(report | {"state": "done"})
     if judge.gate.is_open and standing.has_newer_best(candidate):
-        return Step({**report, "why": "a newer model is already the best"})
+        return Step({**step.result, "why": "a newer model is already the best"})
     if report["passed"]:
         if not (best is None or judge.gate.is_open or best in map(model_name, gauntlet.opponents)):
             return _restart_against_best(gauntlet, config, report)
-        step = Step({**report, **standing.promotion(candidate)})
+        step = Step({**step.result, **standing.promotion(candidate)})
         best, earlier = candidate, with_replaced(earlier, best) if best else earlier
     if best is None:
         return step
@@ -412,7 +412,7 @@ def _seed(gauntlet: Gauntlet, index: int) -> int | None:
     return gauntlet.settings.seed
 
 
-def _restart_against_best(gauntlet: Gauntlet, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
+def _restart_against_best(gauntlet: Gauntlet, config: Mapping[str, Any], report: GauntletReport) -> Step:
     """Return a step that starts the gauntlet again, with the best model as the only opponent."""
     settings = {key: value for key, value in config.items() if key not in Progress.__struct_fields__}
     name = gauntlet.judge.name
@@ -422,7 +422,9 @@ def _restart_against_best(gauntlet: Gauntlet, config: Mapping[str, Any], report:
     return Step({**report, "state": "running", "next": then["work_id"]}, (), then)
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING) -> dict[str, Any]:
+def report(
+    work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing = NO_STANDING
+) -> Mapping[str, Any]:
     """Report the candidate's results so far, while the games of the current round are unfinished."""
     gauntlet = Gauntlet.of(config, work_id, standing)
     return _report(gauntlet, _record_round(gauntlet, done)) | {"state": "running"}
@@ -446,18 +448,19 @@ def _record_round(gauntlet: Gauntlet, done: Finished) -> checking.Ledger:
         undecided = {
             name for name, one in ledger.checked().items() if judge.gate.decide(one.tally) is Decision.UNDECIDED
         }
-        played = [match for match in played if match.config["opponent"] in undecided]
-    for match in played:
-        ledger.add(match.config["opponent"], match)
-        if (tally := match.tally) is not None:
-            errors = tally.void + match.games_lost_in_retries
-            error = str(match.reported.get("first_error") or "the match left a game without a result")
-            if match.crashes:
-                error = match.retry_fault
+        played = [item for item in played if item.match.opponent in undecided]
+    for item in played:
+        ledger.add(item.match.opponent, item)
+        if (tally := item.tally) is not None:
+            errors = tally.void + item.games_lost_in_retries
+            error = str(item.match_result.first_error or "the match left a game without a result")
+            if item.crashes:
+                error = item.retry_fault
         else:
-            errors = match.config["num_games"]
-            error = match.fault(TALLY)
-        by_agent = ((match.config[side], counts) for side, counts in match.side_faults.items())
+            errors = item.match.num_games or 0
+            error = item.fault(TALLY)
+        agents = {"candidate": item.match.candidate, "opponent": item.match.opponent}
+        by_agent = ((agents[side], counts) for side, counts in item.side_faults.items())
         progress.agent_faults = faults.added(progress.agent_faults, by_agent)
         progress.errors += errors
         if errors and progress.first_error is None:
@@ -475,7 +478,7 @@ def _agent_text(agent: str, generations: Mapping[str, int]) -> str:
     return model[:SHOWN_HASH_CHARS] if len(model) == SHA256_CHARS else agent
 
 
-def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
+def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> GauntletReport:
     """Return the decision and statistics per opponent and overall."""
     matches, settings = ledger.checked(), gauntlet.settings
     tallies = {opponent: match.tally for opponent, match in matches.items()}
@@ -488,25 +491,43 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> dict[str, Any]:
         warning = next(filter(None, (_held_warning(gauntlet, tally) for tally in tallies.values())), warning)
     warning = agreement.warning([*matches.values()]) or warning
     warning = min(signatures.odd_workers(gauntlet.progress.signatures).values(), default=warning)
-    set_aside = agreement.set_aside_games(matches.values())
-    void, usual = ledger.void_by_worker(), signatures.usual(gauntlet.progress.signatures)
-    return {
-        **gauntlet.game.report_fields,
+    game = gauntlet.game
+    report: GauntletReport = {"board_type": game.board_type, "num_players": game.players, "priority": game.priority}
+    if game.builds:
+        report["builds"] = game.builds
+    total = sum(tallies.values(), Tally())
+    report |= {
         "candidate": settings.candidate,
-        "test": {name: getattr(settings, name) for name in ("elo0", "elo1", "elo_model", "alpha", "beta", "num_games")},
+        "test": {
+            "elo0": settings.elo0,
+            "elo1": settings.elo1,
+            "elo_model": settings.elo_model,
+            "alpha": settings.alpha,
+            "beta": settings.beta,
+            "num_games": settings.num_games,
+        },
         "decision": str(overall),
         "passed": overall is Decision.BETTER,
-        **sum(tallies.values(), Tally()).as_fields(),
+        "games": total.games,
+        "wins": total.wins,
+        "draws": total.draws,
+        "losses": total.losses,
         "errors": gauntlet.progress.errors,
         "first_error": gauntlet.progress.first_error,
         "rounds": gauntlet.progress.round,
-        **({"warning": warning} if warning else {}),
-        **({"set_aside": set_aside} if set_aside else {}),
-        **({"void": void} if void else {}),
-        **({"signatures": usual} if usual else {}),
-        **faults.as_field(gauntlet.progress.agent_faults),
-        "opponents": [_opponent_row(gauntlet, opponent, tally) for opponent, tally in tallies.items()],
     }
+    if warning:
+        report["warning"] = warning
+    if set_aside := agreement.set_aside_games(matches.values()):
+        report["set_aside"] = set_aside
+    if void := ledger.void_by_worker():
+        report["void"] = void
+    if usual := signatures.usual(gauntlet.progress.signatures):
+        report["signatures"] = usual
+    if gauntlet.progress.agent_faults:
+        report["faults"] = gauntlet.progress.agent_faults
+    report["opponents"] = [_opponent_row(gauntlet, opponent, tally) for opponent, tally in tallies.items()]
+    return report
 
 
 def _held_warning(gauntlet: Gauntlet, tally: Tally) -> str | None:
@@ -524,15 +545,18 @@ def _held_warning(gauntlet: Gauntlet, tally: Tally) -> str | None:
     )
 
 
-def _opponent_row(gauntlet: Gauntlet, opponent: str, tally: Tally) -> dict[str, Any]:
+def _opponent_row(gauntlet: Gauntlet, opponent: str, tally: Tally) -> Opponent:
     """Return the statistics of one match, and add its ratio to the progress's trace."""
     players, progress, test = gauntlet.game.players, gauntlet.progress, gauntlet.test
     ratio = round(test.ratio(tally.by_points), SHOWN_DIGITS) + 0.0  # This turns -0.0 into 0.0.
     trace = streams.traced(progress.traces.get(opponent, ()), [tally.games, ratio], TRACE_POINTS)
     progress.traces = {**progress.traces, opponent: trace}
-    row: dict[str, Any] = {
+    row: Opponent = {
         "opponent": opponent,
-        **tally.as_fields(),
+        "games": tally.games,
+        "wins": tally.wins,
+        "draws": tally.draws,
+        "losses": tally.losses,
         "distinct": round(tally.distinct) if tally.pairs else None,
         "score": score_interval(tally, players).rounded(SHOWN_DIGITS),
         "elo": elo(tally, players).rounded(SHOWN_DIGITS),
@@ -546,4 +570,4 @@ def _opponent_row(gauntlet: Gauntlet, opponent: str, tally: Tally) -> dict[str, 
         row["llr_range"] = [round(test.ratio(tally.by_points, score), SHOWN_DIGITS) for score in (0.0, 1.0)]
     if means := points.match_view(tally):
         row["points"] = means
-    return row | pairs_view(tally, players)
+    return {**row, **pairs_view(tally, players)}

@@ -16,12 +16,12 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from ringraft.state.model import Purpose
 from ringraft.state.training.results import RATING_PART
 from ringraft.training.catalog import BUNDLE
-from ringraft.training.plan_item import ORIGIN_FIELD
+from ringraft.training.plan_item import PlannedItem
 from ringraft.training.planners import budget, milestones
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.standing import Earlier, Standing
@@ -48,8 +48,6 @@ CONTROL_EVERY: Final = 64
 """A model plays itself in the generations 1, 2, 4 and so on up to this one, and then once in this many."""
 GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
 """Its multiples spread evenly over the unit interval, so each opponent gets its turn without a record of past turns."""
-
-Item = dict[str, Any]
 
 
 class Share(NamedTuple):
@@ -153,7 +151,7 @@ class Judge:
         seed: int | None,
         purpose: Purpose = Purpose.RATING,
         avoided: Sequence[str] = (),
-    ) -> list[Item]:
+    ) -> list[PlannedItem]:
         """Create the evaluation items that play the ``games`` of a match, by their numbers. ``part`` is in the ids.
 
         For a program with a book, ``state.training.books`` moves the numbers behind the pair's earlier games.
@@ -162,12 +160,16 @@ class Judge:
         parts = budget.split(games, purpose, self.games_per_item, self.game.players, self.standing, turn)
         return [self.item(part, players, own.games, seed, avoided or own.avoided) for own in parts]
 
-    def item(self, part: str, players: tuple[str, str], games: range, seed: int | None, avoided: Sequence[str]) -> Item:
+    def item(
+        self, part: str, players: tuple[str, str], games: range, seed: int | None, avoided: Sequence[str]
+    ) -> PlannedItem:
         """Create one item of a match."""
         fields = {"candidate": players[0], "opponent": players[1], "simulations": self.simulations, "seed": seed}
         numbers = {"num_games": len(games), "first_game": games.start}
         item = self.game.item(f"{self.name}.{part}.{games.start}", self.name, "evaluation", fields | numbers)
-        return item | ({"avoided_nodes": list(avoided)} if avoided else {})
+        if avoided:
+            item["avoided_nodes"] = list(avoided)
+        return item
 
     def rating_matches(
         self,
@@ -178,7 +180,7 @@ class Judge:
         generation_size: float,
         turn: int,
         seed: int | None,
-    ) -> list[Item]:
+    ) -> list[PlannedItem]:
         """Create the rating games that follow the decision on ``candidate``.
 
         ``turn`` numbers the decisions. It varies the opponents, and carries fractions of a rotation over.
@@ -266,7 +268,7 @@ class Judge:
 
     def milestone_matches(
         self, prefix: str, best: str, generation_size: float, seed: int | None, final_games: int = 0
-    ) -> list[Item]:
+    ) -> list[PlannedItem]:
         """Create a milestone of the run's best model, if it is due.
 
         A loop's last one is always due, and has at least its ``final_games``.
@@ -287,11 +289,11 @@ class Judge:
             part = f"{prefix}{MILESTONE_PART}.{place}"
             own_seed = None if seed is None else derived_seed(seed, part, bits=53)
             items += self.match(part, (best, opponent), range(games), own_seed, Purpose.MILESTONE)
-        return [item | {ORIGIN_FIELD: (None, Purpose.MILESTONE)} for item in items]
+        return [item | {"origin": (None, Purpose.MILESTONE)} for item in items]
 
     def control_match(
         self, prefix: str, model: str, generation: int, generation_size: float, seed: int | None
-    ) -> list[Item]:
+    ) -> list[PlannedItem]:
         """Create the games of a model against itself, if they are due. They show whether matches favour a side."""
         is_due = generation.bit_count() == 1 or generation % CONTROL_EVERY == 0
         if not (self.standing.program_seats and self.rating_share and generation and is_due):

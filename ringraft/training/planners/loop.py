@@ -12,6 +12,7 @@ from ringraft.games.arguments import GAMES_MAX, GAMES_PER_ITEM, JUDGING_FIELDS
 from ringraft.games.loop_settings import SETTINGS, WINDOW, LoopSettings
 from ringraft.state.legacy import file_lists
 from ringraft.training.catalog import BOARD, BUILT_IN
+from ringraft.training.plan_item import PlannedDataset
 from ringraft.training.planners.game import GAME_KEYS, Game
 from ringraft.training.planners.judging import Gate, Judge, MinScore
 from ringraft.training.planners.loop_progress import Progress
@@ -78,7 +79,7 @@ class Loop:
         return not (self.settings.games_from or self.game.trainer_plays)
 
     @property
-    def window(self) -> dict[str, int]:
+    def window(self) -> PlannedDataset:
         """The window's size, as in an item's ``game_dataset``."""
         if self.settings.window_games is not None:
             return {"window_games": self.settings.window_games}

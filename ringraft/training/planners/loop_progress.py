@@ -15,11 +15,13 @@ A *run* is the whole line of models, and can have several loops. A loop on a run
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from msgspec import field
 
+from ringraft.responses.training import LoopGeneration
+from ringraft.training.planners.checking import StoredLedger
 from ringraft.training.planners.standing import Earlier
 from ringraft.training.planners.steps import ConfigPart
 
@@ -48,7 +50,7 @@ class Progress(ConfigPart):
     """How many of this loop's models were promoted or rejected."""
     first_generation: int = 0
     """The number of the loop's first model in its run, plus any numbers that it has skipped. 0 stands for 1."""
-    history: Sequence[Mapping[str, Any]] = ()
+    history: Sequence[LoopGeneration] = ()
     """The rows of ``loop status``: one for each of the newest generations that are done, oldest first."""
 
     # -- its models, each as a SHA-256 --
@@ -102,7 +104,7 @@ class Progress(ConfigPart):
     """Its (policy loss, value loss). Kept for its row in ``history``."""
     gate_tally: Sequence[Any] = field(name="judged", default=())
     """If the gate takes several rounds: the results so far, as the arguments of ``Tally``."""
-    gate_tally_by_worker: Mapping[str, Any] | None = field(name="by_worker", default=None)
+    gate_tally_by_worker: StoredLedger | None = field(name="by_worker", default=None)
     """The same results by worker, so that ``checking.Ledger`` can find one that disagrees with the others."""
     gate_failure: Sequence[str] = field(name="checked", default=())
     """(work id, error) if no game of the gate finished. Each model then plays itself, to show which one is broken."""
@@ -122,7 +124,7 @@ class Progress(ConfigPart):
     @property
     def last_judged_generation(self) -> int:
         """The number, in the run, of the last model that this loop has promoted or rejected; 0 before the first."""
-        return int(self.history[-1].get("number", 0)) if self.history else 0
+        return self.history[-1].get("number", 0) if self.history else 0
 
     def skip_to_generation(self, number: int) -> None:
         """Raise ``current_generation`` to ``number``, because other models of the run have taken those below."""

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import Choice, Fault, Field, Map, Number, Object
 from ringraft.games.arguments import OPTION_NAME
+from ringraft.payloads.plans import GivenParameter
 
 PARAMETERS_MAX: Final = 128
 STEPS_IN_RANGE: Final = 20
@@ -33,9 +34,8 @@ _FIELDS: Final = {
 _RATE: Final = Field(Number(0, 1e9, above=True), "Its own `rate`. Default: the tuning's.")
 PARAMETERS: Final = Map(Object(_FIELDS), PARAMETERS_MAX, OPTION_NAME)
 SPSA_PARAMETERS: Final = Map(Object({**_FIELDS, "rate": _RATE}), PARAMETERS_MAX, OPTION_NAME)
-_RANGE: Final = ("start", "min", "max")
 
-Given = Mapping[str, Mapping[str, Any]]
+Given = Mapping[str, GivenParameter]
 """The fields of each parameter, by its name."""
 
 
@@ -64,21 +64,25 @@ def type_faults(given: Given) -> list[Fault]:
     """Refuse a request's parameters that may be of either type, or that cannot be of theirs."""
     faults = []
     for name, fields in given.items():
-        is_range_whole = all(fields[key] == int(fields[key]) for key in _RANGE)
+        is_range_whole = _are_whole(fields["start"], fields["min"], fields["max"])
         # JSON does not tell 1.0 from 1, so 0 to 1 may well mean fractions.
         is_narrow = "step" not in fields and fields["max"] - fields["min"] < STEPS_IN_RANGE
         if "type" not in fields and is_range_whole and (is_narrow or not _is_whole(fields)):
             faults.append(Fault(f"/parameters/{name}", 'may be of either type; add "type": "int" or "type": "float"'))
-        if fields.get("type") == "int" and any(fields[key] != int(fields[key]) for key in ("min", "max")):
+        if fields.get("type") == "int" and not _are_whole(fields["min"], fields["max"]):
             bounds = f"{fields['min']:g} and {fields['max']:g}"
             faults.append(Fault(f"/parameters/{name}", f"is an int with the bounds {bounds}; give whole numbers"))
     return faults
 
 
-def _is_whole(fields: Mapping[str, Any]) -> bool:
+def _are_whole(*values: float) -> bool:
+    return all(value == int(value) for value in values)
+
+
+def _is_whole(fields: GivenParameter) -> bool:
     if "type" in fields:
-        return bool(fields["type"] == "int")
-    return all(value == int(value) for key, value in fields.items() if key != "rate")
+        return fields["type"] == "int"
+    return _are_whole(fields["start"], fields["min"], fields["max"], fields.get("step", 0))
 
 
 def parameters_of(given: Given) -> list[Parameter]:
@@ -95,6 +99,6 @@ def parameters_of(given: Given) -> list[Parameter]:
     return parameters
 
 
-def estimate(parameters: Sequence[Parameter], values: Sequence[float]) -> dict[str, Any]:
+def estimate(parameters: Sequence[Parameter], values: Sequence[float]) -> dict[str, float]:
     """Return these values as the options of a build."""
     return {one.name: one.shown(one.clipped(value)) for one, value in zip(parameters, values, strict=True)}

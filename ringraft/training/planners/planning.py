@@ -10,7 +10,8 @@ from typing import Any, Final
 import msgspec
 
 from ringraft.base.endings import ArgumentError, Outcome
-from ringraft.training.plan_item import CLUSTER_FIELD, ORIGIN_FIELD
+from ringraft.payloads.plans import PlanConfig
+from ringraft.training.plan_item import CLUSTER_FIELD
 from ringraft.training.planners import cmaes, gauntlet, spsa, tournament
 from ringraft.training.planners.rounds import planner as rounds
 from ringraft.training.planners.standing import Standing
@@ -34,9 +35,7 @@ PLANNER_FAULTS: Final = (LookupError, TypeError, ValueError, AttributeError, Ari
 """What a planner raises if its config was not written by the API or by an earlier step."""
 
 
-def outcome_of(
-    work_id: str, config: Mapping[str, Any], dependencies: Mapping[str, Mapping[str, Any]], best: str | None
-) -> Outcome:
+def outcome_of(work_id: str, config: Mapping[str, Any], dependencies: Mapping[str, Any], best: str | None) -> Outcome:
     """Return a worker's step, from what ``stages.resolve.plan`` has fetched. Raises ArgumentError."""
     done = {each: FinishedItem.of(item) for each, item in dependencies.items()}
     standing = msgspec.convert(config.get(CLUSTER_FIELD, {}), Standing)
@@ -45,13 +44,13 @@ def outcome_of(
 
 def as_outcome(step: Step) -> Outcome:
     """Convert a step to a worker's report, which names no origins."""
-    spawn = tuple({name: value for name, value in item.items() if name != ORIGIN_FIELD} for item in step.spawn)
+    spawn = tuple({name: value for name, value in item.items() if name != "origin"} for item in step.spawn)
     return Outcome(step.result, spawn=spawn, then=step.then)
 
 
 def compute_step(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem], standing: Standing) -> Step:
     """Return the step of the planner that the config names. Raises ArgumentError."""
-    name = config.get("planner")
+    name = PlanConfig.of(config).planner
     planner = PLANNERS.get(name) if isinstance(name, str) else None
     if planner is None:
         raise ArgumentError(f"/config/planner: {name!r} is not one of {', '.join(sorted(PLANNERS))}")

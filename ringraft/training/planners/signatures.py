@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from ringraft.games.arguments import SIGNATURE_CHARS_MAX
-from ringraft.games.builds import SIGNATURES, Builds
+from ringraft.games.builds import Builds
 from ringraft.training.planners.steps import FinishedItem
 
 ENTRIES_MAX: Final = 600
@@ -21,11 +21,11 @@ def with_reported(seen: Seen, builds: Builds, items: Iterable[FinishedItem]) -> 
     found = {name: {signature: [*workers] for signature, workers in own.items()} for name, own in seen.items()}
     entries = {(name, worker) for name, own in found.items() for workers in own.values() for worker in workers}
     for item in items:
-        reported = item.reported.get(SIGNATURES)
+        reported = item.match_result.signatures
         for name in sorted(builds.keys() & reported.keys()) if isinstance(reported, Mapping) else ():
             if (name, item.node) not in entries and len(entries) < ENTRIES_MAX:
                 entries.add((name, item.node))
-                signature = str(item.reported[SIGNATURES][name])[:SIGNATURE_CHARS_MAX]
+                signature = str(reported[name])[:SIGNATURE_CHARS_MAX]
                 found.setdefault(name, {}).setdefault(signature, []).append(item.node)
     return found
 

@@ -26,7 +26,9 @@ from ringraft.games.arguments import (
     PLAYERS,
     TUNING_FIELD,
 )
-from ringraft.training.plan_item import plan_item
+from ringraft.payloads.games import BuildConfig
+from ringraft.responses.training import TuningReport
+from ringraft.training.plan_item import PlannedItem, plan_item
 from ringraft.training.planners import gate, streams
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.parameters import SPSA_PARAMETERS, Given, Parameter, estimate, parameters_of
@@ -90,7 +92,7 @@ class Progress(streams.Streaming):
     first_error: str | None = None
     values: Sequence[float] = ()
     trace: streams.Trace = ()
-    agent_faults: Mapping[str, Mapping[str, int]] = {}
+    agent_faults: dict[str, dict[str, int]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,14 +158,14 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
     return Step(report | {"state": "running", "next": then["work_id"]}, spawn, then, keeps_items=True)
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> Mapping[str, Any]:
     """Report the values while the next step waits."""
     tuning = Tuning.of(config, work_id, standing)
     _record(tuning, done)
     return _report(tuning) | {"state": "running"}
 
 
-def _item(tuning: Tuning, first_game: int) -> dict[str, Any]:
+def _item(tuning: Tuning, first_game: int) -> PlannedItem:
     """The item's id has its number, because a book of openings may give its config another."""
     steps, draws = tuning.steps(first_game), random.Random(tuning.seed("rounding", first_game))
     # Rounding at random keeps the mean, so a whole parameter can move by less than one.
@@ -173,7 +175,7 @@ def _item(tuning: Tuning, first_game: int) -> dict[str, Any]:
         terms = zip(tuning.progress.values, steps, offsets, strict=True)
         options = estimate(tuning.parameters, [value + sign * step + offset for value, step, offset in terms])
         name = f"{tuning.settings.candidate.replace('@', '-')}.{side}"
-        sides[name] = {**tuning.build, "options": {**tuning.build.get("options", {}), **options}}
+        sides[name] = {**tuning.build, "options": {**BuildConfig.of(tuning.build).options, **options}}
     candidate, opponent = sides
     config = {"candidate": candidate, "opponent": opponent, builds.FIELD: sides, TUNING_FIELD: True}
     config |= {"num_games": tuning.settings.games_per_item, "first_game": first_game, "seed": tuning.seed("games")}
@@ -186,7 +188,7 @@ def _record(tuning: Tuning, done: Finished) -> None:
     for work_id, item in done.items() if progress.step else ():
         # The games that were played in place of a crashed attempt are no fair sample of these values.
         tally = None if item.crashes else item.tally
-        progress.errors += item.config["num_games"] if tally is None else tally.void
+        progress.errors += (item.match.num_games or 0) if tally is None else tally.void
         if progress.errors and progress.first_error is None:
             progress.first_error = item.retry_fault if item.crashes and item.tally else item.fault(TALLY)
         of_both_sides = ((tuning.settings.candidate, counts) for counts in item.side_faults.values())
@@ -205,13 +207,19 @@ def _record(tuning: Tuning, done: Finished) -> None:
     progress.trace = streams.traced(progress.trace, point, min(TRACE_POINTS_MAX, TRACE_VALUES_MAX // len(point)))
 
 
-def _report(tuning: Tuning) -> dict[str, Any]:
+def _report(tuning: Tuning) -> TuningReport:
     progress, values = tuning.progress, estimate(tuning.parameters, tuning.progress.values)
     warning = f"{progress.errors:,} games have no result, which can favour values that crash; {gate.SCORE_FAULTS}"
+    game = tuning.game
+    report: TuningReport = {"board_type": game.board_type, "num_players": game.players, "priority": game.priority}
+    if game.builds:
+        report["builds"] = game.builds
+    if progress.agent_faults:
+        report["faults"] = progress.agent_faults
+    if progress.errors:
+        report["warning"] = warning
     return {
-        **tuning.game.report_fields,
-        **faults.as_field(progress.agent_faults),
-        **({"warning": warning} if progress.errors else {}),
+        **report,
         "candidate": tuning.settings.candidate,
         "games": progress.games,
         "num_games": tuning.settings.num_games,
@@ -222,5 +230,5 @@ def _report(tuning: Tuning) -> dict[str, Any]:
             {"name": one.name, "start": one.start, "min": one.low, "max": one.high, "value": values[one.name]}
             for one in tuning.parameters
         ],
-        "trace": progress.trace,
+        "trace": [list(point) for point in progress.trace],
     }

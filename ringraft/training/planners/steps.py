@@ -21,9 +21,13 @@ import msgspec
 from ringraft.base.endings import ArgumentError
 from ringraft.base.run_name import PLAYERS_DEFAULT
 from ringraft.games import faults, points
+from ringraft.payloads.games import MatchConfig, MatchResult
+from ringraft.responses.training import Window
+from ringraft.responses.work import WorkItem
 from ringraft.state.model import Purpose
 from ringraft.state.times import wall_ms_of
 from ringraft.state.training.match_counts import COUNTS, distinct_of, is_crash, read_rotations, read_shared, void_games
+from ringraft.training.plan_item import PlannedItem
 from ringraft.training.planners.standing import Standing
 from ringraft.training.ratings.statistics import Tally
 
@@ -72,7 +76,7 @@ class FinishedItem:
     error: str | None = None
     artifacts: Any = None
     config: Any = None
-    window: Mapping[str, int] | None = None
+    window: Window | None = None
     """For a training: the size of its window."""
     node: str = ""
     """The lower-case id of the worker that had the item last."""
@@ -95,24 +99,33 @@ class FinishedItem:
 
     @property
     def side_faults(self) -> faults.Faults:
-        return faults.read(self.reported.get(faults.FIELD)) or {}
+        return faults.read(self.match_result.faults) or {}
 
     @property
     def tally(self) -> Tally | None:
         """The wins, draws and losses of a completed evaluation, or None if its result lacks them."""
-        counts: list[Any] = [self.reported.get(name) for name in COUNTS]
-        if not all(type(count) is int and count >= 0 for count in counts):
+        result = self.match_result
+        counts = [count for count in (result.wins, result.draws, result.losses) if type(count) is int and count >= 0]
+        if len(counts) < len(COUNTS):
             return None
         wins, draws, losses = counts
-        shared = read_shared(self.reported.get("shared"), draws) or ()
-        void = void_games(self.reported, sum(counts), (self.config or {}).get("num_games"))
+        shared = read_shared(result.shared, draws) or ()
+        void = void_games(self.reported, sum(counts), self.match.num_games)
         tally = Tally.of(wins, draws, losses, distinct_of(self.reported, sum(counts)), shared, void)
-        sums, players = points.PointSums.read(self.reported.get(points.FIELD), tally.games), self._players
+        sums, players = points.PointSums.read(result.point_sums, tally.games), self._players
         return replace(tally, points=sums, rotations=read_rotations(self.reported, players) or ())
 
     @property
     def _players(self) -> int:
-        return int((self.config or {}).get("num_players", PLAYERS_DEFAULT))
+        return int(self.match.num_players or PLAYERS_DEFAULT)
+
+    @property
+    def match(self) -> MatchConfig:
+        return MatchConfig.of(self.config)
+
+    @property
+    def match_result(self) -> MatchResult:
+        return MatchResult.of(self.reported)
 
     @property
     def reported(self) -> Mapping[str, Any]:
@@ -128,17 +141,21 @@ class FinishedItem:
         return (self.error or f"its state is {self.state}")[:ERROR_CHARS_MAX]
 
     @classmethod
-    def of(cls, item: Mapping[str, Any]) -> FinishedItem:
+    def of(cls, item: WorkItem) -> FinishedItem:
         """Convert an item in the API's format."""
-        result, error, artifacts, config = map(item.get, ("result", "error", "artifacts", "config"))
-        window, history = (item.get("game_dataset") or {}).get("window"), item.get("history")
-        node, at = history[-1]["node_id"].lower() if history else "", item.get("finished_at")
-        purpose = Purpose(item["origin"]["purpose"]) if item.get("origin") else None
-        has_timed_out = any(entry["outcome"] == "timeout" for entry in history or ())
-        crashes = tuple(entry["reason"] or "" for entry in history or () if is_crash(entry["outcome"], entry["reason"]))
-        state, finished_wall_ms = item["state"], wall_ms_of(at)
+        history = item["history"]
         return cls(
-            state, result, error, artifacts, config, window, node, finished_wall_ms, purpose, has_timed_out, crashes
+            state=item["state"],
+            result=item["result"],
+            error=item["error"],
+            artifacts=item["artifacts"],
+            config=item["config"],
+            window=item["game_dataset"]["window"] if "game_dataset" in item else None,
+            node=history[-1]["node_id"].lower() if history else "",
+            finished_wall_ms=wall_ms_of(item["finished_at"]),
+            purpose=Purpose(item["origin"]["purpose"]) if "origin" in item else None,
+            has_timed_out=any(entry["outcome"] == "timeout" for entry in history),
+            crashes=tuple(entry["reason"] or "" for entry in history if is_crash(entry["outcome"], entry["reason"])),
         )
 
 
@@ -147,8 +164,8 @@ class Step:
     """A planner's output: its own result, the items to add, and the item that runs the planner again after them."""
 
     result: Mapping[str, Any]
-    spawn: tuple[Mapping[str, Any], ...] = ()
-    then: Mapping[str, Any] | None = None
+    spawn: tuple[PlannedItem, ...] = ()
+    then: PlannedItem | None = None
     keeps_items: bool = False
     """Whether ``then`` also waits for the step's uncounted items. Otherwise the unfinished ones are cancelled."""
 
@@ -157,7 +174,7 @@ Finished = Mapping[str, FinishedItem]
 """The items that a step has waited for, by their ids."""
 Planner = Callable[[str, Mapping[str, Any], Finished, Standing], Step]
 """Takes a step's id and its stored config, and returns the step. Raises ArgumentError."""
-Reporter = Callable[[str, Mapping[str, Any], Finished, Standing], dict[str, Any]]
+Reporter = Callable[[str, Mapping[str, Any], Finished, Standing], Mapping[str, Any]]
 """Takes the same arguments while some of the items are unfinished, and returns the plan's status."""
 
 

@@ -64,9 +64,9 @@ def is_due(config: Mapping[str, Any], has_ended: Mapping[str, bool], slots: int,
     return (has_rested and bool(to_count(config, has_ended))) or (age_ms >= REST_MS_MIN and slots > streaming.slots)
 
 
-def traced(trace: Trace, point: Sequence[float], points_max: int) -> Trace:
+def traced(trace: Trace, point: Sequence[float], points_max: int) -> list[list[float]]:
     """Add a point to a trace. If that is too long, it loses the point whose neighbours are closest."""
-    points = [*(earlier for earlier in trace if earlier[0] < point[0]), point]
+    points = [*(list(earlier) for earlier in trace if earlier[0] < point[0]), list(point)]
     if len(points) > points_max:
         del points[min(range(1, len(points) - 1), key=lambda place: points[place + 1][0] - points[place - 1][0])]
     return points

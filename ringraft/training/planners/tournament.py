@@ -18,9 +18,10 @@ from ringraft.base.endings import ArgumentError
 from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Object
 from ringraft.games import builds
 from ringraft.games.arguments import NAMED_AGENT, PARAMS, PLAN_BUILDS, PLAYERS, SIMULATIONS_MAX
+from ringraft.responses.training import TournamentReport
 from ringraft.state.training.match_counts import count_places, pairs_field
 from ringraft.training.catalog import AGENT, TOURNAMENT_GAME
-from ringraft.training.plan_item import plan_item
+from ringraft.training.plan_item import PlannedItem, plan_item
 from ringraft.training.planners.game import Game
 from ringraft.training.planners.gate import SCORE_FAULTS
 from ringraft.training.planners.pairing import (
@@ -201,7 +202,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Finished, standing: Stan
     return Step(report | {"state": "running", "next": then["work_id"]}, spawn, then)
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Finished, standing: Standing) -> Mapping[str, Any]:
     """Report the tournament's standings while its scheduled matches are unfinished."""
     tournament = Tournament.of(config, work_id, standing)
     played, _ = _results(tournament, done, _schedule(tournament))
@@ -256,12 +257,12 @@ def _results(tournament: Tournament, done: Finished, schedule: Mapping[int, Matc
 
 def _points(ended: FinishedItem | None, players: int) -> tuple[float, ...] | None:
     """Return the points by seat, or None if the match has no result."""
-    points = None if ended is None else ended.reported.get("points")
+    points = None if ended is None else ended.match_result.points
     fits = isinstance(points, list) and len(points) == players and all(type(each) in (int, float) for each in points)
     return tuple(points) if fits and points else None
 
 
-def _item(tournament: Tournament, match: Match, tries: int) -> dict[str, Any]:
+def _item(tournament: Tournament, match: Match, tries: int) -> PlannedItem:
     name, settings = tournament.name, tournament.settings
     cycle, agents = tournament.rotation_of(match)
     seed = derived_seed(name if settings.seed is None else settings.seed, cycle, *agents)
@@ -287,19 +288,24 @@ def _tallies(tournament: Tournament, played: list[Played]) -> dict[str, Tally]:
     return tallies
 
 
-def table(tournament: Tournament, played: list[Played]) -> dict[str, Any]:
+def table(tournament: Tournament, played: list[Played]) -> TournamentReport:
     """Return the standings and the progress."""
     tallies, players = _tallies(tournament, played), tournament.game.players
     crashes = tournament.progress.crashes
     warning = f"{crashes:,} attempts had no result, and playing again favours agents that crash; {SCORE_FAULTS}"
-    return {
-        **({"warning": warning} if crashes else {}),
+    report: TournamentReport = {"warning": warning} if crashes else {}
+    report = {
+        **report,
         "board_type": tournament.game.board_type,
         "num_players": tournament.game.players,
         "format": "swiss" if tournament.is_swiss else "round_robin",
         "matches": tournament.matches,
         "played": len(played),
-        **builds.for_status(tournament.game.builds),
+    }
+    if tournament.game.builds:
+        report["builds"] = tournament.game.builds
+    return {
+        **report,
         "given_up": list(tournament.progress.given_up),
         "standings": [
             {

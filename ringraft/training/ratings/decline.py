@@ -8,13 +8,15 @@ of a fall, because each rests on few games. A match of fresh games, the *check*,
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from statistics import linear_regression, median_low
-from typing import Any, Final
+from typing import Final
 
+from ringraft.responses.ratings import MatchPoints
+from ringraft.responses.training import GauntletReport, Opponent
 from ringraft.training.ratings.elo import Ratings
-from ringraft.training.ratings.statistics import Decision, Tally
+from ringraft.training.ratings.statistics import ELO_SHOWN_MAX, Decision, Tally
 
 FALL_ELO: Final = 300.0
 WOBBLE_ELO: Final = 120.0
@@ -110,36 +112,41 @@ def _rise_elo(elos: Sequence[float], weak_below: float) -> float:
     return slope if slope >= RISE_ELO else 0.0
 
 
-def is_slight(match: Mapping[str, Any], run_lead: float = 0.0) -> bool:
-    """Return whether a match's report has points, and its sides are too close in them for a fall.
+def is_slight(points: MatchPoints | None, run_lead: float = 0.0) -> bool:
+    """Return whether a match has points, and its sides are too close in them for a fall.
 
     The measure is the lead that the run has earned, because a game's points may lie around any number. Without such a
     lead, it is the points themselves.
     """
-    if not (points := match.get("points")):
+    if not points:
         return False
-    size = run_lead or max(abs(points[side]["value"]) for side in ("candidate", "opponent"))
-    return bool(abs(points["lead"]["value"]) < FALL_POINTS_SHARE * size)
+    size = run_lead or max(abs(points["candidate"]["value"]), abs(points["opponent"]["value"]))
+    return abs(points["lead"]["value"]) < FALL_POINTS_SHARE * size
 
 
-def passes_without_void(report: Mapping[str, Any]) -> bool:
+def least_lead(match: Opponent) -> float:
+    """Return the low end of the candidate's lead in Elo."""
+    return -ELO_SHOWN_MAX if match["elo"] is None else match["elo"]["low"]
+
+
+def passes_without_void(report: GauntletReport) -> bool:
     """Return whether only its void games have kept a check's gauntlet from passing."""
     would_pass = all(match["llr"] >= match["bounds"][1] or not match["games"] for match in report["opponents"])
     return would_pass and bool(report["errors"])
 
 
-def confirms_fall(report: Mapping[str, Any], run_lead: float) -> bool:
+def confirms_fall(report: GauntletReport, run_lead: float) -> bool:
     """Return whether the gauntlet of a check has found that every suspect fell.
 
     Many void games leave a gauntlet undecided. It is a fall all the same if the finished games pass the test, and the
     suspects would be clearly weaker even if they had won every void game.
     """
     matches = report["opponents"]
-    if report["decision"] == Decision.NOT_BETTER or is_slight(matches[0], run_lead):
+    if report["decision"] == Decision.NOT_BETTER or is_slight(matches[0].get("points"), run_lead):
         return False
     if report["decision"] == Decision.BETTER:
         return True
-    return passes_without_void(report) and all(match["elo"]["low"] >= 1 for match in matches)
+    return passes_without_void(report) and all(least_lead(match) >= 1 for match in matches)
 
 
 def peak_elo(elos: Sequence[float]) -> float:

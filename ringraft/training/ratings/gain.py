@@ -70,7 +70,7 @@ def _sum(parts: Sequence[Interval]) -> Interval:
 
 def _sum_elo(parts: Sequence[Interval]) -> Interval:
     """A perfect score sets only one bound, and so does a sum that includes it. That bound is then the value."""
-    value, low, high = _sum(parts).rounded(SHOWN_DIGITS).values()
+    value, low, high = _sum(parts).round(SHOWN_DIGITS)
     lacks_high = any(part.is_lower_bound for part in parts)
     lacks_low = any(part.negated.is_lower_bound for part in parts)
     if lacks_high and lacks_low:

@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ringraft.base import player_name
+from ringraft.payloads.games import RecordedConfig
 from ringraft.training.ratings.results import RECORDED, GameResult
 
 BATCH_MAX: Final = 500
@@ -50,13 +51,14 @@ def _row(result: Mapping[str, Any], numbers: Mapping[str, int]) -> list[Any] | d
 
 def unpack(config: Mapping[str, Any], item_id: str, at_wall_ms: int) -> list[GameResult]:
     """Return the valid results of an item, whose config is untrusted. Their ``work_id`` is the id of the import."""
-    agents, rows = config.get("agents"), config.get("results")
+    recorded = RecordedConfig.of(config)
+    agents, rows = recorded.agents, recorded.results
     if not isinstance(agents, list) or not isinstance(rows, list):
         return []
     by_number = dict(enumerate(agents))
     names = {number: agent for number, agent in by_number.items() if player_name.is_name(agent)}
     import_id = item_id.partition(".")[0]
-    common = {"config": config.get("config"), "work_id": import_id, "source": RECORDED, "at_wall_ms": at_wall_ms}
+    common = {"config": recorded.config, "work_id": import_id, "source": RECORDED, "at_wall_ms": at_wall_ms}
     sample = GameResult.of_map({**common, "key": "key", "agents": ["first", "second"], "counts": [1, 0, 0]})
     if sample is None:
         return []

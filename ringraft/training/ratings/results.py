@@ -9,16 +9,16 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeGuard
+from typing import Final, TypeGuard
 
 import msgspec
 
 from ringraft.base import player_name
 from ringraft.bounds import RESULT_GAMES_MAX, RESULT_KEY_CHARS_MAX, RESULT_POINTS_MAX
-from ringraft.games.points import FIELD as POINT_SUMS
 from ringraft.games.points import NO_POINTS, PointSums
+from ringraft.payloads.base import Payload
 from ringraft.state.legacy import ids
 from ringraft.state.training.match_counts import Shared, distinct_of, read_shared, shared_field
 
@@ -36,6 +36,26 @@ CONFIG_CHARS_MAX: Final = 68
 WALL_MS_MAX: Final = 1 << 53
 _CANONICAL: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
 _FAST: Final = msgspec.json.Encoder(order="sorted")
+
+
+class ResultFields(Payload, frozen=True, omit_defaults=True):
+    """The encoding of a ``GameResult``, or unchecked values for one."""
+
+    key: object = None
+    config: object = None
+    work_id: object = None
+    source: object = None
+    at_wall_ms: object = None
+    agents: object = None
+    counts: object = None
+    points: object = None
+    distinct: object = None
+    node: object = None
+    gate: object = None
+    milestone: object = None
+    shared: object = None
+    void: object = None
+    point_sums: object = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,37 +149,28 @@ class GameResult:
 
     def body(self) -> bytes:
         """Return the canonical encoding, which is sent and hashed."""
-        reported: dict[str, Any] = {
-            "key": self.key,
-            "config": self.config,
-            "work_id": self.work_id,
-            "source": self.source,
-            "at_wall_ms": self.at_wall_ms,
-            "agents": list(self.agents),
-        }
-        if self.counts is not None:
-            reported["counts"] = list(self.counts)
-        if self.points is not None:
-            reported["points"] = list(self.points)
-        if self.distinct is not None:
-            reported["distinct"] = self.distinct
-        if self.node is not None:
-            reported["node"] = self.node
-        if self.gate is not None:
-            reported["gate"] = self.gate
-        if self.milestone is not None:
-            reported["milestone"] = self.milestone
-        if self.shared:
-            reported["shared"] = shared_field(self.shared)
-        if self.void:
-            reported["void"] = self.void
-        if self.point_sums.rounds:
-            reported[POINT_SUMS] = self.point_sums.stored()
+        fields = ResultFields(
+            key=self.key,
+            config=self.config,
+            work_id=self.work_id,
+            source=self.source,
+            at_wall_ms=self.at_wall_ms,
+            agents=self.agents,
+            counts=self.counts,
+            points=self.points,
+            distinct=self.distinct,
+            node=self.node,
+            gate=self.gate,
+            milestone=self.milestone,
+            shared=shared_field(self.shared) if self.shared else None,
+            void=self.void or None,
+            point_sums=self.point_sums.stored() if self.point_sums.rounds else None,
+        )
         # The fast encoder gives the same bytes, except for floats and for characters that it need not escape.
         has_floats = self.points is not None or self.point_sums.rounds
-        if not has_floats and (encoded := _FAST.encode(reported)).isascii() and b"\x7f" not in encoded:
+        if not has_floats and (encoded := _FAST.encode(fields)).isascii() and b"\x7f" not in encoded:
             return encoded
-        return _CANONICAL.encode(reported).encode()
+        return _CANONICAL.encode(msgspec.to_builtins(fields)).encode()
 
     @classmethod
     def of_body(cls, body: str | bytes) -> GameResult | None:
@@ -173,43 +184,46 @@ class GameResult:
     @classmethod
     def of_map(cls, reported: object) -> GameResult | None:
         """Build a result from the fields of its decoded JSON. Return None if they are invalid."""
-        if not isinstance(reported, Mapping):
-            return None
-        key, config, work_id = reported.get("key"), reported.get("config"), reported.get("work_id")
-        source, at_wall_ms = reported.get("source"), reported.get("at_wall_ms")
+        return cls.of_fields(ResultFields.of(reported))
+
+    @classmethod
+    def of_fields(cls, reported: ResultFields) -> GameResult | None:
+        """Return None if the fields are invalid."""
+        key, config, work_id = reported.key, reported.config, reported.work_id
+        source, at_wall_ms = reported.source, reported.at_wall_ms
         if not (_is_text(key, RESULT_KEY_CHARS_MAX) and _is_text(config, CONFIG_CHARS_MAX) and CONFIG.match(config)):
             return None
         if not (
             _is_text(work_id, RESULT_KEY_CHARS_MAX) and source in WORK_TYPES and _is_count(at_wall_ms, WALL_MS_MAX)
         ):
             return None
-        agents, counts, points = _agents(reported.get("agents"), source), None, None
+        agents, counts, points = _agents(reported.agents, source), None, None
         if agents is None:
             return None
         players = int(config[-2])
         shared: Shared = ()
         void = 0
-        if reported.get("points") is None:
-            counts = _counts(reported.get("counts"))
-            if _is_count(reported.get("void"), RESULT_GAMES_MAX):
-                void = reported["void"]
+        if reported.points is None:
+            counts = _counts(reported.counts)
+            if _is_count(reported.void, RESULT_GAMES_MAX):
+                void = reported.void
             if counts is None or len(agents) != 2 or not sum(counts) + void:
                 return None
             _, draws, _ = counts
-            shared = read_shared(reported.get("shared"), draws, players) or ()
+            shared = read_shared(reported.shared, draws, players) or ()
         else:
-            points = _points(reported["points"], players)
-            if points is None or len(agents) != players or reported.get("counts") is not None:
+            points = _points(reported.points, players)
+            if points is None or len(agents) != players or reported.counts is not None:
                 return None
-        distinct = distinct_of(reported, sum(counts) - 1) if counts else None
-        node = given if _is_text(given := reported.get("node"), RESULT_KEY_CHARS_MAX) else None
-        sums = PointSums.read(reported.get(POINT_SUMS), sum(counts or ()))
+        distinct = distinct_of({"distinct": reported.distinct}, sum(counts) - 1) if counts else None
+        node = given if _is_text(given := reported.node, RESULT_KEY_CHARS_MAX) else None
+        sums = PointSums.read(reported.point_sums, sum(counts or ()))
         result = cls(
             key, config, work_id, source, at_wall_ms, agents, counts, points, distinct, node, None, shared, void, sums
         )
-        if type(reported.get("milestone")) is bool:
-            result = result.with_milestone(reported["milestone"])
-        return result.with_gate(reported["gate"]) if type(reported.get("gate")) is bool else result
+        if type(reported.milestone) is bool:
+            result = result.with_milestone(reported.milestone)
+        return result.with_gate(reported.gate) if type(reported.gate) is bool else result
 
 
 def identity(name: str, simulations: int | None) -> str:

@@ -55,7 +55,7 @@ class Score:
     @property
     def elo(self) -> Interval:
         """A perfect score sets only one bound, which is also its value. The other is ``ELO_SHOWN_MAX``."""
-        value, low, high = elo(self.tally, self.players).rounded(SHOWN_DIGITS).values()
+        value, low, high = elo(self.tally, self.players).round(SHOWN_DIGITS)
         if value == ELO_SHOWN_MAX:
             return Interval(low, low, value)
         if value == -ELO_SHOWN_MAX:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ringraft.payloads.games import MatchResult
 from ringraft.state.training.match_counts import COUNTS, distinct_of, read_shared, void_games
 from ringraft.training.ratings.statistics import Tally, between_two, is_uneven, wilson
 from ringraft.worker.games.check import Play, Seating
@@ -48,5 +49,6 @@ def _play_itself(play: Play, players: int, first_games: int) -> Tally | None:
 
 def _tally_of(result: Mapping[str, Any], asked: int) -> Tally:
     wins, draws, losses = (result[name] for name in COUNTS)
-    shared, void = read_shared(result.get("shared"), draws) or (), void_games(result, result["games"], asked)
-    return Tally.of(wins, draws, losses, distinct_of(result, result["games"]), shared, void)
+    match = MatchResult.of(result)
+    shared, void = read_shared(match.shared, draws) or (), void_games(result, match.games, asked)
+    return Tally.of(wins, draws, losses, distinct_of(result, match.games), shared, void)

@@ -18,10 +18,12 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
 from ringraft.base.outcomes import ELO_SHOWN_MAX as ELO_SHOWN_MAX
 from ringraft.games.points import NO_POINTS, PointSums
+from ringraft.responses.ratings import Interval as ShownInterval
+from ringraft.responses.training import Counts, Pairs
 from ringraft.state.training.match_counts import POINT, Rotations, Shared, sum_rotations, sum_shared
 
 Z_95: Final = 1.959963984540054
@@ -79,7 +81,7 @@ class Tally:
         if min(self.wins, self.draws, self.losses) < 0:
             raise ValueError(f"game counts must not be below 0: {self.wins}, {self.draws}, {self.losses}")
 
-    def as_fields(self) -> dict[str, int]:
+    def as_fields(self) -> Counts:
         return {"games": self.games, "wins": self.wins, "draws": self.draws, "losses": self.losses}
 
     def __add__(self, other: Tally) -> Tally:
@@ -258,8 +260,12 @@ class Interval:
     low: float
     high: float
 
-    def rounded(self, digits: int) -> dict[str, float]:
-        return {"value": round(self.value, digits), "low": round(self.low, digits), "high": round(self.high, digits)}
+    def round(self, digits: int) -> tuple[float, float, float]:
+        return round(self.value, digits), round(self.low, digits), round(self.high, digits)
+
+    def rounded(self, digits: int) -> ShownInterval:
+        value, low, high = self.round(digits)
+        return {"value": value, "low": low, "high": high}
 
     @property
     def negated(self) -> Interval:
@@ -292,12 +298,12 @@ def score_interval(tally: Tally, players: int = 2, z: float = Z_95) -> Interval:
     return wilson(tally, z * math.sqrt(dispersion), players)
 
 
-def pairs_view(tally: Tally, players: int) -> dict[str, Any]:
+def pairs_view(tally: Tally, players: int) -> Pairs:
     """Return the fields that show a paired tally's rotations. Only two players have a pentanomial."""
     if not tally.is_paired(players):
         return {}
     counts = [count for _, count in tally.samples(players)[0]]
-    return {"pairs": sum(counts)} | ({"pentanomial": counts} if players == 2 else {})
+    return Pairs(pairs=sum(counts), pentanomial=counts) if players == 2 else Pairs(pairs=sum(counts))
 
 
 def is_uneven(against_itself: Tally, players: int) -> bool:

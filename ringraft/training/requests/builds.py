@@ -8,6 +8,8 @@ from typing import Any, Final
 from ringraft.base.schema import Fault
 from ringraft.games import builds
 from ringraft.games.description import Description
+from ringraft.payloads.games import BuildConfig
+from ringraft.payloads.plans import PlanConfig
 from ringraft.run_key import RunKey
 from ringraft.state.payloads import unpacked_map
 from ringraft.state.tables import Tables
@@ -32,8 +34,8 @@ def resolved(
     if not defined:
         return dict(body)
     for name, build in defined.items():
-        if "agent" in build:
-            named = agent_names.resolved(tables, {"model": build["agent"]}, RunKey.of(key).variant)
+        if agent := BuildConfig.of(build).agent:
+            named = agent_names.resolved(tables, {"model": agent}, RunKey.of(key).variant)
             build["agent"] = model_names.resolved(tables, named, key, faults, f"/builds/{name}")["model"]
     if tables.version < NOTES_SINCE:
         defined = {name: builds.without_notes(build) for name, build in defined.items()}
@@ -47,14 +49,15 @@ def _self_play_faults(body: Mapping[str, Any], defined: builds.Builds) -> list[F
     def content_of(name: str) -> list[Any]:
         return builds.content_of(defined.get(name, {"agent": name}))
 
-    candidate = body.get("candidate", "")
+    plan = PlanConfig.of(body)
+    candidate = plan.candidate
     return [
         Fault(
             "/opponents",
             f"{opponent} has the same code and options as the candidate {candidate}, so it would play itself; "
             "commit your patch, or test the files as they are with candidate=dir:.",
         )
-        for opponent in body.get("opponents") or ()
+        for opponent in plan.opponents
         if opponent != candidate and content_of(opponent) == content_of(candidate)
     ]
 
@@ -64,11 +67,12 @@ def with_cores(tables: Tables, variant: str, config: Mapping[str, Any]) -> dict[
 
     The players move in turn, so the one with the most threads decides.
     """
-    options = [pair for build in builds.builds_of(config).values() for pair in build.get("options", {}).items()]
-    options += ((name, parameter["max"]) for name, parameter in config.get("parameters", {}).items())
+    plan = PlanConfig.of(config)
+    options = [pair for build in plan.builds.values() for pair in BuildConfig.of(build).options.items()]
+    options += ((name, parameter["max"]) for name, parameter in plan.parameters.items())
     counts = [value for name, value in options if name.lower() == THREADS and type(value) in (int, float)]
-    by_stage = config.get("stage_requirements", {})
-    is_stated = "cpus" in {**config.get("requirements", {}), **by_stage.get("match", {})}
+    by_stage = plan.stage_requirements
+    is_stated = "cpus" in {**plan.requirements, **by_stage.get("match", {})}
     if not counts or is_stated or max(counts) <= _declared_cpus(tables, variant):
         return dict(config)
     return {**config, "stage_requirements": {**by_stage, "match": {**by_stage.get("match", {}), "cpus": max(counts)}}}

@@ -8,6 +8,7 @@ from typing import Any
 
 from ringraft.base.schema import nearest, shown
 from ringraft.games.description import Description
+from ringraft.payloads.games import GameConfig
 from ringraft.run_key import RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.boards import game_named
@@ -54,7 +55,7 @@ def _nearest_game(name: str, added: frozenset[str], offered: frozenset[str]) -> 
 
 def of_config(tables: Tables | None, config: Mapping[str, Any]) -> Description:
     """The game that an item's config names. The name may be unknown, missing or invalid."""
-    name = config.get("board_type")
+    name = GameConfig.of(config).board_type
     if tables is not None and tables.games and type(name) is str and (record := game_named(tables, name)):
         return catalog.registered(record, name)
     return catalog.named(name)
@@ -90,7 +91,7 @@ def variant_with_board(tables: Tables, variant: str) -> str:
 
 def with_board(tables: Tables | None, config: dict[str, Any]) -> dict[str, Any]:
     """Return the config with the board that its ``board_type`` stands for."""
-    name = config.get("board_type")
+    name = GameConfig.of(config).board_type
     if tables is None or not tables.games or type(name) is not str:
         return config
     board_type = board_type_of(tables, name)

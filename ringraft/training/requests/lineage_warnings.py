@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ringraft.payloads.games import ModelConfig, TrainingConfig
 from ringraft.run_key import RunKey
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.tables import Tables
@@ -31,7 +32,7 @@ def of_item(tables: Tables, work_id: str) -> list[str]:
     run = _names(trainers_of(tables, key))
     apart = f"to try something apart, cancel {item.spec.work_id} and start a loop with another name"
     if not new.has_state:
-        is_judged = unpacked_map(new.config).get("judge") is not None
+        is_judged = TrainingConfig.of(unpacked_map(new.config)).judge is not None
         return (
             [f"this training's model may become the best of {key}, which {run} trains; {apart}"]
             if run and is_judged
@@ -52,12 +53,16 @@ def of_trainer(tables: Tables, key: str, name: str, config: Mapping[str, Any], *
             f"{others} already trains {key}, so both will share {shared} and its best model; "
             "to keep them apart, cancel this one and start it under another name"
         )
-    if "model" in config and sha256_of(config["model"]) != best and _has_state(tables, key):
+    if "model" in config and sha256_of(ModelConfig.of(config).model) != best and _has_state(tables, key):
         found.append(
             f"the trainer's state of {key} stays, so trainings go on from it whatever model is; "
             f"to go back, use {rollback_line(key, 'GENERATION')}; to start afresh, use another name"
         )
-    elif (model := sha256_of(config.get("model"))) and not _has_state(tables, key) and _reads_only_state(tables, key):
+    elif (
+        (model := sha256_of(ModelConfig.of(config).model))
+        and not _has_state(tables, key)
+        and _reads_only_state(tables, key)
+    ):
         found.append(
             f"the trainer of {key} reads {{state}}, which is empty, so its first training starts from nothing "
             f"whatever model is; to go on from that model's state and games, cancel {name} and start a loop under a "
@@ -72,7 +77,7 @@ def of_trainer(tables: Tables, key: str, name: str, config: Mapping[str, Any], *
 
 def of_player(tables: Tables, key: str, config: Mapping[str, Any]) -> list[str]:
     """For a self-play campaign whose model does not follow the run's best one."""
-    warnings, model = [], sha256_of(config.get("model")) or b""
+    warnings, model = [], sha256_of(ModelConfig.of(config).model) or b""
     for loop in tables.loops.values():
         max_lag = None if loop.has_ended or source_of(tables, loop.key) != key else settings_of(loop).max_lag
         if max_lag is None:

@@ -13,6 +13,8 @@ from ringraft.base.schema import shown
 from ringraft.games.arguments import MODEL_FIELDS
 from ringraft.games.builds import builds_of
 from ringraft.games.description import Description, Params
+from ringraft.payloads.games import GameConfig, TrainingConfig
+from ringraft.payloads.plans import PlanConfig
 from ringraft.run_key import RunKey
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked_map
@@ -90,7 +92,7 @@ def _concerned(tables: Tables, key: str, config: Mapping[str, Any]) -> dict[str,
     models = [model_of(agent)[0] for agent in _agents_in(config) if isinstance(agent, str)]
     runs = [run for model in models if model and (run := _owner(tables, key, model.lower()))]
     names_all = "agents" in config or "seats" in config or ("candidate" in config and "opponent" in config)
-    if config.get("promote") or not (names_all or "planner" in config) or (not runs and RunKey.of(key).name):
+    if PlanConfig.of(config).promote or not (names_all or "planner" in config) or (not runs and RunKey.of(key).name):
         runs.insert(0, key)
     runs = runs or runs_of(tables, RunKey.of(key).variant)
     return {run: params for run in runs if (params := params_of_run(tables, run)) is not None}
@@ -109,9 +111,9 @@ def _with_params(game: Description, config: dict[str, Any], params: Params) -> d
         name: value
         for name, value in params.items()
         if (game.match_params is None or name in game.match_params)
-        and not game.params_faults(config.get("num_players"), {name: value})
+        and not game.params_faults(GameConfig.of(config).num_players, {name: value})
     }
-    if not taken or not isinstance(config.get("params") or {}, dict):
+    if not taken or not isinstance(GameConfig.of(config).params or {}, dict):
         return config
     return dict(sorted({**config, "params": dict(sorted({**taken, **params_of(config)}.items()))}.items()))
 
@@ -125,11 +127,11 @@ def for_match(tables: Tables, key: str, config: dict[str, Any]) -> dict[str, Any
     runs = {} if game.match_params == () else _concerned(tables, key, config)
     if not runs:
         return config
-    if config.get("promote"):
+    if PlanConfig.of(config).promote:
         return _with_params(game, config, runs.get(key, {}))
     (run, params), differing = next(iter(runs.items())), _differing(game, runs.values())
     config = _with_params(game, config, {name: value for name, value in params.items() if name not in differing})
-    if config.get("planner") == "gauntlet" and "opponents" not in config and len(runs) == 1 and run != key:
+    if PlanConfig.of(config).planner == "gauntlet" and "opponents" not in config and len(runs) == 1 and run != key:
         # The best model of ``key`` would be an opponent, although it may have learned other rules.
         if RunKey.of(run).name and _differing(game, (params, params_of_run(tables, key) or {})):
             return dict(sorted({**config, "name": RunKey.of(run).name}.items()))
@@ -168,7 +170,7 @@ def departure(tables: Tables, key: str, config: Mapping[str, Any]) -> Departure 
 def _plays_on_default_scale(game: Description, config: Mapping[str, Any]) -> bool:
     """Return whether a match has agents that are rated under one name, whatever its parameters. A build is not."""
     agents = _agents_in(config)
-    if game.source != BUNDLE or config.get("promote") or "judge" in config or not agents:
+    if game.source != BUNDLE or PlanConfig.of(config).promote or "judge" in config or not agents:
         return False
     return len(agents) < 2 or not all(isinstance(agent, str) and agent in builds_of(config) for agent in agents)
 
@@ -187,7 +189,7 @@ def item_warnings(tables: Tables, new: NewItem) -> list[str]:
         return []
     config = unpacked_map(new.config)
     if new.work_type == TRAINING:
-        if config.get("judge") is None or not game_catalog.of_config(tables, config).match_params:
+        if TrainingConfig.of(config).judge is None or not game_catalog.of_config(tables, config).match_params:
             return []
         config.pop("model", None)
     found = departure(tables, key_of(new), config)

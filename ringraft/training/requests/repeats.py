@@ -13,6 +13,7 @@ from typing import Any
 import msgpack
 
 from ringraft.games.arguments import BEST, MODEL_FIELDS
+from ringraft.payloads.games import GameConfig
 from ringraft.run_key import RunKey
 from ringraft.state.model import NewItem
 from ringraft.state.payloads import unpacked_map
@@ -40,7 +41,7 @@ def is_repeat(tables: Tables, key: str, sent: dict[str, Any], stored: Mapping[st
         if field in sent and _names_same_models(tables, key, sent[field], stored.get(field)):
             sent[field] = stored.get(field)
     added = {name: value for name, value in params_of(stored).items() if name not in params_of(sent)}
-    if added and isinstance(sent.get("params") or {}, dict):
+    if added and isinstance(GameConfig.of(sent).params or {}, dict):
         had = {_packed(pair) for pair in _params_of_runs(tables, RunKey.of(key).variant, stored)}
         if any(_packed(pair) not in had for pair in changes.named_params(added).items()):
             return False
@@ -66,7 +67,7 @@ def _params_of_runs(tables: Tables, variant: str, config: Mapping[str, Any]) -> 
         if loop.class_key == variant:
             configs += (loop.settings, loop.changes)
     for packed in configs:
-        yield from changes.named_params(unpacked_map(packed).get("params")).items()
+        yield from changes.named_params(GameConfig.of(unpacked_map(packed)).params).items()
     for key, record in tables.run_changes.items():
         if RunKey.of(key).variant == variant:
             for change in record.changes:

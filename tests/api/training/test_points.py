@@ -213,12 +213,12 @@ def test_the_ratings_follow_the_points(candidate, opponent):
 
 @pytest.mark.parametrize(("score", "is_slight"), [(98.8, True), (50, False)])
 def test_a_slightly_lower_score_is_no_fall(score, is_slight):
-    assert decline.is_slight({"points": mean_points.match_view(tally_of([(100, score)] * 60))}) == is_slight
+    assert decline.is_slight(mean_points.match_view(tally_of([(100, score)] * 60))) == is_slight
 
 
 @pytest.mark.parametrize("base", [0, -20_000])
 def test_a_constant_in_all_scores_hides_no_fall(base):
-    fallen = {"points": mean_points.match_view(tally_of([(base + 660, base)] * 60))}
+    fallen = mean_points.match_view(tally_of([(base + 660, base)] * 60))
     assert not decline.is_slight(fallen, run_lead=660)
 
 

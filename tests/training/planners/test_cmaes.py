@@ -150,7 +150,8 @@ def test_optimiser_state_passes_between_steps_as_a_file(tmp_path: Path) -> None:
             "a repeated step stores the same file"
         )
 
-    done = {item["work_id"]: {"state": "COMPLETED", "result": near(item).result} for item in outcome.spawn}
+    completed = {"state": "COMPLETED", "error": None, "artifacts": None, "history": [], "finished_at": None}
+    done = {item["work_id"]: {**item, **completed, "result": near(item).result} for item in outcome.spawn}
     (scratch / SURROUNDINGS_FILE).write_text(json.dumps({"dependencies": done}))
     following = Task(outcome.then["work_id"], "plan", 1, outcome.then["config"], scratch, output, store.root)
     with pytest.raises(FileMissing):

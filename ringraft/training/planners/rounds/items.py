@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from ringraft.payloads.games import MatchConfig
 from ringraft.state.model import Purpose
 from ringraft.state.training.lag import choose_player
-from ringraft.training.plan_item import ORIGIN_FIELD
+from ringraft.training.plan_item import PlannedItem
 from ringraft.training.planners.gate import make_checks
-from ringraft.training.planners.judging import Item, Judge
+from ringraft.training.planners.judging import Judge
 from ringraft.training.planners.loop import Loop
 from ringraft.training.seeds import derived_seed
 
@@ -22,7 +23,7 @@ class Items:
         self.progress = loop.progress
         self.name = loop.progress.loop_id
 
-    def make_games(self, games: int, later: int = 0) -> list[Item]:
+    def make_games(self, games: int, later: int = 0) -> list[PlannedItem]:
         """Create self-play for the current generation, or for a later one."""
         loop = self.loop
         part = self._repeated(f"g{self._number + later}.play")
@@ -45,7 +46,7 @@ class Items:
     def training_id(self) -> str:
         return f"{self.name}.g{self._number}.{self._repeated('train')}.{self.progress.failed_trainings}"
 
-    def make_training(self) -> list[Item]:
+    def make_training(self) -> list[PlannedItem]:
         progress = self.progress
         fields = {
             "files": progress.legacy_files,
@@ -63,16 +64,16 @@ class Items:
 
     def make_gate_games(
         self, judge: Judge, players: tuple[str, str], games: range, avoided: Sequence[str]
-    ) -> list[Item]:
+    ) -> list[PlannedItem]:
         part = f"g{self._number}.judge"
         items = judge.match(part, players, games, self._seed(part), Purpose.GATE, avoided)
         return _with_origin(items, self._number, Purpose.GATE)
 
-    def make_checks(self, candidate: str, best: str) -> list[Item]:
+    def make_checks(self, candidate: str, best: str) -> list[PlannedItem]:
         items = make_checks(self.loop.judge, f"g{self._number}.judge.check", candidate, best)
         return _with_origin(items, self._number, Purpose.GATE)
 
-    def make_rating_games(self, best: str, generation_size: float, *, has_milestones: bool) -> list[Item]:
+    def make_rating_games(self, best: str, generation_size: float, *, has_milestones: bool) -> list[PlannedItem]:
         """Return the rating games, and the milestone if one is due."""
         judge, prefix, seed = self.loop.judge, f"g{self._number}.", self.loop.seed
         earlier, turn = self.progress.earlier_bests or (), self.progress.generations_done
@@ -84,20 +85,20 @@ class Items:
             milestone, self._number, Purpose.MILESTONE
         )
 
-    def make_last_milestone(self, best: str) -> list[Item]:
+    def make_last_milestone(self, best: str) -> list[PlannedItem]:
         """The final match stands in for the games against the loop's first model."""
         judge, settings = self.loop.judge, self.loop.settings
         prefix, size = f"{self._repeated('end')}.", judge.generation_size(settings.num_games, judge.gate.games)
         items = judge.milestone_matches(prefix, best, size, self.loop.seed, settings.final_games)
-        others = [item for item in items if item["config"]["opponent"] != self.progress.starting_model]
+        others = [item for item in items if MatchConfig.of(item["config"]).opponent != self.progress.starting_model]
         return _with_origin(others, self.progress.last_judged_generation, Purpose.MILESTONE)
 
-    def make_control_match(self, model: str, generation_size: float) -> list[Item]:
+    def make_control_match(self, model: str, generation_size: float) -> list[PlannedItem]:
         generation = self.progress.generations_done + 1
         items = self.loop.judge.control_match(f"g{self._number}.", model, generation, generation_size, self.loop.seed)
         return _with_origin(items, self._number, Purpose.RATING)
 
-    def make_anchor_match(self, model: str) -> list[Item]:
+    def make_anchor_match(self, model: str) -> list[PlannedItem]:
         """Return the first model's games against the agent with the fixed rating. Later models are rated by them."""
         part = self._repeated("rate") if self.progress.overrides_seen else "rate"
         players, games = (model, self.loop.game.baselines[0]), self.loop.settings.judge_games
@@ -105,16 +106,16 @@ class Items:
             games = games - games % sizes.unit or games  # No gate has items of this size.
         return _with_origin(self.loop.judge.match(part, players, range(games), self._seed(part)), 0, Purpose.TEST)
 
-    def make_final_match(self, best: str, first: str) -> list[Item]:
+    def make_final_match(self, best: str, first: str) -> list[PlannedItem]:
         part, games = self._repeated("final"), range(self.loop.settings.final_games)
         items = self.loop.judge.match(part, (best, first), games, self._seed(part), Purpose.FINAL)
         return _with_origin(items, 0, Purpose.FINAL)
 
-    def _with_model(self, work_id: str, work_type: str, fields: Mapping[str, Any], model: str | None) -> Item:
+    def _with_model(self, work_id: str, work_type: str, fields: Mapping[str, Any], model: str | None) -> PlannedItem:
         """Return an item with its ``model``. None is written out where the item would default to the best model."""
         item = self.loop.game.item(work_id, self.name, work_type, fields)
         if model is not None or self.loop.game.description.items_take_best:
-            item["config"]["model"] = model
+            item["config"] |= {"model": model}
         return item
 
     @property
@@ -135,5 +136,5 @@ class Items:
         return derived_seed(self.loop.seed, part, bits=53)
 
 
-def _with_origin(items: list[Item], generation: int, purpose: Purpose) -> list[Item]:
-    return [item | {ORIGIN_FIELD: (generation, purpose)} for item in items]
+def _with_origin(items: list[PlannedItem], generation: int, purpose: Purpose) -> list[PlannedItem]:
+    return [item | {"origin": (generation, purpose)} for item in items]

@@ -16,6 +16,7 @@ from typing import Any, Final
 from ringraft.base.endings import ArgumentError
 from ringraft.games import repeats
 from ringraft.games.loop_settings import changed
+from ringraft.payloads.games import TrainingResult
 from ringraft.state.legacy import file_lists, ids
 from ringraft.state.model import OPTIONAL_MATCHES, Purpose
 from ringraft.state.times import rfc3339
@@ -29,9 +30,9 @@ from ringraft.state.training.results import (
     wants_more_games,
     with_replaced,
 )
-from ringraft.training.plan_item import plan_item
+from ringraft.training.plan_item import PlannedItem, plan_item
 from ringraft.training.planners import checking, gate
-from ringraft.training.planners.judging import Gate, Item, Judge
+from ringraft.training.planners.judging import Gate, Judge
 from ringraft.training.planners.loop import Loop, needs_dataset
 from ringraft.training.planners.loop_progress import (
     AFTER_GATE,
@@ -93,7 +94,7 @@ class LoopStep:
         """The games of the current generation that stay usable, while the others are played again."""
         self._has_begun = progress.step != AFTER_LAST_MATCHES
         """Whether a generation is under way. It is finished even if ``loop set`` has lowered ``generations``."""
-        self._rating_games: list[Item] = []
+        self._rating_games: list[PlannedItem] = []
         self._promotion: dict[str, Any] = {}
         if progress.legacy_files is not None and needs_dataset(loop.settings):
             progress.window_files = len(progress.legacy_files)
@@ -162,7 +163,7 @@ class LoopStep:
             is_in_lockstep=self._settings.is_in_lockstep,
         )
 
-    def _wait_for(self, items: Sequence[Item], next_step: str) -> Step:
+    def _wait_for(self, items: Sequence[PlannedItem], next_step: str) -> Step:
         progress = self._progress
         progress.step = next_step
         progress.step_number += 1
@@ -321,8 +322,8 @@ class LoopStep:
         if training.window is not None:
             progress.window_files = training.window["files"]
         if wants_more_games(training.reported) and self._settings.games_from:
-            window = training.window or {}
-            total_games = window.get("total_games", 0) + window.get("abandoned_games", 0)
+            window = training.window
+            total_games = 0 if window is None else window["total_games"] + window.get("abandoned_games", 0)
             return self._wait_for_others_games(work_id, total_games, training.finished_wall_ms)
         progress.wait_for_games = None
         if wants_more_games(training.reported):
@@ -331,7 +332,7 @@ class LoopStep:
             return None
         model = trained_model(training.result, training.artifacts) if training.state == "COMPLETED" else None
         if model is not None:
-            return self._record_model(model.hex(), training.reported)
+            return self._record_model(model.hex(), TrainingResult.of(training.reported))
         progress.failed_trainings += 1
         if training.has_timed_out:
             progress.training_salt = [
@@ -359,15 +360,16 @@ class LoopStep:
         self._progress.wait_for_games = [waits + 1, idle_waits + 1, games]
         step = self._wait_for((), AFTER_PLAY)
         wait_ms = min(WAIT_MS_MAX, FIRST_WAIT_MS << min(waits, IDLE_WAITS_MAX))
-        return replace(step, then={**(step.then or {}), "not_before": rfc3339(since_wall_ms + wait_ms)})
+        assert step.then is not None
+        return replace(step, then={**step.then, "not_before": rfc3339(since_wall_ms + wait_ms)})
 
-    def _record_model(self, model: str, result: Mapping[str, Any]) -> Step | None:
+    def _record_model(self, model: str, result: TrainingResult) -> Step | None:
         progress = self._progress
         progress.skip_to_generation(self._standing.generations.get(model, 0))
         progress.drop_candidate()
         progress.candidate = model
-        progress.candidate_positions = _number(result.get("positions"))
-        losses = [_number(result.get(name)) for name in ("policy_loss", "value_loss")]
+        progress.candidate_positions = _number(result.positions)
+        losses = [_number(result.policy_loss), _number(result.value_loss)]
         if losses != [None, None]:
             progress.candidate_losses = losses
         if model != progress.best:
