@@ -394,8 +394,10 @@ class MatchVerdict(Words):
     state: Literal["unclear", "clear"]
 
 
-class CheckVerdict(Words):
-    state: Literal["collapsed", "no_collapse", "undecided"]
+class GauntletVerdict(Words):
+    """A match has one of the first two states, and a collapse check one of the others."""
+
+    state: Literal["unclear", "clear", "collapsed", "no_collapse", "undecided"]
 
 
 class Match(TypedDict):

@@ -4,7 +4,7 @@ from typing import Literal, NotRequired, TypedDict
 
 from ringraft.responses.parts import GitCommit, Json, Time, Traffic
 from ringraft.responses.play import GamesLag
-from ringraft.responses.ratings import CheckVerdict, Interval, MatchPoints, MatchVerdict
+from ringraft.responses.ratings import GauntletVerdict, Interval, MatchPoints
 
 
 class EarlierModel(TypedDict):
@@ -520,7 +520,7 @@ class GauntletFigures(Score, NamedAgents, total=False):
     """The parameters of its matches, such as the clock."""
     opponents: list[Opponent]
     test: SequentialTest
-    verdict: MatchVerdict | CheckVerdict
+    verdict: GauntletVerdict
     """Of a finished match between runs, and of a collapse check. It takes the place of `decision`."""
     builds: dict[str, Build]
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ringraft.payloads.plans import gauntlet_report
-from ringraft.responses.ratings import CheckVerdict
+from ringraft.responses.ratings import GauntletVerdict
 from ringraft.training.ratings import decline
 from ringraft.training.ratings.statistics import Decision
 
@@ -15,7 +15,7 @@ CHECK_ID: Final = re.compile(r"loop-[0-9a-f]{12}\.g\d+\.check\Z")
 """As ``controller.checks`` names it."""
 
 
-def judge_check(progress: Mapping[str, Any], run_lead: float) -> CheckVerdict:
+def judge_check(progress: Mapping[str, Any], run_lead: float) -> GauntletVerdict:
     """Word a finished check. Its candidate is an earlier model, and its opponents are the suspects, newest first."""
     report = gauntlet_report(progress)
     newest = report["opponents"][0]
