@@ -21,11 +21,12 @@ from ringraft.games.arguments import PARAMS, PLAYERS, POPULATION_MAX
 from ringraft.games.description import Tuning
 from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.payloads.games import FitnessResult
+from ringraft.payloads.plans import GivenParameter
 from ringraft.responses.training import SearchReport
 from ringraft.training import catalog
 from ringraft.training.plan_item import PlannedItem, plan_item
 from ringraft.training.planners.game import Game
-from ringraft.training.planners.parameters import PARAMETERS, Given, Parameter, estimate, parameters_of
+from ringraft.training.planners.parameters import PARAMETERS, Parameter, estimate, parameters_of
 from ringraft.training.planners.standing import NO_STANDING, Standing
 from ringraft.training.planners.steps import ConfigPart, Finished, Step
 from ringraft.training.seeds import derived_seed
@@ -73,7 +74,7 @@ BODY: Final = Object(
 
 
 class Settings(ConfigPart):
-    parameters: Given = {}
+    parameters: Mapping[str, GivenParameter] = {}
     dimensions: int | None = None
     mean: Sequence[float] = ()
     population: int = 10

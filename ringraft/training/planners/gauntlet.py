@@ -151,7 +151,7 @@ class Progress(streams.Streaming):
     traces: Mapping[str, streams.Trace] = {}
     """By opponent: the log-likelihood ratio over the games."""
     signatures: Mapping[str, Mapping[str, Sequence[str]]] = {}
-    agent_faults: dict[str, dict[str, int]] = {}
+    agent_faults: Mapping[str, dict[str, int]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -525,7 +525,7 @@ def _report(gauntlet: Gauntlet, ledger: checking.Ledger) -> GauntletReport:
     if usual := signatures.usual(gauntlet.progress.signatures):
         report["signatures"] = usual
     if gauntlet.progress.agent_faults:
-        report["faults"] = gauntlet.progress.agent_faults
+        report["faults"] = dict(gauntlet.progress.agent_faults)
     report["opponents"] = [_opponent_row(gauntlet, opponent, tally) for opponent, tally in tallies.items()]
     return report
 

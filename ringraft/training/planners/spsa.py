@@ -92,7 +92,7 @@ class Progress(streams.Streaming):
     first_error: str | None = None
     values: Sequence[float] = ()
     trace: streams.Trace = ()
-    agent_faults: dict[str, dict[str, int]] = {}
+    agent_faults: Mapping[str, dict[str, int]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,7 +215,7 @@ def _report(tuning: Tuning) -> TuningReport:
     if game.builds:
         report["builds"] = game.builds
     if progress.agent_faults:
-        report["faults"] = progress.agent_faults
+        report["faults"] = dict(progress.agent_faults)
     if progress.errors:
         report["warning"] = warning
     return {
