@@ -25,10 +25,10 @@ import psutil
 from bench.files import POLL_S, make_files
 from bench.million import WAIT_S, Voter
 from chaos.machine import machine_line
+from ringraft.bounds import IMPORT_FILES_MAX
 from ringraft.cli.demo.ports import LOCALHOST, free_ports
 from ringraft.client import Client
 from ringraft.client.files import Files
-from ringraft.state.training.decide.dataset import IMPORT_FILES_MAX
 
 COUNTS = 3
 

@@ -45,3 +45,15 @@ RESULT_GAMES_MAX = 1_000_000_000
 RESULT_KEY_CHARS_MAX = 96
 RESULT_POINTS_MAX = 1e9
 SIGNATURE_CHARS = 12
+
+IMPORT_FILES_MAX = 1000
+"""The most files, and the most items, in one command of an import."""
+IMPORT_MODELS_MAX = 100
+"""The most models in one request of an import. Numbering them takes a few milliseconds."""
+IMPORT_GENERATION_MAX = 100_000_000
+"""The highest imported generation. The run can go on from it, within the nine digits of ``RUN@N``."""
+ORIGIN_CHARS_MAX = 256
+OPPONENT_CHARS_MAX = 80
+EXCLUSION_NOTE_CHARS_MAX = 200
+OUTPUTS_MAX = 256
+"""The most groups and items whose files one request deletes."""

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypedDict, TypeVar, final
 
 from ringraft.client.errors import ApiError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.items import Items
 from ringraft.client.outages import outlasting_outages
 from ringraft.client.subject import Subject
 
 if TYPE_CHECKING:
+    from ringraft.requests.loops import LoopRecovery, NamedLoop
     from ringraft.responses import training
 
 POLL_S: Final = 1.0
@@ -22,6 +24,7 @@ Row = TypeVar("Row")
 Status = TypeVar("Status", bound="training.PlanStatus")
 
 
+@final
 class PlanCancelled(TypedDict):
     id: str
     status: str
@@ -144,15 +147,15 @@ class Loops(Plans["training.LoopRow", "training.Loop"]):
 
     async def pause(self, plan_id: str, *, key: str | None = None) -> training.LoopChanged:
         """Stop the engines, let other items finish, and start none."""
-        return await self._write("/loop/pause", {"id": plan_id}, key)
+        return await self._write("/loop/pause", fields_of(lambda: NamedLoop)(id=plan_id), key)
 
     async def resume(self, plan_id: str, *, key: str | None = None) -> training.LoopChanged:
         """Continue a paused or failed loop, with its newest code."""
-        return await self._write("/loop/resume", {"id": plan_id}, key)
+        return await self._write("/loop/resume", fields_of(lambda: NamedLoop)(id=plan_id), key)
 
     async def recover(self, plan_id: str, *, to: int | None = None, key: str | None = None) -> training.LoopRecovered:
         """Go on from a generation, by default the strongest, with the settings and the code that trained it."""
-        return await self._write("/loop/recover", {"id": plan_id, **({} if to is None else {"to": to})}, key)
+        return await self._write("/loop/recover", fields_of(lambda: LoopRecovery)(id=plan_id, to=if_given(to)), key)
 
     async def change(
         self, plan_id: str, settings: Mapping[str, Any] | None = None, /, *, key: str | None = None, **more: Any
@@ -163,5 +166,5 @@ class Loops(Plans["training.LoopRow", "training.Loop"]):
     async def _cancel_once(self, plan_id: str, report: training.Loop) -> int:
         if "busy_s" not in report:  # The cluster has no record of the loop, because it is not yet upgraded.
             return await super()._cancel_once(plan_id, report)
-        done: training.LoopChanged = await self._write("/loop/cancel", {"id": plan_id}, None)
+        done: training.LoopChanged = await self._write("/loop/cancel", fields_of(lambda: NamedLoop)(id=plan_id), None)
         return done["count"]

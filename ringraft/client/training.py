@@ -9,6 +9,7 @@ from ringraft.client.fields import fields_of, if_given
 from ringraft.client.subject import Subject, given, part
 
 if TYPE_CHECKING:
+    from ringraft.requests.datasets import DatasetImport, DatasetItemsQuery, DeletionRequest
     from ringraft.requests.games import GameRestore, NewGame
     from ringraft.requests.runs import (
         DetailsQuery,
@@ -69,7 +70,7 @@ class Games(_Deleting):
 
     async def delete(self, name: str, *, dry_run: bool = False, key: str | None = None) -> RunsDeleted:
         """Delete a game with the runs, ratings and code of all its variants. The answer says what goes, and when."""
-        return await self._delete({"game": name, "dry_run": dry_run}, key)
+        return await self._delete(fields_of(lambda: DeletionRequest)(game=name, dry_run=dry_run), key)
 
 
 class Datasets(Subject):
@@ -90,8 +91,10 @@ class Datasets(Subject):
 
         The answer's ``next`` is the next page's ``first``.
         """
-        path = f"/datasets/{part(dataset)}/items"
-        return await self._get(path, first=first, end=end, born=born, excluded=excluded or None)
+        query = fields_of(lambda: DatasetItemsQuery)(
+            first=if_given(first), end=end, born=born, excluded=if_given(excluded or None)
+        )
+        return await self._get(f"/datasets/{part(dataset)}/items", **query)
 
     async def exclude(self, dataset: str, *, key: str | None = None, **fields: Any) -> training.ExclusionChanged:
         """Keep the games that meet all the given conditions out of every window from now on.
@@ -107,7 +110,8 @@ class Datasets(Subject):
 
     async def add(self, dataset: str, source: str, **fields: Any) -> training.Imported:
         """Add uploaded games or models. The fields are those of ``POST /datasets/{dataset}/import``."""
-        return await self._send(f"/datasets/{part(dataset)}/import", {"source": source, **fields})
+        body = fields_of(lambda: DatasetImport)(source=source, **fields)
+        return await self._send(f"/datasets/{part(dataset)}/import", body)
 
     async def delete(self, dataset: str) -> training.DatasetDeleted:
         """Forget the games and the trainer's state. The models and ratings stay."""
@@ -173,4 +177,5 @@ class Models(_Deleting):
         self, runs: Sequence[str], *, all_variants: bool = False, dry_run: bool = False, key: str | None = None
     ) -> RunsDeleted:
         """Delete whole runs, each given as ``GAME[:NAME]``. The answer says what goes, what stays, and when."""
-        return await self._delete({"runs": list(runs), "all_variants": all_variants, "dry_run": dry_run}, key)
+        body = fields_of(lambda: DeletionRequest)(runs=list(runs), all_variants=all_variants, dry_run=dry_run)
+        return await self._delete(body, key)

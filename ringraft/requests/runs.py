@@ -4,7 +4,20 @@ from collections.abc import Sequence
 from typing import Annotated
 
 from ringraft.base.run_name import RUNS_COMPARED_MAX
-from ringraft.base.schema import ID_CHARS_MAX, INTEGER_MAX, NAME, Array, Boolean, Field, Integer, Nullable, String
+from ringraft.base.schema import (
+    ID_CHARS_MAX,
+    INTEGER_MAX,
+    NAME,
+    Array,
+    Boolean,
+    Field,
+    Integer,
+    Map,
+    Nullable,
+    Number,
+    String,
+)
+from ringraft.bounds import WEIGHTS_MAX
 from ringraft.games.arguments import CONTENT, GENERATION, NAMED_MODEL
 from ringraft.requests.base import AT_RUN_TIME, PAGE_DEFAULT, PAGE_MAX, Request
 from ringraft.run_key import UNNAMED
@@ -99,3 +112,13 @@ class ExperimentsQuery(Request):
     ] = ()
     loss: Annotated[str | None, Field(AT_RUN_TIME, "Which of `losses` to give in `loss_curves`.")] = None
     generation: Annotated[int | None, Field(NUMBER, "Compare all groups after this generation.")] = None
+
+
+class Curriculum(Request):
+    curriculum: Annotated[
+        dict[str, float | None],
+        Field(
+            Map(Nullable(Number(0, 1)), WEIGHTS_MAX, NAME),
+            "A score from 0 to 1 for each game or variant, which raises its scheduling weight; null removes it.",
+        ),
+    ]

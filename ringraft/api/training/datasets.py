@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, cast
+from typing import cast
 
 from ringraft.api.files.check import FILE_CHECK
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, BodyLimit, Call, Consistency, Route
-from ringraft.api.server.verbs import Body
 from ringraft.api.training import exclusions, older_games
 from ringraft.api.training.dataset_names import NAMED, dataset_of, key_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Nullable, Object, String
-from ringraft.bounds import COUNT_MAX
 from ringraft.duties.missing_files import Undecided
-from ringraft.requests.leases import PackedState
+from ringraft.requests.datasets import DatasetImport, DatasetItemsQuery, ImportedItem
 from ringraft.requests.work import WindowQuery, window_size
 from ringraft.responses.parts import Items
 from ringraft.responses.training import (
@@ -38,10 +35,8 @@ from ringraft.state.records import DatasetRecord, VolumeRecord
 from ringraft.state.tables import Tables
 from ringraft.state.training import datasets, generations
 from ringraft.state.training.boards import share_boards
-from ringraft.state.training.decide.dataset import GENERATION_MAX, IMPORT_FILES_MAX, IMPORT_MODELS_MAX, ORIGIN_CHARS_MAX
 from ringraft.state.training.exclusions import Filter, filter_of, rules_of
 from ringraft.state.training.health import use_view
-from ringraft.state.training.league import OPPONENT_CHARS_MAX
 from ringraft.state.training.loops import live_items
 from ringraft.state.training.pages import UNKNOWN, Origin, Played, items_of, rows_of
 from ringraft.state.training.totals import Totals
@@ -54,42 +49,6 @@ PAGE_FILES = 2000
 """A page of items ends once it has this many files or items, which take a few milliseconds to encode."""
 PAGES_MAX = 100
 """It also ends after this many stored pages, so it may be empty where games are excluded."""
-SHA256 = String(64, 64, "^[0-9a-f]{64}$", "a SHA-256")
-AMOUNT = Integer(0, COUNT_MAX)
-POSITION = Integer(0, INTEGER_MAX)
-FILE = Object({"sha256": Field(SHA256, required=True), "bytes": Field(AMOUNT, required=True)})
-PLAYED = Object(
-    {
-        "games": Field(AMOUNT, required=True),
-        "rows": Field(AMOUNT, "Default: 0."),
-        "time_ms": Field(POSITION, "When they were played, in milliseconds since 1970. Default: now."),
-        "files": Field(Array(FILE, IMPORT_FILES_MAX), required=True),
-        "work_id": Field(Nullable(String(ORIGIN_CHARS_MAX)), "Its origin, like the next five, as an export has it."),
-        "node": Field(Nullable(String(ORIGIN_CHARS_MAX))),
-        "model": Field(Nullable(SHA256)),
-        "generation": Field(Nullable(AMOUNT)),
-        "version": Field(Nullable(AMOUNT)),
-        "opponent": Field(Nullable(String(OPPONENT_CHARS_MAX))),
-    }
-)
-IMPORT = Object(
-    {
-        "source": Field(SHA256, "Identifies the import, such as a hash of its list of files.", required=True),
-        "offset": Field(AMOUNT, "The number of the import's items before `items`. Default: 0.", refers=True),
-        "items": Field(Array(PLAYED, IMPORT_FILES_MAX), f"Oldest first, with at most {IMPORT_FILES_MAX} files in all."),
-        "window": Field(
-            Nullable(Object({name: Field(AMOUNT, required=True) for name in ("games", "items", "files")})),
-            "The dataset's window size until the next training.",
-        ),
-        "models": Field(Array(SHA256, IMPORT_MODELS_MAX), "Trained models, oldest first. `state` is the last one's."),
-        "generations": Field(
-            Array(Integer(1, GENERATION_MAX), IMPORT_MODELS_MAX),
-            "The numbers of the first `models`. A model gets the run's next number if that is higher.",
-        ),
-        "model": Field(Nullable(SHA256), "The new best model."),
-        "state": Field(Nullable(PackedState.schema()), "The trainer's state, as a packed directory."),
-    }
-)
 
 
 def _row(tables: Tables, dataset: DatasetRecord) -> DatasetRow:
@@ -168,38 +127,39 @@ async def states(call: Call) -> StatesInUse:
 
 async def items(call: Call) -> DatasetItems:
     """Return a page of a dataset's items, oldest first. Workers of every release read their windows here."""
-    if not call.query.get("gone"):
-        return await _page(call)
+    query = call.query_as(DatasetItemsQuery)
+    if not query.gone:
+        return await _page(call, query)
     await at_leader(call)
-    page = await _page(call)
+    page = await _page(call, query)
     with suppress(Undecided):
         files = [file["sha256"] for item in page["items"] for file in item["files"]]
         page["gone"] = sorted(await call.request.app[FILE_CHECK].gone(files))
     return page
 
 
-async def _page(call: Call) -> DatasetItems:
+async def _page(call: Call, query: DatasetItemsQuery) -> DatasetItems:
     tables = call.node.replica.machine.tables
     dataset = datasets.games_of(tables, dataset_of(call).key)
-    if call.query.get("born", dataset.born) != dataset.born:
+    if query.born not in (None, dataset.born):
         raise Problem("not_found", f"the dataset {dataset.key} that had this window was deleted")
     rows: list[PlayedItem] = []
     trainer = dataset_of(call).trainer or None
-    files, rules, wants_excluded = 0, filter_of(tables, dataset), call.query.get("excluded", False)
-    first, end = call.query.get("first", 0), call.query.get("end", dataset.totals.items)
-    older = await older_games.pages_from(call, dataset, first, None if wants_excluded else rules) if first < end else []
+    files, rules = 0, filter_of(tables, dataset)
+    first, end = query.first, dataset.totals.items if query.end is None else query.end
+    older = await older_games.pages_from(call, dataset, first, None if query.excluded else rules) if first < end else []
     if older:
         rules = Filter(rules.selections)  # The shared filter would keep these pages in memory.
         older = older[max(0, bisect_right(older, first, key=lambda page: page.before.items) - 1) :]
-    if not wants_excluded and (training := _training_that_reads(tables, dataset_of(call).key, call.query)):
+    if not query.excluded and (training := _training_that_reads(tables, dataset_of(call).key, query)):
         rules = datasets.rules_for(tables, training, rules)
     for count, page in enumerate(older or datasets.pages_of(tables, dataset, first, end)):
         if count >= PAGES_MAX:
             return {"items": rows, "next": page.before.items, "trainer": trainer}
         flags = rules.of_page(page, datasets.totals_after(tables, page)).numbers if rules else b""
-        for number, one in enumerate(items_of(page) if wants_excluded or not flags or 0 in flags else ()):
+        for number, one in enumerate(items_of(page) if query.excluded or not flags or 0 in flags else ()):
             position, is_excluded = page.before.items + number, bool(flags and flags[number])
-            if first <= position < end and (wants_excluded or not is_excluded):
+            if first <= position < end and (query.excluded or not is_excluded):
                 if max(files, len(rows)) >= PAGE_FILES:
                     return {"items": rows, "next": position, "trainer": trainer}
                 rows.append(_item_view(position, one, is_excluded=is_excluded))
@@ -208,7 +168,7 @@ async def _page(call: Call) -> DatasetItems:
     return {"items": rows, "next": following if following < end else None, "trainer": trainer}
 
 
-def _training_that_reads(tables: Tables, key: str, query: Mapping[str, Any]) -> NewItem | None:
+def _training_that_reads(tables: Tables, key: str, query: DatasetItemsQuery) -> NewItem | None:
     """Return the started training with gaps from ``max_lag`` whose window a query names.
 
     Workers of every release name a window only by ``born`` and its positions. An export asks for ``excluded`` too.
@@ -218,8 +178,8 @@ def _training_that_reads(tables: Tables, key: str, query: Mapping[str, Any]) -> 
         training, span = item.spec.new, datasets.span_of(item.spec.new)
         if span is None or training.left_out is None or not datasets.skips_old_games(tables, training):
             continue
-        is_same_end = (query.get("born"), query.get("end")) == (span.born, span.end.items)
-        if is_same_end and query.get("first", 0) >= span.start.items:
+        is_same_end = (query.born, query.end) == (span.born, span.end.items)
+        if is_same_end and query.first >= span.start.items:
             return training
     return None
 
@@ -244,51 +204,45 @@ def _item_view(position: int, one: Played, *, is_excluded: bool) -> PlayedItem:
     return view
 
 
-def _origin_of(one: Body) -> Origin:
-    model = bytes.fromhex(one.get("model") or "")
-    return Origin(one.get("work_id") or "", one.get("node") or "", model, one.get("generation"), one.get("version"))
+def _origin_of(item: ImportedItem) -> Origin:
+    return Origin(item.work_id or "", item.node or "", bytes.fromhex(item.model or ""), item.generation, item.version)
 
 
 def _without_opponent(origin: Origin) -> tuple[str, str, bytes, int | None, int | None]:
     return origin.work_id, origin.node, origin.model, origin.generation, origin.version
 
 
-def _import_op(key: str, body: Body) -> ImportGames:
+def _import_op(key: str, asked: DatasetImport) -> ImportGames:
     variant, experiment = RunKey.split(key)
-    window, state = body.get("window"), body.get("state") or {}
+    window, state = asked.window, asked.state
     played = tuple(
-        (
-            one.get("time_ms", INTEGER_MAX),
-            one["games"],
-            one.get("rows", 0),
-            tuple((bytes.fromhex(file["sha256"]), file["bytes"]) for file in one["files"]),
-        )
-        for one in body.get("items", ())
+        (item.time_ms, item.games, item.rows, tuple((bytes.fromhex(file.sha256), file.bytes) for file in item.files))
+        for item in asked.items
     )
-    origins = [_origin_of(one) for one in body.get("items", ())]
-    opponents = tuple(one.get("opponent") or "" for one in body.get("items", ()))
+    origins = [_origin_of(item) for item in asked.items]
+    opponents = tuple(item.opponent or "" for item in asked.items)
     return ImportGames(
         variant,
         experiment,
-        bytes.fromhex(body["source"]),
-        body.get("offset", 0),
+        bytes.fromhex(asked.source),
+        asked.offset,
         played,
         (window["games"], window["items"], window["files"]) if window else None,
-        tuple(map(bytes.fromhex, dict.fromkeys(body.get("models", ())))),
-        bytes.fromhex(body.get("model") or ""),
-        tuple(map(bytes.fromhex, state.get("files", ()))),
-        state.get("bytes", 0),
-        tuple(map(_without_opponent, origins)) if any(one != UNKNOWN for one in origins) else (),
+        tuple(map(bytes.fromhex, dict.fromkeys(asked.models))),
+        bytes.fromhex(asked.model or ""),
+        tuple(map(bytes.fromhex, state.files)) if state else (),
+        state.bytes if state else 0,
+        tuple(map(_without_opponent, origins)) if any(origin != UNKNOWN for origin in origins) else (),
         opponents if any(opponents) else (),
-        tuple(zip(map(bytes.fromhex, body.get("models", ())), body.get("generations", ()), strict=False)),
+        tuple(zip(map(bytes.fromhex, asked.models), asked.generations, strict=False)),
     )
 
 
 async def change(call: Call) -> Imported | DatasetDeleted:
     """Import into a dataset, or delete it. Both can be repeated, so they need no idempotency key."""
     await at_leader(call)  # Only the leader is sure to know the game.
-    key = key_of(call)
-    op = _import_op(key, call.body) if call.request.path.endswith("/import") else DeleteDataset(key)
+    key, is_import = key_of(call), call.request.path.endswith("/import")
+    op = _import_op(key, call.body_as(DatasetImport)) if is_import else DeleteDataset(key)
     tables = call.node.replica.machine.tables
     if isinstance(op, ImportGames):
         warnings = lineage_warnings.of_state_import(tables, key, op.state)
@@ -318,12 +272,7 @@ def routes() -> list[Route]:
                   "how often each of the others was, and those in files that repeat earlier ones."),
         Route("GET", "/datasets/{dataset}/items", items, (Role.READER,), "List the games of a dataset", "training",
               answers=[Answer(200, "A page, in order of play.", DatasetItems)],
-              query={"first": Field(POSITION, "The first position: a window's, or `next` of the previous page.",
-                                    refers=True),
-                     "end": Field(POSITION, "The position after the last item."),
-                     "born": Field(POSITION, "From the window. The request fails if that dataset was deleted."),
-                     "gone": Field(Boolean(), "Also find the page's files that no node has."),
-                     "excluded": Field(Boolean(), "Also list the excluded items.")},
+              query=DatasetItemsQuery.schema(),
               problems=("not_found", "store_unavailable"), path_fields=NAMED, consistency=Consistency.LINEARIZABLE,
               doc="A training item has `first`, `end` and `born` under `game_dataset.window`. Only a null `next` "
                   "ends the list. An origin that is unknown is null."),
@@ -333,7 +282,8 @@ def routes() -> list[Route]:
               doc="A node deletes any other file that a training with a lower `token` added to this dataset's state."),
         Route("POST", "/datasets/{dataset}/import", change, (Role.SUBMITTER,), "Import games", "training",
               answers=[Answer(200, "`offset` is the number of this import's items that the dataset has.", Imported)],
-              problems=("not_found", "conflict", "queue_full"), path_fields=NAMED, writes=True, body=IMPORT,
+              problems=("not_found", "conflict", "queue_full"), path_fields=NAMED, writes=True,
+              body=DatasetImport.schema(),
               body_limit=BodyLimit.BATCH, body_example={"source": "3c" * 32, "items": [ITEM_EXAMPLE]},
               doc="Upload the files first. Items that the same `source` has already added are skipped."),
         Route("POST", "/datasets/{dataset}/delete", change, (Role.ADMIN,), "Delete a dataset", "training",

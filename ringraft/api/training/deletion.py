@@ -21,14 +21,14 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_rejection
 from ringraft.base.outcomes import first_few
 from ringraft.base.request_error import RequestError
-from ringraft.base.schema import ID, NAME, Array, Boolean, Checker, Field, Object
+from ringraft.base.schema import Checker
 from ringraft.client.admin import BACKUP_LOCK_S
 from ringraft.data import whole_files
 from ringraft.data.store import IDLE_S
 from ringraft.duties.deletions import LIST_NAME, LISTED_MAX, running_backups
 from ringraft.duties.file_replication import COLLECT_EVERY_S, HURRY_S
 from ringraft.duties.run_files import ELSEWHERE, PINS, UNUSED, UPLOADS, Space, Submission, code_of, entry_context
-from ringraft.games.arguments import TRAINING
+from ringraft.requests.datasets import DeletionRequest
 from ringraft.responses.deletion import DeletedRun, DeletedSubmission, Kept, RunsDeleted
 from ringraft.run_key import RunKey
 from ringraft.state.commands import AdvanceDeletion, DeleteRuns
@@ -42,7 +42,7 @@ from ringraft.state.training import deletions, generations
 from ringraft.state.training.boards import registered_name
 from ringraft.state.training.datasets import source_of
 from ringraft.state.training.decide.cost import cost_of_run
-from ringraft.state.training.decide.deletion import LISTS_MAX, OUTPUTS_MAX, unfinished_items, why_not
+from ringraft.state.training.decide.deletion import LISTS_MAX, unfinished_items, why_not
 from ringraft.state.training.loops import live_steps
 from ringraft.state.training.runs import all_runs
 from ringraft.state.view import cost_view, rfc3339
@@ -51,25 +51,9 @@ from ringraft.training.history.loops import settings_of
 from ringraft.training.history.progress import last_activity
 from ringraft.training.requests import variants
 
-NAMES_MAX: Final = 256
-BODY: Final = Object(
-    {
-        "runs": Field(Array(TRAINING, NAMES_MAX, 1), "Each as `GAME[:NAME]`."),
-        "all_variants": Field(Boolean(), "Also delete the runs of those names in the game's other variants."),
-        "game": Field(ID, "Instead of `runs`: a game, with all its runs, ratings and code."),
-        "groups": Field(Array(ID, OUTPUTS_MAX, 1), "Instead of `runs`: groups whose finished items lose their files."),
-        "items": Field(Array(ID, OUTPUTS_MAX, 1), "Instead of `runs`: the ids of such items."),
-        "unused": Field(Boolean(), "Instead of `runs`: the files of no run, job or upload, unused for an hour."),
-        "submitters": Field(
-            Array(NAME, NAMES_MAX, 1),
-            "With `groups`: whose items. Default: a group's only submitter, or else the caller.",
-        ),
-        "dry_run": Field(Boolean(), "Say what would go, and change nothing."),
-    }
-)
 SUBJECTS: Final = ("runs", "game", "groups", "items", "unused")
 KEPT_SHOWN: Final = 200
-DELETE: Final = Verb("training/delete", Role.ADMIN, True, False, Checker(BODY))
+DELETE: Final = Verb("training/delete", Role.ADMIN, True, False, Checker(DeletionRequest.schema()))
 
 
 class Inventory(NamedTuple):
@@ -91,16 +75,17 @@ INVENTORIES: Final[web.AppKey[Counts[Inventory]]] = web.AppKey("deletion_invento
 
 async def delete(call: Call) -> RunsDeleted:
     """The command brings its own audit entry, so a dry run and a poll leave none. A refusal gets one here."""
+    asked = call.body_as(DeletionRequest)
     if sum(name in call.body for name in SUBJECTS) != 1:
         raise Problem("invalid_field", f"give exactly one of {', '.join(SUBJECTS)}")
-    if call.body.get("unused") is False:
+    if asked.unused is False:
         raise Problem("invalid_field", "unused is false, so there is nothing to delete; set it to true")
-    if "submitters" in call.body and "groups" not in call.body:
+    if asked.submitters and not asked.groups:
         raise Problem("invalid_field", "submitters chooses among the items of groups; give groups too, or leave it out")
     try:
         return await _delete(call)
     except RequestError as error:
-        if error.code in ("not_found", "conflict") and not call.body.get("dry_run"):
+        if error.code in ("not_found", "conflict") and not asked.dry_run:
             assert call.route is not None
             refusal = {"refused": error.code, **call.body}
             await audit_request(call, call.route, call.request.path, refusal, call.service.node_id)
@@ -108,7 +93,8 @@ async def delete(call: Call) -> RunsDeleted:
 
 
 async def _delete(call: Call) -> RunsDeleted:
-    command = call.command(DELETE, DeleteRuns((), outputs=_outputs_in(call)))
+    asked = call.body_as(DeletionRequest)
+    command = call.command(DELETE, DeleteRuns((), outputs=_outputs_in(asked)))
     if isinstance(fitting := fit_to_version(command, call.node.replica.machine.voter_table), Rejected):
         raise problem_from_rejection(fitting)
     await at_leader(call)
@@ -121,10 +107,9 @@ async def _delete(call: Call) -> RunsDeleted:
     if already_deleted and not op.keys:
         return answer
     _check(call.node.replica.machine.tables, op)
-    is_dry_run = bool(call.body.get("dry_run"))
     inventory = await call.request.app[INVENTORIES].result(
-        (op, is_dry_run, *call.body.get("submitters", ())),
-        lambda: _take_inventory(call, op, is_dry_run),
+        (op, asked.dry_run, *asked.submitters),
+        lambda: _take_inventory(call, op, asked.dry_run),
         min(WAIT_S, call.left_s() / 2),
     )
     if inventory is None:
@@ -141,7 +126,7 @@ async def _delete(call: Call) -> RunsDeleted:
             return answer | {"warnings": list(inventory.warnings)}
     _check(call.node.replica.machine.tables, op)
     answer = _described(call, op, inventory, answer)
-    if is_dry_run:
+    if asked.dry_run:
         return answer | {"status": "planned"}
     return await _carry_out(call, replace(op, lists=inventory.lists), answer)
 
@@ -164,17 +149,18 @@ async def _carry_out(call: Call, op: DeleteRuns, answer: RunsDeleted) -> RunsDel
 
 async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
     """Return the command, and the names under which all is deleted already. Raises Problem."""
-    if outputs := _outputs_in(call):
+    asked = call.body_as(DeletionRequest)
+    if outputs := _outputs_in(asked):
         return DeleteRuns((), by=call.principal.name, outputs=outputs), []
-    if "game" in call.body:
+    if asked.game is not None:
         await call.node.replica.wait_archived()
-        return _resolve_game(call, await call.node.archive.read(last_activity))
+        return _resolve_game(call, asked.game, await call.node.archive.read(last_activity))
     tables = call.node.replica.machine.tables
     living = {key for key in all_runs(tables) if not deletions.is_being_deleted(tables, key)}
     keys: set[str] = set()
     already_deleted = []
-    for given in call.body["runs"]:
-        named = _keys_named(tables, RunKey.parse(given).run, all_variants=bool(call.body.get("all_variants")))
+    for given in asked.runs:
+        named = _keys_named(tables, RunKey.parse(given).run, all_variants=asked.all_variants)
         if named & living:
             keys |= named & living
         elif any(key in tables.deleted_runs or deletions.is_being_deleted(tables, key) for key in named):
@@ -185,18 +171,17 @@ async def _resolve(call: Call) -> tuple[DeleteRuns, list[str]]:
     return DeleteRuns(tuple(sorted(keys)), by=call.principal.name), already_deleted
 
 
-def _outputs_in(call: Call) -> tuple[str, ...]:
-    if "unused" in call.body:
+def _outputs_in(asked: DeletionRequest) -> tuple[str, ...]:
+    if asked.unused:
         return (UNUSED,)
-    groups, items = call.body.get("groups", ()), call.body.get("items", ())
-    return tuple(sorted({*map(deletions.group_owner, groups), *map(deletions.item_owner, items)}))
+    return tuple(sorted({*map(deletions.group_owner, asked.groups), *map(deletions.item_owner, asked.items)}))
 
 
 def _items_in_queue(call: Call) -> list[Item]:
     """Return those of the request's items and of its groups."""
-    tables = call.node.replica.machine.tables
-    members = (work_id for group in call.body.get("groups", ()) for work_id in tables.indexes.groups.get(group, ()))
-    return list(filter(None, map(tables.item, (*members, *call.body.get("items", ())))))
+    tables, asked = call.node.replica.machine.tables, call.body_as(DeletionRequest)
+    members = (work_id for group in asked.groups for work_id in tables.indexes.groups.get(group, ()))
+    return list(filter(None, map(tables.item, (*members, *asked.items))))
 
 
 def _choose_submitters(call: Call, named: str, submitters: Collection[str]) -> set[str]:
@@ -204,11 +189,12 @@ def _choose_submitters(call: Call, named: str, submitters: Collection[str]) -> s
 
     Those whose files are deleted already count too, or a repeat of the request would take the next one's.
     """
-    if "groups" not in call.body or not submitters:
+    asked = call.body_as(DeletionRequest)
+    if not asked.groups or not submitters:
         return set(submitters)
     listed = first_few(sorted(submitters), variants.NAMES_SHOWN)
     chosen: set[str] = set()
-    for name in call.body.get("submitters", ()):
+    for name in asked.submitters:
         namesakes = match_submitters(submitters, name)
         if not namesakes:
             raise Problem("not_found", f"submitters: {named} has no items of {name}; give some of {listed}")
@@ -258,9 +244,9 @@ def _keys_named(tables: Tables, given: str, *, all_variants: bool) -> set[str]:
     return {key if key in known else variants.find(tables, given, variants.Use.CHANGE)}
 
 
-def _resolve_game(call: Call, archived: dict[str, int]) -> tuple[DeleteRuns, list[str]]:
+def _resolve_game(call: Call, game: str, archived: dict[str, int]) -> tuple[DeleteRuns, list[str]]:
     """``archived`` is the result of ``last_activity``, which alone knows the variants that have only results."""
-    tables, game = call.node.replica.machine.tables, call.body["game"]
+    tables = call.node.replica.machine.tables
     own_name = RunKey.split_board(game)[0]
     if game not in tables.games and own_name in tables.games:
         fix = f"give {own_name} for all boards, or delete the board's runs with ringraft delete"
@@ -353,7 +339,7 @@ async def _store_list(call: Call, content: bytes) -> bytes:
 def _empty_answer(call: Call) -> RunsDeleted:
     return {
         "status": "deleted",
-        "game": call.body.get("game"),
+        "game": call.body_as(DeletionRequest).game,
         "runs": [],
         "outputs": [],
         "submissions": [],
@@ -489,7 +475,7 @@ def routes() -> list[Route]:
                 *("queue_full", "rate_limited", "store_unavailable"),
             ),
             writes=True,
-            body=BODY,
+            body=DeletionRequest.schema(),
             audits_itself=True,
             body_forms=tuple(map(_body_form, SUBJECTS)),
             body_example={"runs": ["hex8:baseline"], "dry_run": True},

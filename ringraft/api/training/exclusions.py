@@ -12,20 +12,20 @@ from typing import Any, Final
 
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
-from ringraft.api.server.verbs import Body, Verb
+from ringraft.api.server.verbs import Verb
 from ringraft.api.training import file_names, older_games
 from ringraft.api.training.dataset_names import NAMED, dataset_of
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.base.schema import NODE_ID, Array, Boolean, Checker, Field, Integer, Object, String
-from ringraft.bounds import COUNT_MAX
+from ringraft.base.schema import Checker
+from ringraft.requests.datasets import GameSelection
 from ringraft.responses import training as shown
 from ringraft.state.commands import ExcludeGames, IncludeGames
 from ringraft.state.model import Rejected
 from ringraft.state.records import DatasetRecord, Exclusion, Selection
 from ringraft.state.tables import Tables
 from ringraft.state.training import exclusions
-from ringraft.state.training.decide.exclusion import WHY_CHARS_MAX, with_rules
+from ringraft.state.training.decide.exclusion import with_rules
 from ringraft.state.training.exclusions import Filter, rules_of
 from ringraft.state.training.pages import items_of
 from ringraft.state.training.totals import Totals
@@ -33,26 +33,8 @@ from ringraft.state.training.volumes import concerning, volumes_of
 from ringraft.state.view import rfc3339, totals_view
 from ringraft.training.history.listed_games import filter_with, listed_pages, positions
 
-NUMBER: Final = Integer(0, COUNT_MAX)
 CONDITIONS: Final = ("node", "item", "file", "generations", "version", "positions")
-BODY: Final = Object(
-    {
-        "node": Field(NODE_ID, "The worker that played the games."),
-        "item": Field(String(256, 1), "The id of a self-play item."),
-        "file": Field(String(4096, 1), "A file's SHA-256, its name, or its path in a trainer's error."),
-        "generations": Field(
-            Array(NUMBER, 2), "The first and the last generation that played; 0 is no model.", refers=True
-        ),
-        "version": Field(NUMBER, "The version of the game's code."),
-        "positions": Field(
-            Array(NUMBER, 2),
-            "The first and the last `position` of items, in place of all other conditions.",
-            refers=True,
-        ),
-        "why": Field(String(WHY_CHARS_MAX), "A note that the dataset shows with the exclusion."),
-        "dry_run": Field(Boolean(), "Only say what would change."),
-    }
-)
+BODY: Final = GameSelection.schema()
 FORMS: Final = tuple({"required": [name]} for name in CONDITIONS)
 VERBS: Final = {name: Verb(name, Role.DEVELOPER, True, False, Checker(BODY)) for name in ("exclude", "include")}
 
@@ -96,35 +78,39 @@ def rules_view(tables: Tables, rules: Sequence[Exclusion]) -> list[shown.Exclusi
     return [*map(rule_view, rules), *(rule_view(one, is_distrust=True) for one in distrusts)]
 
 
-async def _selection(call: Call, dataset: DatasetRecord, body: Body) -> tuple[Selection, str]:
+async def _selection(call: Call, dataset: DatasetRecord, asked: GameSelection) -> tuple[Selection, str]:
     """What a request selects, and the name by which it gave its file. Raises Problem."""
-    if not any(name in body for name in CONDITIONS):
+    if not any(name in call.body for name in CONDITIONS):
         raise Problem("invalid_field", f"nothing is selected: give at least one of {', '.join(CONDITIONS)}")
-    for field in ("generations", "positions"):
-        if (ends := body.get(field)) is not None and (not ends or ends[0] > ends[-1]):
-            raise Problem("invalid_field", f"{field} is {ends}: give the first and the last, such as [41, 45]")
-    if "positions" in body:
-        return _by_position(call, dataset, body), ""
-    span = body.get("generations")
-    node, item = body.get("node", "").lower(), body.get("item", "").lower()
-    selection = Selection(node, item, b"", span and (span[0], span[-1]), body.get("version"))
-    if "file" not in body:
+    generations, places = _ends("generations", asked.generations), _ends("positions", asked.positions)
+    if places is not None:
+        return _by_position(call, dataset, *places), ""
+    selection = Selection(asked.node.lower(), asked.item.lower(), b"", generations, asked.version)
+    if not asked.file:
         return selection, ""
     pages = (page async for page, _ in listed_pages(call.node.replica.machine.tables, dataset))
-    sha256, name = await file_names.resolve(call, dataset, body["file"], pages)
+    sha256, name = await file_names.resolve(call, dataset, asked.file, pages)
     return replace(selection, file=sha256), name
 
 
-def _by_position(call: Call, dataset: DatasetRecord, body: Body) -> Selection:
-    first, last = body["positions"][0], body["positions"][-1]
-    if others := [name for name in CONDITIONS if name in body and name != "positions"]:
+def _ends(field: str, ends: list[int] | None) -> tuple[int, int] | None:
+    """Raises Problem."""
+    if ends is None:
+        return None
+    if not ends or ends[0] > ends[-1]:
+        raise Problem("invalid_field", f"{field} is {ends}: give the first and the last, such as [41, 45]")
+    return ends[0], ends[-1]
+
+
+def _by_position(call: Call, dataset: DatasetRecord, first: int, last: int) -> Selection:
+    if others := [name for name in CONDITIONS if name in call.body and name != "positions"]:
         raise Problem("conflict", f"positions cannot be combined with {others[0]}; leave one out")
     if last >= dataset.totals.items:
         raise Problem("not_found", f"{dataset.key} has no position {last}; give positions below {dataset.totals.items}")
     return Selection(first=first, end=last + 1)
 
 
-async def _bounded(call: Call, dataset: DatasetRecord, selection: Selection, body: Body) -> Selection:
+async def _bounded(call: Call, dataset: DatasetRecord, selection: Selection) -> Selection:
     """Refuse what is probably a typing error, and let the search for a file or an item begin where it first is."""
     tables = call.node.replica.machine.tables
     first = await anext(positions(tables, dataset, Filter([selection])), None)
@@ -134,7 +120,7 @@ async def _bounded(call: Call, dataset: DatasetRecord, selection: Selection, bod
         return replace(selection, first=first) if selection.file or selection.item else selection
     is_known = selection.node in tables.nodes and not (selection.file or selection.item)
     if not is_known and (selection.node or selection.file or selection.item):
-        asked = " and ".join(f"{name} {body[name]}" for name in CONDITIONS if name in body)
+        asked = " and ".join(f"{name} {call.body[name]}" for name in CONDITIONS if name in call.body)
         raise Problem("not_found", f"{dataset.key} has no games of {asked}; its items list each one's origin")
     return selection
 
@@ -169,17 +155,17 @@ async def _still_excluding(
 async def change(call: Call) -> shown.ExclusionChanged:
     """Exclude games, or include them again."""
     await at_leader(call)
-    verb, body = VERBS[call.request.path.rpartition("/")[2]], call.body
+    verb, asked = VERBS[call.request.path.rpartition("/")[2]], call.body_as(GameSelection)
     tables, dataset = call.node.replica.machine.tables, dataset_of(call)
     if dataset.key not in tables.datasets:
         raise Problem("not_found", f"{dataset.key} has no games; `ringraft dataset list` shows the datasets")
     if dataset.games_from:
         raise Problem("conflict", f"{dataset.key} trains on the games of {dataset.games_from}: {verb.name} them there")
-    selection, name = await _selection(call, dataset, body)
+    selection, name = await _selection(call, dataset, asked)
     op: ExcludeGames | IncludeGames = IncludeGames(dataset.key, selection, call.principal.name)
     if verb.name == "exclude":
-        selection = await _bounded(call, dataset, selection, body)
-        op = ExcludeGames(dataset.key, selection, call.principal.name, body.get("why", ""), name)
+        selection = await _bounded(call, dataset, selection)
+        op = ExcludeGames(dataset.key, selection, call.principal.name, asked.why, name)
     before = rules_of(tables, dataset.key)
     if isinstance(op, ExcludeGames):
         rules = exclusions.excluding(before, Exclusion(selection, tables.wall_ms, op.by, op.why, name))
@@ -188,9 +174,9 @@ async def change(call: Call) -> shown.ExclusionChanged:
     if isinstance(refusal := with_rules(tables, dataset.key, rules), Rejected):
         raise Problem(refusal.code, refusal.detail)
     answer = await _effect(call, dataset, selection, before, rules, is_excluding=isinstance(op, ExcludeGames))
-    if not body.get("dry_run"):
-        await commit(call, call.command(verb, op, {**body, "dataset": dataset.key}), verb)
-    return {**answer, "dry_run": bool(body.get("dry_run"))}
+    if not asked.dry_run:
+        await commit(call, call.command(verb, op, {**call.body, "dataset": dataset.key}), verb)
+    return {**answer, "dry_run": asked.dry_run}
 
 
 async def _effect(

@@ -6,45 +6,31 @@ from typing import cast
 
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Consistency, Route
-from ringraft.api.server.verbs import Body, Verb
-from ringraft.auth.principals import Principal, Role
-from ringraft.base.schema import NAME, Checker, Field, Map, Nullable, Number, Object
-from ringraft.bounds import WEIGHT_DEFAULT, WEIGHTS_MAX
+from ringraft.api.server.verbs import Verb
+from ringraft.auth.principals import Role
+from ringraft.base.schema import Checker
+from ringraft.bounds import WEIGHT_DEFAULT
 from ringraft.duties.weights import POINTS
+from ringraft.requests.runs import Curriculum
 from ringraft.responses.scheduling import Priorities, Priority, Set
-from ringraft.state.commands import Op, SetCurriculum
+from ringraft.state.commands import SetCurriculum
 from ringraft.state.queue.scheduling.policy import weight_of
 from ringraft.state.training.decide.factor import CURRICULUM_MAX
 from ringraft.training.requests import variants
 
-CURRICULUM = Object(
-    {
-        "curriculum": Field(
-            Map(Nullable(Number(0, 1)), WEIGHTS_MAX, NAME),
-            "A score from 0 to 1 for each game or variant, which raises its scheduling weight; null removes it.",
-            required=True,
-        )
-    }
-)
-
-
-def _set(body: Body, _principal: Principal) -> Op:
-    given = body["curriculum"].items()
-    return SetCurriculum(tuple((name, None if at is None else round(at * CURRICULUM_MAX)) for name, at in given))
-
-
-SET = Verb("priorities", Role.ADMIN, True, False, Checker(CURRICULUM), _set)
+SET = Verb("priorities", Role.ADMIN, True, False, Checker(Curriculum.schema()))
 
 
 async def set_curriculum(call: Call) -> Set:
     """Set the variants' curriculum positions: scores from 0 to 1 that raise their scheduling weights."""
-    given = call.body["curriculum"]
+    given = call.body_as(Curriculum).curriculum
     if not variants.are_variants(call.node.replica.machine.tables, given):
         await at_leader(call)
     tables = call.node.replica.machine.tables
     stored = {name for of, name in tables.factors if of == "curriculum"}
     changes = variants.by_variant(tables, given, stored)
-    op = SET.build({"curriculum": changes}, call.principal)
+    scores = ((name, None if score is None else round(score * CURRICULUM_MAX)) for name, score in changes.items())
+    op = SetCurriculum(tuple(scores))
     return cast(Set, variants.with_warnings(await commit(call, call.command(SET, op), SET), changes))
 
 
@@ -87,6 +73,6 @@ def routes() -> list[Route]:
                   "computed one."),
         Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Set curriculum scores to favour variants", "work",
               answers=[Answer(200, "The number of scores changed.", Set)],
-              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CURRICULUM,
+              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=Curriculum.schema(),
               body_example={"curriculum": {"hex8_2p": 0.9}}),
     ]  # fmt: skip

@@ -13,6 +13,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base import rfc3339 as times
 from ringraft.base.schema import Fault, String
+from ringraft.bounds import EXCLUSION_NOTE_CHARS_MAX
 from ringraft.requests.ratings import OfVariant, SelectedResults
 from ringraft.responses import result_exclusions as shown
 from ringraft.responses.parts import Items
@@ -20,7 +21,7 @@ from ringraft.run_key import RunKey
 from ringraft.state.commands import ExcludeResults, IncludeResults
 from ringraft.state.records import ResultExclusion, ResultSelection
 from ringraft.state.tables import Tables
-from ringraft.state.training.decide.exclusion import NAME_CHARS_MAX, WHY_CHARS_MAX
+from ringraft.state.training.decide.exclusion import NAME_CHARS_MAX
 from ringraft.state.training.decide.result_exclusion import why_no_room
 from ringraft.state.training.result_exclusions import (
     excluding,
@@ -33,7 +34,7 @@ from ringraft.training.ratings.results import identity
 from ringraft.training.requests import agent_names, model_names, variants
 
 CONDITIONS: Final = ("item", "agent", "node", "since", "until")
-BODY: Final = SelectedResults.schema(item=String(NAME_CHARS_MAX, 1), why=String(WHY_CHARS_MAX))
+BODY: Final = SelectedResults.schema(item=String(NAME_CHARS_MAX, 1), why=String(EXCLUSION_NOTE_CHARS_MAX))
 FORMS: Final = tuple({"required": [name]} for name in CONDITIONS)
 VERBS: Final = {name: Verb(f"elo_{name}", Role.DEVELOPER, True, False) for name in ("exclude", "include")}
 

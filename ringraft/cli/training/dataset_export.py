@@ -8,7 +8,7 @@ import os
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypedDict
 
 from ringraft.base import bundle
 from ringraft.base.atomic_file import write_durably
@@ -20,24 +20,27 @@ from ringraft.cli.support.output import count_bar
 from ringraft.cli.support.spreadsheet import csv_text
 from ringraft.cli.training import game_readme
 from ringraft.cli.training.export_credentials import Credentials
+from ringraft.cli.training.export_format import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, ExportedGeneration, Manifest
 from ringraft.cli.training.generations import all_details, generations_table
 from ringraft.cli.training.result_export import counted_results, labels_of, results_table
 from ringraft.client import ApiError, Client, artifacts
 from ringraft.client.errors import TransferError
+from ringraft.client.fields import fields_of
 from ringraft.client.ratings import Ratings
 from ringraft.client.small_files import SMALL_FILE_BYTES_MAX, NamedFile, read_batches
-from ringraft.client.subject import if_found
+from ringraft.client.subject import or_none
 from ringraft.client.training import Datasets, Games, Models
 from ringraft.client.transfer import get_file, hash_file
 from ringraft.data.store import Store, StoreError
 from ringraft.games.manifest import FILE_NAME
+from ringraft.responses.generations import GenerationDetails
+from ringraft.responses.parts import Json
+from ringraft.responses.training import Dataset, PlayedItem
 from ringraft.run_key import RunKey
 from ringraft.worker.files.checkpoint_files import unpack
 from ringraft.worker.files.scratch import remove_tree
 
-MANIFEST, ITEMS, STATE = "dataset.json", "items.jsonl", "state"
-CODE, GENERATIONS, RESULTS = "code", "generations.csv", "results.csv"
-FORMAT_KEY, FORMAT = "ringraft_dataset", 1
+STATE, CODE, GENERATIONS, RESULTS = "state", "code", "generations.csv", "results.csv"
 TRANSFERS_MAX: Final = 4
 RESULTS_PER_FILE: Final = 50_000
 """So many rows stay below the size that an import reads, with any number of players."""
@@ -64,6 +67,28 @@ The import prints the command that starts the loop.
 """
 
 
+class Exported(TypedDict):
+    """What an export has written, and what it had to leave out."""
+
+    dataset: str
+    games: int
+    rows: int
+    files: int
+    bytes: int
+    expired: int
+    missing: int
+    excluded: int
+    records: int
+    versions: int
+    results: int
+    expired_models: int
+    generations: int
+    models: int
+    state: bool
+    directory: str
+    warnings: list[str]
+
+
 def manifest_in(directory: Path) -> dict[str, Any] | None:
     """The description of the export in ``directory``; None if there is none."""
     try:
@@ -73,45 +98,66 @@ def manifest_in(directory: Path) -> dict[str, Any] | None:
     return found if isinstance(found, dict) and FORMAT_KEY in found else None
 
 
-async def export_to(client: Client, name: str, to: Path) -> dict[str, Any]:
+async def export_to(client: Client, name: str, to: Path) -> Exported:
     """Download the run as it is now, and return what was written. Raises CommandFailed, ClientError, OSError."""
-    found = await Datasets(client).get(name)
-    if not (found["items"] or found["model"] or found["trained"] or found["state"]):
+    dataset = await Datasets(client).get(name)
+    if not (dataset["items"] or dataset["model"] or dataset["trained"] or dataset["state"]):
         raise CommandFailed(
-            ExitCode.NOT_FOUND, f"{found['dataset']} has no games or models; see `ringraft dataset list`"
+            ExitCode.NOT_FOUND, f"{dataset['dataset']} has no games or models; see `ringraft dataset list`"
         )
-    manifest = {FORMAT_KEY: FORMAT, "dataset": found["dataset"], "born": found["window"]["born"]}
-    await asyncio.to_thread(_begin, to, manifest)
-    export = _Export(client, found["dataset"], to)
+    heading: Json = {FORMAT_KEY: FORMAT, "dataset": dataset["dataset"], "born": dataset["window"]["born"]}
+    await asyncio.to_thread(_begin, to, heading)
+    export = _Export(client, dataset["dataset"], to)
     # Models and the state come first, because the next training may replace them.
-    hashes = dict.fromkeys(filter(None, (*found["trained"], found["model"])))
+    hashes = dict.fromkeys(filter(None, (*dataset["trained"], dataset["model"])))
     models = {sha256: path for sha256 in hashes if (path := await export.file(sha256, f"models/{sha256}"))}
-    has_state = found["state"] is not None and await export.state(found["state"]["files"])
-    export.counts["missing"] += len(hashes) - len(models) + (found["state"] is not None and not has_state)
+    has_state = dataset["state"] is not None and await export.state(dataset["state"]["files"])
+    export.counts["missing"] += len(hashes) - len(models) + (dataset["state"] is not None and not has_state)
     generations = await export.generations(models)
-    await export.games(found)
+    await export.games(dataset)
     await export.records()
-    line = [row for row in generations if row["file"] and (not row["is_abandoned"] or row["model"] == found["model"])]
-    manifest |= await export.code(generations)
-    manifest |= {
-        "window_size": found["window_size"],
-        "model": models.get(found["model"] or ""),
-        "trained": [models[sha256] for sha256 in found["trained"] if sha256 in models],
-        "state": STATE if has_state else None,
-        "state_generation": found["state"].get("generation") if found["state"] else None,
-        "generations": [{"generation": row["generation"], "file": row["file"]} for row in line],
-        "loop": await export.loop(),
-        "results": await export.results(),
-        "is_complete": True,
-    }
+    code, versions = await export.code(generations)
+    line = (row for row in generations if not row["is_abandoned"] or row["model"] == dataset["model"])
+    manifest = fields_of(lambda: Manifest)(
+        **heading,
+        code=code,
+        versions=versions,
+        window_size=dataset["window_size"],
+        model=models.get(dataset["model"] or ""),
+        trained=[models[sha256] for sha256 in dataset["trained"] if sha256 in models],
+        state=STATE if has_state else None,
+        state_generation=dataset["state"].get("generation") if dataset["state"] else None,
+        generations=[
+            fields_of(lambda: ExportedGeneration)(generation=row["generation"], file=models[row["model"]])
+            for row in line
+            if row["model"] in models
+        ],
+        loop=await export.loop(),
+        results=await export.results(),
+        is_complete=True,
+    )
     await asyncio.to_thread(write_durably, to / MANIFEST, json.dumps(manifest, indent=2).encode() + b"\n")
-    names = ("files", "bytes", "expired", "missing", "excluded", "records", "versions", "results", "expired_models")
-    counts = {name: export.counts[name] for name in names} | {"generations": len(generations), "models": len(models)}
-    totals: dict[str, Any] = {name: found[name] for name in ("dataset", "games", "rows")}
-    totals["games"] = export.counts["games"]
     if removed := export.credentials.removed:
         export.warnings.append(f"left out as credentials: {', '.join(sorted(removed))}")
-    return totals | counts | {"state": has_state, "directory": str(to), "warnings": export.warnings}
+    return {
+        "dataset": dataset["dataset"],
+        "games": export.counts["games"],
+        "rows": dataset["rows"],
+        "files": export.counts["files"],
+        "bytes": export.counts["bytes"],
+        "expired": export.counts["expired"],
+        "missing": export.counts["missing"],
+        "excluded": export.counts["excluded"],
+        "records": export.counts["records"],
+        "versions": export.counts["versions"],
+        "results": export.counts["results"],
+        "expired_models": export.counts["expired_models"],
+        "generations": len(generations),
+        "models": len(models),
+        "state": has_state,
+        "directory": str(to),
+        "warnings": export.warnings,
+    }
 
 
 def _begin(to: Path, manifest: Mapping[str, Any]) -> None:
@@ -138,8 +184,8 @@ class _GameFile(NamedTuple):
     """How it is counted if no node has it."""
 
 
-def _game_files(item: Mapping[str, Any], first_number: int, if_gone: str) -> list[_GameFile]:
-    files, is_excluded = [], bool(item.get("excluded"))
+def _game_files(item: PlayedItem, first_number: int, if_gone: str) -> list[_GameFile]:
+    files, is_excluded = [], item["excluded"]
     for number, file in enumerate(item["files"]):
         folder, time_ms = f"games/{first_number + number:09d}", item["time_ms"] + number
         files.append(_GameFile(file["sha256"], file["bytes"], folder, time_ms, is_excluded, if_gone))
@@ -192,9 +238,9 @@ class _Export:
             await asyncio.to_thread(unpacked.rename, self._to / STATE)
         return True
 
-    async def generations(self, paths: dict[str, str]) -> list[dict[str, Any]]:
+    async def generations(self, paths: dict[str, str]) -> list[GenerationDetails]:
         """Download the models that ``paths`` lacks, and add them to it. Write and return the table of generations."""
-        run = await if_found(Models(self._client).get(self._key))
+        run = await or_none(Models(self._client).get(self._key))
         details = await all_details(Models(self._client), run, 1) if run else []
         wanted = list(dict.fromkeys(row["model"] for row in details if row["model"] not in paths))
         with count_bar("models") as progress:
@@ -208,9 +254,9 @@ class _Export:
                         raise saved
                     paths |= {sha256: saved} if saved else {}
         self.counts["expired_models"] = sum(sha256 not in paths for sha256 in wanted)
-        rows = [self.credentials.masked_generation(row) | {"file": paths.get(row["model"])} for row in details]
+        rows = [self.credentials.masked_generation(row) for row in details]
         headings, cells = generations_table(rows)
-        with_files = ([*one, row["file"]] for one, row in zip(cells, rows, strict=True))
+        with_files = ([*line, paths.get(row["model"])] for line, row in zip(cells, rows, strict=True))
         await self._write(GENERATIONS, csv_text([*headings, "file"], with_files))
         return rows
 
@@ -220,34 +266,40 @@ class _Export:
     async def _write(self, name: str, text: str) -> None:
         await asyncio.to_thread((self._to / name).write_bytes, text.encode())
 
-    async def code(self, generations: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-        """Download the game's current version and those that the run has used. Return their part of the manifest."""
-        game = await if_found(Games(self._client).get(RunKey.of(self._key).variant))
+    async def code(self, generations: Sequence[GenerationDetails]) -> tuple[str | None, list[Json]]:
+        """Download the game's current version and those that the run has used. Return the manifest's fields."""
+        game = await or_none(Games(self._client).get(RunKey.of(self._key).variant))
         kept = await Games(self._client).versions(game["name"]) if game else []
         trained = [row["version"] for row in generations if row["version"] and not row["is_abandoned"]]
         used = set(filter(None, (*self._played_versions, *(row["version"] for row in generations))))
-        versions = {}
-        for one in kept:
-            if one["version"] in used or one["is_current"]:
-                path = f"{CODE}/{one['version']}"
+        versions: dict[int, Json] = {}
+        for version in kept:
+            if version["version"] in used or version["is_current"]:
+                path = f"{CODE}/{version['version']}"
                 try:
-                    is_saved = await self._version(one["bundle"], path)
+                    is_saved = await self._version(version["bundle"], path)
                 except ApiError as error:
                     if error.code != "forbidden":
                         raise
                     self.warnings.append("the game's code is left out, because it is for developers and admins")
-                    return {"code": None, "versions": []}
+                    return None, []
                 if is_saved:
-                    facts = {name: one.get(name) for name in ("version", "bundle", "added_at", "git")}
-                    versions[one["version"]] = facts | {"directory": path}
+                    versions[version["version"]] = {
+                        "version": version["version"],
+                        "bundle": version["bundle"],
+                        "added_at": version["added_at"],
+                        "git": version.get("git"),
+                        "directory": path,
+                    }
                 else:
                     self.counts["missing"] += 1
         self.counts["versions"] = len(versions)
         if lost := [str(one) for one in sorted(used) if not await self._has(f"{CODE}/{one}")]:
             self.warnings.append(f"the cluster does not have the code of version {', '.join(lost)}")
         # The current version may be that of a later experiment, whose code cannot load this run's models.
-        last = next((versions[one] for one in (*trained[-1:], game.get("version")) if one in versions), None)
-        return {"code": last and last["directory"], "versions": [versions[one] for one in sorted(versions)]}
+        preferred = (*trained[-1:], game and game["version"])
+        code = next((f"{CODE}/{number}" for number in preferred if number in versions), None)
+        return code, [versions[number] for number in sorted(versions)]
 
     async def _version(self, sha256: str, path: str) -> bool:
         """Unpack a bundle, unless an earlier export has. Returns False if no node has it."""
@@ -271,8 +323,8 @@ class _Export:
 
     async def loop(self) -> dict[str, Any] | None:
         """Return the settings to go on with, as ``loop start`` takes them."""
-        found = await if_found(Models(self._client).details(self._key, limit=1))
-        settings: dict[str, Any] | None = found.get("loop_settings")
+        page = await or_none(Models(self._client).details(self._key, limit=1))
+        settings = page and page["loop_settings"]
         if settings and "params" in settings:
             settings["params"] = self.credentials.masked(settings["params"])
         return settings
@@ -298,13 +350,14 @@ class _Export:
             self.warnings.append(f"some game records are left out: {error}")
         self.counts["records"] = await asyncio.to_thread(lambda: sum(file.path.exists() for file in wanted))
 
-    async def games(self, dataset: Mapping[str, Any]) -> None:
+    async def games(self, dataset: Dataset) -> None:
         """Download the files of games, and write their list. An item stays in it without the files that are gone.
 
         So does an excluded item, without any file, because its rows count in ``{total_rows}``.
         """
         window, unlisted = dataset["window"], dataset["expired"]
-        first, number = unlisted["items"], unlisted["files"]
+        first: int | None = unlisted["items"]
+        number = unlisted["files"]
         lines = await asyncio.to_thread((self._to / ITEMS).open, "w", encoding="ascii")
         with lines, count_bar("files") as progress:
 
@@ -322,7 +375,7 @@ class _Export:
                 for position, item in enumerate(page["items"], first):
                     if_gone = "missing" if position >= window["first"] else "expired"
                     listed.append(_game_files(item, number, if_gone))
-                    self._played_versions.add(item.get("version"))
+                    self._played_versions.add(item["version"])
                     number += len(item["files"])
                 paths = await self._save_games([file for files in listed for file in files], advance)
                 for item, files in zip(page["items"], listed, strict=True):

@@ -14,36 +14,40 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, Final, NamedTuple
+from typing import Any, BinaryIO, Final, NamedTuple, TypedDict
 
 from ringraft.base import bundle, credential_files
 from ringraft.base.byte_sizes import HIGHEST_FILE_LIMIT_BYTES
 from ringraft.base.checkpoint_archive import BadCheckpoint
 from ringraft.base.rows import RowsError
-from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Checker, Field, Integer, Nullable, Object, String
+from ringraft.base.schema import Checker
 from ringraft.base.scratch import scratch_directory
+from ringraft.bounds import IMPORT_MODELS_MAX
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import count_bar, plural
 from ringraft.cli.support.reasons import warn
 from ringraft.cli.training import result_files
-from ringraft.cli.training.dataset_export import FORMAT, FORMAT_KEY, ITEMS, MANIFEST, manifest_in
+from ringraft.cli.training.dataset_export import manifest_in
+from ringraft.cli.training.export_format import ITEMS, MANIFEST, ExportedItem, Manifest
 from ringraft.cli.training.model_files import measure_model, put_model
 from ringraft.cli.training.result_export import is_generation_label
 from ringraft.cli.training.result_import import import_exported
 from ringraft.client import Client
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.file_limit import check_sizes
 from ringraft.client.many_uploads import put_files
 from ringraft.client.ratings import Ratings
-from ringraft.client.subject import if_found
+from ringraft.client.subject import or_none
 from ringraft.client.training import Datasets, Games, Models
 from ringraft.client.transfer import put_file
 from ringraft.data.checkpoints import TRAINER_STATE
 from ringraft.data.store import Store, StoreError
 from ringraft.games.loop_settings import SETTINGS
+from ringraft.requests.datasets import DatasetImport, ImportedFile, ImportedItem, ItemOrigin
+from ringraft.requests.leases import PackedState
+from ringraft.responses.parts import Json
+from ringraft.responses.training import Imported, WindowLimits
 from ringraft.run_key import RunKey
-from ringraft.state.training.decide.dataset import GENERATION_MAX, IMPORT_FILES_MAX, IMPORT_MODELS_MAX, ORIGIN_CHARS_MAX
-from ringraft.state.training.decide.generation import GENERATIONS_MAX
-from ringraft.state.training.league import OPPONENT_CHARS_MAX
 from ringraft.state.training.results import VIEWER_FILE
 from ringraft.worker.files.checkpoint_files import (
     SEPARATE_BYTES_MIN,
@@ -57,44 +61,8 @@ from ringraft.worker.files.checkpoint_files import (
 
 REQUEST_FILES: Final = 200
 """Files per request, and so at most the uploads that an interrupted import repeats."""
-ORIGIN: Final = ("work_id", "node", "model", "generation", "version", "opponent")
-AMOUNT, PATH = Field(Integer(0, 1 << 40), required=True), String(4096, 1)
-ITEM: Final = Checker(
-    Object(
-        {
-            "games": AMOUNT,
-            "rows": AMOUNT,
-            "time_ms": Field(Integer(0, INTEGER_MAX), required=True),
-            "files": Field(Array(PATH, IMPORT_FILES_MAX), required=True),
-            **dict.fromkeys(("work_id", "node"), Field(Nullable(String(ORIGIN_CHARS_MAX)))),
-            "model": Field(Nullable(String(64, 64, "^[0-9a-f]{64}$", "a SHA-256"))),
-            **dict.fromkeys(("generation", "version"), Field(Nullable(Integer(0, 1 << 40)))),
-            "opponent": Field(Nullable(String(OPPONENT_CHARS_MAX))),
-            "excluded": Field(Boolean()),
-        }
-    )
-)
-GENERATION: Final = Object(
-    {"generation": Field(Integer(1, GENERATION_MAX), required=True), "file": Field(PATH, required=True)}
-)
-EXPORT: Final = Checker(
-    Object(
-        {
-            FORMAT_KEY: Field(Integer(FORMAT, FORMAT)),
-            "dataset": Field(PATH),
-            "is_complete": Field(Boolean()),
-            "window_size": Field(Object(dict.fromkeys(("games", "items", "files"), AMOUNT)), required=True),
-            "trained": Field(Array(PATH, 1000), required=True),
-            **dict.fromkeys(("model", "state"), Field(Nullable(PATH), required=True)),
-            "generations": Field(Array(GENERATION, GENERATIONS_MAX)),
-            "state_generation": Field(Nullable(Integer(1))),
-            "results": Field(Array(PATH, 1000)),
-            "code": Field(Nullable(PATH)),
-            "loop": Field(Nullable(Object({}, open=True))),
-        },
-        open=True,
-    )
-)
+ITEM: Final = Checker(ExportedItem.schema())
+EXPORT: Final = Checker(Manifest.schema())
 
 
 class Played(NamedTuple):
@@ -104,7 +72,7 @@ class Played(NamedTuple):
     rows: int
     time_ms: int
     files: Sequence[Path]
-    origin: tuple[tuple[str, Any], ...] = ()
+    origin: ItemOrigin = ItemOrigin()
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +85,7 @@ class Source:
     model: Path | None = None
     state: Path | None = None
     trained: list[Path] = field(default_factory=list)
-    window: dict[str, int] | None = None
+    window: WindowLimits | None = None
     variant: str = ""
     """The variant that an export is of."""
     named: tuple[str, ...] = ()
@@ -130,6 +98,22 @@ class Source:
     code: Path | None = None
     loop: dict[str, Any] | None = None
     """The settings that trained an export's best model."""
+
+
+class Added(TypedDict):
+    """What an import has added."""
+
+    dataset: str
+    games: int
+    rows: int
+    files: int
+    skipped: int
+    model: str | None
+    state: bool
+    generations: int
+    rating_games: int
+    next: str | None
+    warnings: list[str]
 
 
 def _usage(message: str) -> CommandFailed:
@@ -205,12 +189,12 @@ def _walk(path: Path) -> Iterator[Path]:
 
 
 def _export(directory: Path, games: int | None, rows: int | None) -> Source:
-    manifest, again = manifest_in(directory) or {}, "run `ringraft dataset export` into this directory again"
-    if not manifest.get("is_complete"):
+    fields, again = manifest_in(directory) or {}, "run `ringraft dataset export` into this directory again"
+    if not fields.get("is_complete"):
         raise _usage(f"the export in {directory} was interrupted; {again}")
-    for fault in EXPORT.faults(manifest)[:1]:
+    for fault in EXPORT.faults(fields)[:1]:
         raise _usage(f"{directory / MANIFEST}: {fault.pointer} {fault.message}; {again}")
-    root = os.path.realpath(directory)
+    manifest, root = Manifest.of(fields), os.path.realpath(directory)
 
     def inside(name: str) -> Path:
         if "\0" in name or not os.path.realpath(directory / name).startswith(root + os.sep):
@@ -221,57 +205,62 @@ def _export(directory: Path, games: int | None, rows: int | None) -> Source:
 
     items, start = [], list[tuple[int, int, int]]()
     for number, line in enumerate(inside(ITEMS).read_bytes().splitlines(), 1):
+        if not line.strip():
+            continue
         try:
-            item = json.loads(line) if line.strip() else None
+            fields = json.loads(line)
         except (ValueError, RecursionError):
             raise _usage(f"{directory / ITEMS}: line {number} is not JSON; {again}") from None
-        for fault in ITEM.faults(item)[:1] if line.strip() else ():
+        for fault in ITEM.faults(fields)[:1]:
             raise _usage(f"{directory / ITEMS}: line {number}: {fault.pointer} {fault.message}; {again}")
-        if item is not None:
-            start = start or [(item["games"], item["rows"], item["time_ms"])]
-            origin = tuple((name, item[name]) for name in ORIGIN if item.get(name) is not None)
-            # Excluded games have no files, so they must not take the place of others in a window.
-            count, files = 0 if item.get("excluded") else item["games"], [inside(one) for one in item["files"]]
-            items.append(Played(count, item["rows"], item["time_ms"], files, origin))
+        item = ExportedItem.of(fields)
+        start = start or [(item.games, item.rows, item.time_ms)]
+        # Excluded games have no files, so they must not take the place of others in a window.
+        count = 0 if item.excluded else item.games
+        items.append(Played(count, item.rows, item.time_ms, [inside(name) for name in item.files], item))
     for name, given in (("games", games), ("rows", rows)):
         if given not in (None, total := sum(getattr(one, name) for one in items)):
             raise _usage(f"--{name} is {given}, but the export in {directory} has {total}; leave --{name} out")
-    model, state = (manifest[name] and inside(manifest[name]) for name in ("model", "state"))
+    model, state = (inside(name) if name else None for name in (manifest.model, manifest.state))
     # A later export into the same directory starts with the same items, so its import adds only the new ones.
-    described = json.dumps([manifest.get("dataset"), manifest.get("born"), start])
-    digest, variant = hashlib.sha256(described.encode()).hexdigest(), RunKey.of(manifest.get("dataset", "")).variant
-    source = Source(digest, items, model, state, window=manifest["window_size"], variant=variant)
+    described = json.dumps([manifest.dataset or None, manifest.born, start])
+    digest, variant = hashlib.sha256(described.encode()).hexdigest(), RunKey.of(manifest.dataset).variant
+    source = Source(digest, items, model, state, window=manifest.window_size, variant=variant)
     return _with_history(source, manifest, inside)
 
 
-def _with_history(source: Source, manifest: dict[str, Any], inside: Callable[[str], Path]) -> Source:
+def _with_history(source: Source, manifest: Manifest, inside: Callable[[str], Path]) -> Source:
     """Add an export's generations, results, code and settings. One of release 0.9 has only its ``trained`` models."""
-    files = {row["generation"]: inside(row["file"]) for row in manifest.get("generations", ())}
+    files = {row.generation: inside(row.file) for row in manifest.generations}
     numbers: dict[Path, int] = {}
     for number in sorted(files):
         numbers.setdefault(files[number], number)
     try:
-        results = [result_files.read(str(inside(name))) for name in manifest.get("results", ())]
+        results = [result_files.read(str(inside(name))) for name in manifest.results]
     except RowsError as error:
         raise _usage(str(error)) from None
     for file in results:
         file.names = {model: name for model, name in file.names.items() if not is_generation_label(name)}
     return replace(
         source,
-        trained=list(numbers) or [inside(name) for name in manifest["trained"]],
+        trained=list(numbers) or [inside(name) for name in manifest.trained],
         numbers=numbers,
-        state_model=files.get(manifest.get("state_generation")),
+        state_model=files.get(manifest.state_generation or 0),
         results=[file for file in results if file.entries],
-        code=inside(manifest["code"]) if manifest.get("code") else None,
-        loop=manifest.get("loop"),
+        code=inside(manifest.code) if manifest.code else None,
+        loop=manifest.loop,
     )
 
 
-async def upload(client: Client, name: str, source: Source, *, may_replace: bool, any_game: bool) -> dict[str, Any]:
+async def upload(client: Client, name: str, source: Source, *, may_replace: bool, any_game: bool) -> Added:
     """Upload what the dataset lacks, and return what was added. Raises CommandFailed, ClientError, OSError."""
-    send = partial(Datasets(client).add, name, source.digest)
+    fields = partial(fields_of(lambda: DatasetImport), source=source.digest)
+
+    async def send(request: Json) -> Imported:
+        return await Datasets(client).add(name, **request)
+
     warnings = [] if any_game else await _check_code(client, source)
-    begun = await send()
+    begun = await send(fields())
     offset, new = begun["offset"], source.items[begun["offset"] :]
     if source.variant not in ("", variant := RunKey.of(begun["dataset"]).variant) and not any_game:
         fix = f"import it into {source.variant}, or pass --any-game if its games and models fit {variant}"
@@ -281,11 +270,16 @@ async def upload(client: Client, name: str, source: Source, *, may_replace: bool
     sizes = await asyncio.to_thread(_stored_sizes, replace(source, items=new))
     await check_sizes(client, sizes, "make it smaller, or leave it out")
     # A window tells the cluster that the games have been trained on.
-    others: dict[str, Any] = {"window": source.window if source.trained or source.model or source.state else None}
-    others["model"] = source.model and await put_model(client, source.model)
-    others["state"] = source.state and await _put_state(client, source.state)
+    window = source.window if source.trained or source.model or source.state else None
+    model = await put_model(client, source.model) if source.model else None
+    state = await _put_state(client, source.state) if source.state else None
     if not may_replace:
-        await _refuse_to_replace(client, begun["dataset"], {**others, **dict.fromkeys(source.named)})
+        await _refuse_to_replace(
+            client,
+            begun["dataset"],
+            None if "model" in source.named else model,
+            None if "state" in source.named else state,
+        )
     # The results come before the models, or a model that is only rated would be listed as the run's newest.
     rating_games = 0
     for file in source.results if source.variant == variant else ():
@@ -294,13 +288,16 @@ async def upload(client: Client, name: str, source: Source, *, may_replace: bool
         warnings += done["warnings"]
     # The models and the state come before the games, which may start a training at once.
     *earlier, last = await _put_models(client, source)
-    for fields in earlier:
-        await send(**fields)
-    warnings += (await send(**last, **others)).get("warnings", [])
+    for hashes, numbers in earlier:
+        await send(fields(models=hashes, generations=if_given(numbers)))
+    hashes, numbers = last
+    packed = state and fields_of(lambda: PackedState)(files=state.files, bytes=state.bytes)
+    request = fields(models=hashes, generations=if_given(numbers), window=window, model=model, state=packed)
+    warnings += (await send(request)).get("warnings", [])
     with count_bar("items") as progress:
         for some in _requests(new):
             progress(offset, len(source.items))
-            await send(offset=offset, items=await _put_games(client, some))
+            await send(fields(offset=offset, items=await _put_games(client, some)))
             offset += len(some)
     return {
         "dataset": begun["dataset"],
@@ -308,8 +305,8 @@ async def upload(client: Client, name: str, source: Source, *, may_replace: bool
         "rows": sum(one.rows for one in new),
         "files": sum(len(one.files) for one in new),
         "skipped": sum(len(one.files) for one in source.items[: begun["offset"]]),
-        "model": others["model"],
-        "state": others["state"] is not None,
+        "model": model,
+        "state": state is not None,
         "generations": len(source.numbers),
         "rating_games": rating_games,
         "next": None if source.loop is None else _start_line(begun["dataset"], source.loop),
@@ -317,14 +314,26 @@ async def upload(client: Client, name: str, source: Source, *, may_replace: bool
     }
 
 
-async def _put_games(client: Client, items: Sequence[Played]) -> list[dict[str, Any]]:
+async def _put_games(client: Client, items: Sequence[Played]) -> list[Any]:
     """Upload the items' files, and return the items as a request lists them."""
     hashes = await put_files(client, [path for one in items for path in one.files])
     sizes = await asyncio.to_thread(lambda: {path: path.stat().st_size for path in hashes})
     rows = []
-    for one in items:
-        files = [{"sha256": hashes[path], "bytes": sizes[path]} for path in one.files]
-        rows.append({"games": one.games, "rows": one.rows, "time_ms": one.time_ms, **dict(one.origin), "files": files})
+    for item in items:
+        origin = item.origin
+        row = fields_of(lambda: ImportedItem)(
+            games=item.games,
+            rows=item.rows,
+            time_ms=item.time_ms,
+            work_id=if_given(origin.work_id),
+            node=if_given(origin.node),
+            model=if_given(origin.model),
+            generation=if_given(origin.generation),
+            version=if_given(origin.version),
+            opponent=if_given(origin.opponent),
+            files=[fields_of(lambda: ImportedFile)(sha256=hashes[path], bytes=sizes[path]) for path in item.files],
+        )
+        rows.append(row)
     return rows
 
 
@@ -337,8 +346,8 @@ async def _check_code(client: Client, source: Source) -> list[str]:
     if source.code is None:
         return []
     add = f"ringraft game add {shlex.quote(str(source.code))}"
-    game = await if_found(Games(client).get(source.variant))
-    if not game.get("bundle"):
+    game = await or_none(Games(client).get(source.variant))
+    if game is None or not game["bundle"]:
         lack = "only a built-in game by the name" if game else "no game"
         raise _usage(f"this cluster has {lack} {source.variant}; add the export's code first, if you trust it: {add}")
     with scratch_directory() as scratch, suppress(bundle.BundleError):
@@ -347,8 +356,8 @@ async def _check_code(client: Client, source: Source) -> list[str]:
     return [f"{game['name']} has other code here than the export; to use the export's in all its runs, run: {add}"]
 
 
-async def _put_models(client: Client, source: Source) -> list[dict[str, Any]]:
-    """Upload the trained models, and return the fields of one or more requests that add them."""
+async def _put_models(client: Client, source: Source) -> list[tuple[list[str], list[int] | None]]:
+    """Upload the trained models, and return the hashes and the generations for each of one or more requests."""
     hashes = {}
     with count_bar("models") as progress:
         for done, path in enumerate(source.trained):
@@ -361,7 +370,7 @@ async def _put_models(client: Client, source: Source) -> list[dict[str, Any]]:
     requests = []
     for paths in batches:
         numbers = [source.numbers[path] for path in paths if path in source.numbers]
-        requests.append({"models": [hashes[path] for path in paths]} | ({"generations": numbers} if numbers else {}))
+        requests.append(([hashes[path] for path in paths], numbers or None))
     return requests
 
 
@@ -391,19 +400,20 @@ def _stored_sizes(source: Source) -> dict[str, int]:
 async def _refuse_the_original(client: Client, key: str, first: Played) -> None:
     """Raise CommandFailed if an export goes back into the dataset that it came from, whose games would count twice."""
     if key in [one["dataset"] for one in await Datasets(client).all(consistency="leader")]:
-        has_exclusions = bool((await Datasets(client).get(key)).get("exclusions"))
+        has_exclusions = bool((await Datasets(client).get(key))["exclusions"])
         for one in (await Datasets(client).items(key, end=1, excluded=has_exclusions))["items"]:
             if first.games in (0, one["games"]) and (one["rows"], one["time_ms"]) == first[1:3]:
                 raise _usage(f"{key} already has the games of this export; import it into another run, as GAME:NAME")
 
 
-async def _refuse_to_replace(client: Client, key: str, new: dict[str, Any]) -> None:
-    """Raise CommandFailed if the dataset has a best model or a trainer's state that differs from the ``new`` one."""
+async def _refuse_to_replace(client: Client, key: str, model: str | None, state: PackedState | None) -> None:
+    """Raise CommandFailed if the dataset has a best model or a trainer's state that differs from the given one."""
     lost = []
-    if new["model"] and (await if_found(Models(client).get(key))).get("model") not in (None, new["model"]):
+    run = await or_none(Models(client).get(key)) if model else None
+    if run and run["model"] not in (None, model):
         lost.append("best model")
-    state = new["state"] and (await if_found(Datasets(client).get(key))).get("state")
-    if state and state["files"] != new["state"]["files"]:
+    dataset = await or_none(Datasets(client).get(key)) if state else None
+    if state and dataset and dataset["state"] and dataset["state"]["files"] != state.files:
         lost.append("trainer's state")
     if lost:
         fix = "import it into a new run, as GAME:NAME, or pass --replace"
@@ -442,7 +452,7 @@ class _PackingStore(Store):
         self._on_chunk(len(chunk))
 
 
-async def _put_state(client: Client, directory: Path) -> dict[str, Any]:
+async def _put_state(client: Client, directory: Path) -> PackedState:
     """Pack a directory like a checkpoint, and upload its files."""
     real, tree = await asyncio.to_thread(lambda: (directory.resolve(), _scan_state(directory)))
     credentials = await asyncio.to_thread(lambda: {name for name in tree if credential_files.is_credential(real, name)})
@@ -460,4 +470,4 @@ async def _put_state(client: Client, directory: Path) -> dict[str, Any]:
             raise CommandFailed(ExitCode.ERROR, f"--state {directory} cannot be packed in {scratch}: {error}") from None
         for number, sha256 in enumerate(packed.files, 1):
             await put_file(client, store.path(sha256), label=f"part {number}/{len(packed.files)} of {directory}")
-    return {"files": packed.files, "bytes": packed.size_bytes}
+    return PackedState(list(packed.files), packed.size_bytes)

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from ringraft.base.credential_files import is_credential
 from ringraft.games import document
+from ringraft.responses.generations import GenerationDetails
 from ringraft.state.training.changes import PARAMS_PREFIX
 
 REMOVED: Final = "REMOVED"
@@ -58,13 +59,16 @@ class Credentials:
         """Return settings or parameters with ``REMOVED`` in place of each credential."""
         return {name: REMOVED if self._takes(name, value) else value for name, value in values.items()}
 
-    def masked_generation(self, row: Mapping[str, Any]) -> dict[str, Any]:
+    def masked_generation(self, row: GenerationDetails) -> GenerationDetails:
         changes = []
         for change in row["changes"]:
-            names = [one["name"] for one in change["settings"]]
-            has_one = any(self._takes(one["name"], one[side]) for one in change["settings"] for side in ("old", "new"))
-            changes.append({"text": ", ".join(names) if has_one else change["text"]})
-        return {**row, "settings": self.masked(row["settings"]), "changes": changes}
+            settings = change["settings"]
+            values = ((setting["name"], value) for setting in settings for value in (setting["old"], setting["new"]))
+            text = change["text"]
+            if any(self._takes(name, value) for name, value in values):
+                text = ", ".join(setting["name"] for setting in settings)
+            changes.append(change | {"settings": [], "text": text, "label": ""})
+        return row | {"settings": self.masked(row["settings"]), "changes": changes}
 
     def _takes(self, name: str, value: Any) -> bool:
         name = name.removeprefix(PARAMS_PREFIX)

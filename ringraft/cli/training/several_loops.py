@@ -10,8 +10,7 @@ import shlex
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, NotRequired, TypedDict, TypeVar
 
 from ringraft.base.outcomes import both_answers, first_few
 from ringraft.cli.support import losses
@@ -20,14 +19,14 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
 from ringraft.cli.support.items import within
 from ringraft.cli.support.output import echo, echo_err, plural, render, wants_document
 from ringraft.cli.support.reasons import readable, warn
-from ringraft.cli.support.request import Cell, Rows
+from ringraft.cli.support.request import Columns, print_rows
 from ringraft.cli.support.run_argument import parse_run
 from ringraft.cli.training import plans
 from ringraft.cli.training.loop_selection import Selection, argument_of
 from ringraft.cli.training.plans import Kind
 from ringraft.cli.work.warnings import warn_of_missing_models
 from ringraft.client import ApiError, ClientError
-from ringraft.client.plans import ENDED, Loops
+from ringraft.client.plans import ENDED, Loops, PlanCancelled
 from ringraft.client.ratings import Ratings
 from ringraft.run_key import RunKey
 
@@ -35,8 +34,10 @@ if TYPE_CHECKING:
     from rich.progress import Progress
 
     from ringraft.client import Client
+    from ringraft.responses.parts import Json
+    from ringraft.responses.ratings import Progress as RunProgress
     from ringraft.responses.ratings import Verdict
-    from ringraft.responses.training import Loop, LoopRow
+    from ringraft.responses.training import Loop, LoopChanged, LoopRow
 
 LOOPS_READ = 200
 """The newest loops that a selection looks at. The unfinished and the failed ones are listed beyond that."""
@@ -46,18 +47,35 @@ NOTE_DEADLINE_S = 3.0
 SEED_EXISTS = "each existed already, and keeps its settings and its length; --all-seeds continues ended runs"
 SEED_UNFINISHED = "each has an unfinished loop, which goes on as it is; continue it once that has ended"
 
-Row = dict[str, Any]
-Report = Mapping[str, Any]
+Answer = TypeVar("Answer", bound="LoopChanged | PlanCancelled", covariant=True)
+
+
+class _Row(TypedDict):
+    """What became of one loop."""
+
+    variant: str
+    run: str
+    id: str | None
+    state: str
+    error: str | None
+
+
+class _StartRow(_Row):
+    verdict: NotRequired[Verdict | None]
+
+
+class _SteerRow(_Row):
+    is_changed: bool | None
 
 
 @dataclass(frozen=True, slots=True)
-class Action:
+class Action(Generic[Answer]):
     """What a command does to each loop."""
 
     command: str
     applies_to: Callable[[str], bool]
     """Whether a loop in this state has anything to do."""
-    send: Callable[[Loops, str], Awaitable[Mapping[str, Any]]]
+    send: Callable[[Loops, str], Awaitable[Answer]]
     arguments: Sequence[str] = ()
     """The words that follow the run on the command line."""
 
@@ -71,7 +89,7 @@ RESUME = Action("resume", lambda state: state in ("paused", "failed"), Loops.res
 CANCEL = Action("cancel", _is_unfinished, Loops.cancel)
 
 
-def change_action(settings: Mapping[str, Any], arguments: Sequence[str]) -> Action:
+def change_action(settings: Mapping[str, Any], arguments: Sequence[str]) -> Action[LoopChanged]:
     """Return the action of ``loop set``. A failed loop takes changes too, for its resume."""
     return Action(
         "set",
@@ -85,7 +103,7 @@ async def start(
     client: Client,
     kind: Kind[LoopRow, Loop],
     selection: Selection,
-    body: dict[str, Any],
+    body: Json,
     *,
     wait: bool,
     wait_s: float | None,
@@ -98,13 +116,13 @@ async def start(
     wait = wait or wait_s is not None
     earlier = await _loops_of_seeds(client, selection, argument_of(body)) if selection.takes_seeds else {}
     requests = await selection.requests(client, body, earlier)
-    rows: list[Row] = []
+    rows: list[_StartRow] = []
     errors: list[ClientError] = []
     try:
         warnings: dict[str, Sequence[str]] = {}
         for run, request in requests.items():
             # The state stays unknown if the command is interrupted during the request.
-            row: Row = {"variant": run.variant, "run": run.run, "id": None, "state": "unknown", "error": None}
+            row: _StartRow = {"variant": run.variant, "run": run.run, "id": None, "state": "unknown", "error": None}
             rows.append(row)
             if run in earlier and (selection.seeds or _is_unfinished(earlier[run]["state"])):
                 row |= {"id": earlier[run]["id"], "state": earlier[run]["state"]}
@@ -114,7 +132,7 @@ async def start(
                 started = await Loops(client).start(request)
             except ClientError as error:
                 errors.append(error)
-                row |= _failure(error)
+                row |= {"state": "unknown" if error.outcome == "unknown" else "refused", "error": _error_text(error)}
                 continue
             row |= {"id": started["id"], "state": "started"}
             warnings[run.run] = started.get("warnings", ())
@@ -128,28 +146,34 @@ async def start(
     except BaseException:
         _note_unfinished(rows, selection.words(argument_of(body)))
         raise
-    place: dict[str, Cell] = {"!RUN": "run"} if selection.takes_seeds else {"!VARIANT": "variant"}
-    columns: dict[str, Cell] = {"ID": "id", **place, "STATE": "state"}
+    columns: Columns[_StartRow] = {
+        "ID": lambda row: row["id"],
+        "!RUN": lambda row: row["run"],
+        "!VARIANT": lambda row: row["variant"],
+        "STATE": lambda row: row["state"],
+    }
+    del columns["!VARIANT" if selection.takes_seeds else "!RUN"]
     if wait:
-        columns["!STRONGER"] = _verdict_cell
-    render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
+        columns["!STRONGER"] = lambda row: _verdict_text(row.get("verdict"))
+    columns["ERROR~"] = lambda row: row["error"]
+    render({"items": rows}, lambda _: print_rows(rows, columns))
     _note_unfinished([row for row in rows if row["state"] == "unknown"], selection.words(argument_of(body)))
     if errors:
         return _exit_code(errors, len(rows))
     return ExitCode.WORK_FAILED if any(row["state"] in ("failed", "cancelled") for row in rows) else ExitCode.OK
 
 
-async def _wait(client: Client, kind: Kind[LoopRow, Loop], rows: Sequence[Row]) -> list[ClientError]:
+async def _wait(client: Client, kind: Kind[LoopRow, Loop], rows: Sequence[_StartRow]) -> list[ClientError]:
     """Follow all started loops at once, and write each one's end into its row. Returns the errors that ended a wait."""
     import asyncio
 
-    started = [row for row in rows if row["id"] is not None]
+    started = [(row["id"], row) for row in rows if row["id"] is not None]
     errors: list[ClientError] = []
 
-    async def follow(bar: Progress, row: Row) -> None:
+    async def follow(bar: Progress, loop_id: str, row: _StartRow) -> None:
         pause_s = PAUSE_PER_LOOP_S * (len(started) - 1)
         try:
-            report = await plans.show_progress(client, kind, row["id"], bar, label=f"{row['run']}: ", pause_s=pause_s)
+            report = await plans.show_progress(client, kind, loop_id, bar, label=f"{row['run']}: ", pause_s=pause_s)
             row |= {"state": report["state"], "error": report.get("why") or report["error"]}
             row["verdict"] = await _verdict(client, report)
         except ClientError as error:
@@ -165,11 +189,11 @@ async def _wait(client: Client, kind: Kind[LoopRow, Loop], rows: Sequence[Row]) 
         elif row["state"] == "refused":
             echo_err(f"{row['run']} was not started: {row['error']}")
     with plans.progress_bars() as bar:
-        await asyncio.gather(*(follow(bar, row) for row in started))
+        await asyncio.gather(*(follow(bar, loop_id, row) for loop_id, row in started))
     return errors
 
 
-def _note_unfinished(rows: Sequence[Row], selected: str) -> None:
+def _note_unfinished(rows: Sequence[_Row], selected: str) -> None:
     """Say which loops go on after the command, and how to end them."""
     lines = [f"{row['run']} ({row['id']})" for row in rows if row["state"] in ("started", "running", "paused")]
     lines += [f"{row['run']} (its state is unknown)" for row in rows if row["state"] == "unknown"]
@@ -178,13 +202,13 @@ def _note_unfinished(rows: Sequence[Row], selected: str) -> None:
         echo_err("\n  ".join(["nothing was cancelled, so these loops go on:", *lines]))
 
 
-async def steer(client: Client, action: Action, selection: Selection, *names: str) -> int:
+async def steer(client: Client, action: Action[LoopChanged | PlanCancelled], selection: Selection, *names: str) -> int:
     """Apply the action to each selected loop that needs it, and return the exit code.
 
     ``names`` are runs, or without a selector also ids of loops. An unknown one raises before any loop is changed.
     A selector resumes no loop that has failed or paused itself, because its user may not have seen why.
     """
-    loops: list[Report] = []
+    loops: list[Loop | LoopRow] = []
     for name in names:
         if selection.is_several:
             loops += await _selected(client, selection, parse_run(name), consistency="linearizable")
@@ -203,8 +227,14 @@ async def steer(client: Client, action: Action, selection: Selection, *names: st
         if others := [loop["id"] for loop in stopped if not _has_spent_budget(loop)]:
             echo_err(f"to go on all the same: ringraft loop resume {' '.join(others)}")
     rows, errors = await _steer_each(client, action, loops, [loop for loop in due if loop not in stopped])
-    columns: dict[str, Cell] = {"ID": "id", "!RUN": "run", "STATE": "state", "!CHANGED": "is_changed"}
-    render({"items": rows}, Rows("items", columns | {"ERROR~": "error"}))
+    columns: Columns[_SteerRow] = {
+        "ID": lambda row: row["id"],
+        "!RUN": lambda row: row["run"],
+        "STATE": lambda row: row["state"],
+        "!CHANGED": lambda row: row["is_changed"],
+        "ERROR~": lambda row: row["error"],
+    }
+    render({"items": rows}, lambda _: print_rows(rows, columns))
     if errors:
         return _exit_code(errors, len(due) - len(stopped))
     if action is not CANCEL and not any(row["is_changed"] or _is_unfinished(row["state"]) for row in rows):
@@ -213,26 +243,35 @@ async def steer(client: Client, action: Action, selection: Selection, *names: st
     return ExitCode.ERROR if any(row["error"] for row in rows) else ExitCode.OK
 
 
-def _has_spent_budget(loop: Report) -> bool:
-    return loop["state"] == "paused" and "of its budget" in loop["why"]
+def _has_spent_budget(loop: Loop | LoopRow) -> bool:
+    return loop["state"] == "paused" and "of its budget" in (loop["why"] or "")
 
 
-def _has_stopped_itself(loop: Report) -> bool:
+def _has_stopped_itself(loop: Loop | LoopRow) -> bool:
     """A user's pause has no ``why``."""
     return loop["state"] == "failed" or (loop["state"] == "paused" and bool(loop.get("why")))
 
 
 async def _steer_each(
-    client: Client, action: Action, loops: Sequence[Report], due: Sequence[Report]
-) -> tuple[list[Row], list[ClientError]]:
+    client: Client,
+    action: Action[LoopChanged | PlanCancelled],
+    loops: Sequence[Loop | LoopRow],
+    due: Sequence[Loop | LoopRow],
+) -> tuple[list[_SteerRow], list[ClientError]]:
     """Send the action to the ``due`` loops. Returns a row for each of ``loops``, and the failed requests' errors."""
-    rows: list[Row] = []
+    rows: list[_SteerRow] = []
     errors: list[ClientError] = []
     warnings: dict[str, Sequence[str]] = {}
     for loop in loops:
         run = _run_of(loop)
-        row: Row = {"variant": run.variant, "run": run.run, "id": loop["id"], "state": loop["state"]}
-        row |= {"is_changed": False, "error": None}
+        row: _SteerRow = {
+            "variant": run.variant,
+            "run": run.run,
+            "id": loop["id"],
+            "state": loop["state"],
+            "is_changed": False,
+            "error": None,
+        }
         rows.append(row)
         if loop not in due:
             continue
@@ -241,43 +280,52 @@ async def _steer_each(
             row |= {"state": _state_after(answer, loop["state"]), "is_changed": answer["status"] != "done"}
             if action is CANCEL and row["state"] not in ENDED:
                 row |= {"is_changed": False, "error": "it was not cancelled; try again"}
-            warnings[run.run] = answer.get("warnings", ())
+            if "warnings" in answer:
+                warnings[run.run] = answer["warnings"]
         except ClientError as error:
             errors.append(error)
-            row["error"] = _failure(error)["error"]
+            row["error"] = _error_text(error)
             if error.outcome == "unknown":
                 row |= {"state": "unknown", "is_changed": None}
     _warn_once(warnings)
     return rows, errors
 
 
-def _state_after(answer: Mapping[str, Any], state_before: str) -> str:
+def _state_after(answer: LoopChanged | PlanCancelled, state_before: str) -> str:
     if answer["status"] == "resumed" or answer.get("is_resumed"):
         return "running"
-    return state_before if answer["status"] == "set" else str(answer["status"])
+    return state_before if answer["status"] == "set" else answer["status"]
 
 
-async def show(client: Client, kind: Kind[LoopRow, Loop], selection: Selection, argument: RunKey) -> None:
+async def show(
+    client: Client, kind: Kind[LoopRow, Loop], columns: Columns[Loop | LoopRow], selection: Selection, argument: RunKey
+) -> None:
     """Print a row and the problems of each selected loop. A document has each one's whole status."""
-    reports = []
-    rows: list[Row] = []
+    reports, documents, verdicts, problem_lines = [], [], {}, []
     for loop in await _selected(client, selection, argument):
         report = await Loops(client).status(loop["id"])
-        reports.append(plans.with_problems(report, await kind.problems(client, report)))
-        rows.append({**reports[-1], "verdict": None if wants_document() else await _verdict(client, report)})
-    columns: dict[str, Cell] = {"ID": "id", "STATE": "state", **kind.columns, "!STRONGER": _verdict_cell}
-    table = Rows("", columns | {"ERROR~": plans.error_cell})
-    problems = [f"{row['config']}: {plans.problem_line(problem)}" for row in rows for problem in row["problems"]]
+        problems = await kind.problems(client, report) or []
+        reports.append(report)
+        documents.append(plans.with_problems(report, problems))
+        problem_lines += [f"{report['config']}: {plans.problem_line(problem)}" for problem in problems]
+        verdicts[report["id"]] = None if wants_document() else await _verdict(client, report)
+    table: Columns[Loop] = {
+        "ID": lambda row: row["id"],
+        "STATE": lambda row: row["state"],
+        **columns,
+        "!STRONGER": lambda row: _verdict_text(verdicts[row["id"]]),
+        "ERROR~": plans.error_cell,
+    }
 
-    def print_all(_document: Report) -> None:
-        table(rows)
-        for line in problems:
+    def print_all(_document: object) -> None:
+        print_rows(reports, table)
+        for line in problem_lines:
             echo(line)
 
-    render({"items": reports}, print_all)
+    render({"items": documents}, print_all)
 
 
-async def note_siblings(client: Client, action: Action, config: str | None) -> None:
+async def note_siblings(client: Client, action: Action[LoopChanged | PlanCancelled], config: str | None) -> None:
     """Say on stderr which loops a selector would have added to a command on one run. A failed request is ignored."""
     if config is None:
         return
@@ -300,7 +348,7 @@ async def note_siblings(client: Client, action: Action, config: str | None) -> N
 
 async def _selected(
     client: Client, selection: Selection, argument: RunKey, *, consistency: str | None = None
-) -> list[Report]:
+) -> list[LoopRow]:
     """Return the current loops of the selected runs. Raises CommandFailed if there is none."""
     loops = _current(await Loops(client).all(LOOPS_READ, consistency=consistency))
     selected = [loop for loop in loops if selection.covers(argument, _run_of(loop))]
@@ -312,7 +360,7 @@ async def _selected(
     return selected
 
 
-async def _loops_of_seeds(client: Client, selection: Selection, argument: RunKey) -> dict[RunKey, Report]:
+async def _loops_of_seeds(client: Client, selection: Selection, argument: RunKey) -> dict[RunKey, LoopRow]:
     """Return a current loop of each selected seed that has had one. Raises CommandFailed."""
     if selection.all_seeds:
         loops = await _selected(client, selection, argument, consistency="linearizable")
@@ -321,25 +369,24 @@ async def _loops_of_seeds(client: Client, selection: Selection, argument: RunKey
     return {_run_of(loop): loop for loop in loops if selection.covers(argument, _run_of(loop))}
 
 
-def _current(loops: Iterable[Report]) -> list[Report]:
+def _current(loops: Iterable[LoopRow]) -> list[LoopRow]:
     """Return each run's unfinished loops, or else its newest, in the order of the runs' names."""
-    by_run: dict[str, list[Report]] = {}
-    for loop in sorted((loop for loop in loops if loop.get("config")), key=itemgetter("config", "created_at")):
+    by_run: dict[str, list[LoopRow]] = {}
+    recorded = (loop for loop in loops if loop.get("config"))
+    for loop in sorted(recorded, key=lambda loop: (loop["config"], loop["created_at"])):
         by_run.setdefault(loop["config"], []).append(loop)
     current = []
-    for own in by_run.values():
-        current += [loop for loop in own if _is_unfinished(loop["state"])] or own[-1:]
+    for of_run in by_run.values():
+        current += [loop for loop in of_run if _is_unfinished(loop["state"])] or of_run[-1:]
     return current
 
 
-def _run_of(loop: Report) -> RunKey:
+def _run_of(loop: Loop | LoopRow) -> RunKey:
     return RunKey.of(loop["config"])
 
 
-def _failure(error: ClientError) -> Row:
-    """Return the fields of a row whose request has failed."""
-    state = "unknown" if error.outcome == "unknown" else "refused"
-    return {"state": state, "error": error.detail if isinstance(error, ApiError) else str(error)}
+def _error_text(error: ClientError) -> str:
+    return error.detail if isinstance(error, ApiError) else str(error)
 
 
 def _exit_code(errors: Sequence[ClientError], loops_asked: int) -> ExitCode:
@@ -358,12 +405,18 @@ def _warn_once(warnings_by_run: Mapping[str, Sequence[str]]) -> None:
     warn([f"{', '.join(runs)}: {warning}" for warning, runs in runs_by_warning.items()])
 
 
-async def _verdict(client: Client, report: Loop) -> Verdict | None:
+async def read_progress(client: Client, report: Loop) -> RunProgress | None:
+    """Return the progress of a loop's run. None if the loop has no model yet, or if the request fails."""
     if report.get("config") and report.get("history"):
         with suppress(ClientError):
-            return (await Ratings(client).progress(report["config"]))["verdict"]
+            return await Ratings(client).progress(report["config"])
     return None
 
 
-def _verdict_cell(row: Report) -> str | None:
-    return both_answers(row["verdict"]) if row.get("verdict") else None
+async def _verdict(client: Client, report: Loop) -> Verdict | None:
+    progress = await read_progress(client, report)
+    return None if progress is None else progress["verdict"]
+
+
+def _verdict_text(verdict: Verdict | None) -> str | None:
+    return both_answers(verdict) if verdict else None

@@ -20,7 +20,6 @@ from ringraft.state.training.records import League, LeagueMember, MemberKind, Ri
 
 LEAGUES_SINCE: Final = 10
 FAULTS_SINCE: Final = 11
-OPPONENT_CHARS_MAX: Final = 80
 LEAGUE_OPPONENT: Final = "league_opponent"
 """The name of self-play's opponent among the inputs that a program did not open. ``opponent`` is that of a match."""
 POINT: Final = lcm(*SHARERS)

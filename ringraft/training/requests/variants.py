@@ -13,7 +13,6 @@ from ringraft.base.run_name import group_hint, with_seed
 from ringraft.base.schema import shown
 from ringraft.games.description import Description
 from ringraft.games.manifest import PLAYERS_MAX, PLAYERS_MIN
-from ringraft.requests import runs
 from ringraft.run_key import VARIANT, RunKey
 from ringraft.state.tables import Tables
 from ringraft.state.training.deletions import is_of_game
@@ -23,7 +22,6 @@ from ringraft.state.training.runs import all_runs
 from ringraft.training.history.experiments import keys_of
 from ringraft.training.requests import game_catalog
 
-WHAT, RUN_NAME, RUN_NAMES_WHAT = runs.RUN_DOC, runs.RUN_NAME, runs.RUN_NAMES_DOC
 NAMES_SHOWN = 10
 
 T = TypeVar("T")

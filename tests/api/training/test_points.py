@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from ringraft.base.outcomes import answer_text, verdict_text
-from ringraft.cli.training.loops import _history_table, _shown
+from ringraft.cli.training.loops import _history_columns, _rated_history
 from ringraft.games import points
 from ringraft.state.training import protection
 from ringraft.training.ratings import decline
@@ -81,10 +81,9 @@ async def test_a_model_that_earns_more_is_promoted_and_the_gate_shows_both_means
     entry = status["history"][1]
     assert entry["outcome"] == "promoted" and "warning" not in status
     assert [entry["points"][side]["value"] for side in ("candidate", "opponent", "lead")] == [54, -18, 72]
-    [table] = _history_table(_shown(status))
-    assert (
-        table.columns["POINTS#"](entry) == "54 (38.5 to 69.5)" and table.columns["!POINTS AHEAD#"](entry)[:3] == "72 "
-    )
+    history = _rated_history(status)
+    columns, row = _history_columns(history), next(row for row in history if row.entry is entry)
+    assert columns["POINTS#"](row) == "54 (38.5 to 69.5)" and columns["!POINTS AHEAD#"](row)[:3] == "72 "
 
 
 @pytest.mark.parametrize("kind", KINDS)

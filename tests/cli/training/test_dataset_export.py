@@ -94,7 +94,7 @@ def test_a_credential_among_the_parameters_is_in_no_setting_and_no_change():
     settings = {"params.api_key": "0123456789", "params.rate": 2, "params.sort_key": 1234567890}
     assert Credentials().masked_generation({"settings": settings, "changes": [change, harmless]}) == {
         "settings": settings | {"params.api_key": "REMOVED"},
-        "changes": [{"text": "params.hub"}, {"text": "params.rate 1 -> 2"}],
+        "changes": [{"settings": [], "text": text, "label": ""} for text in ("params.hub", "params.rate 1 -> 2")],
     }
 
 

@@ -7,10 +7,12 @@ import pytest
 from ringraft.base.outcomes import outcome_of
 from ringraft.cli.work import warnings
 from ringraft.client import plans
-from ringraft.responses.training import PlanStarted, PlanStatus
+from ringraft.responses.ratings import Progress, TrainedModel
+from ringraft.responses.training import FinalMatch, PlanStarted, PlanStatus
 from ringraft.training.history.loops import is_overtaken
 from tests.cli.fake_node import FakeNode, item
 from tests.cli.kit import on_terminal
+from tests.cli.responses import whole
 from tests.wording import Naming
 
 YES = {"answer": "Yes", "detail": "Why."}
@@ -27,6 +29,7 @@ def node(monkeypatch):
     reports = iter([{"state": "running"}] * 4)
     with FakeNode() as fake:
         fake.shapes = {"/loop/start": PlanStarted, "/loop/status": PlanStatus, "/gauntlet/status": PlanStatus}
+        fake.shapes["/training/progress"] = Progress
         fake.answers["POST", "/loop/start"] = (200, {"id": "l"})
         fake.answers["GET", "/loop/status"] = lambda *_: (200, next(reports, {"state": "done", "history": []}))
         yield fake
@@ -139,9 +142,9 @@ def test_a_wait_logs_a_setup_once_a_minute(node, run_at):
 def test_the_end_gives_the_shared_verdict_and_the_final_match_as_a_score(node, run_at):
     elo, score = {"value": 171, "low": 100, "high": 240}, {"value": 0.73}
     node.answers["GET", "/loop/status"] = (200, {
-        "state": "done", "config": "mine_2p:a", "generation": 3, "generations": 3,
+        "state": "done", "config": "mine_2p:a", "best": "a", "generation": 3, "generations": 3,
         "history": [entry(1, "a", None, True), entry(2, "b", "a", False), entry(3, "a", "a", False)],
-        "final": {"wins": 145, "draws": 2, "losses": 53, "errors": 0, "score": score, "elo": elo},
+        "final": whole(FinalMatch, model="a", wins=145, draws=2, losses=53, score=score, elo=elo),
         "created_at": "2026-01-01T00:00:00Z", "ended_at": "2026-01-01T00:00:04Z",
         "games": 9, "busy_s": {"selfplay": 14},
     })  # fmt: skip
@@ -216,7 +219,7 @@ def ungated(node):
     node.answers["GET", "/loop/status"] = (200, report | {"history": [entry(1, model, None, True)]})
     progress = {
         "verdict": {"stronger": {"answer": "Too early", "detail": "Why."}, "trend": TOO_EARLY, "gain": None},
-        "models": [{"model": model, "generation": 1, "elo": 777.2, "error": 50.1}],
+        "models": [whole(TrainedModel, model=model, generation=1, elo=777.2, error=50.1)],
     }
     node.answers["GET", "/training/progress"] = (200, progress)
     return node
@@ -296,7 +299,10 @@ def test_a_status_counts_the_failed_items_and_names_one_to_reproduce(ungated, ru
 
 def test_csv_has_only_the_table_with_all_its_columns(ungated, run_at):
     _, stdout, stderr = run_at(ungated.address, "loop", "status", "l", "-o", "csv")
-    assert stdout == f"GENERATION,GAMES,MODEL,ELO,ERROR,PROVISIONAL,SHA-256\n1,4,abababababab,777.2,50.1,,{'ab' * 32}\n"
+    assert (
+        stdout
+        == f"GENERATION,GAMES,MODEL,ELO,ERROR,PROVISIONAL,SHA-256\n1,4,abababababab,777.2,50.1,false,{'ab' * 32}\n"
+    )
     assert "Too early" in stderr
     assert run_at(ungated.address, *START, "-o", "csv")[1] == "l\n"
 
@@ -313,10 +319,13 @@ def ruined(node):
     node.answers["GET", "/loop/status"] = (200, {
         "id": "l", "state": "done", "config": "mine_2p", "first_generation": 6, "generation": 1, "best": "b",
         "history": [entry(6, "b", "a", True) | {"score": 0.06, "elo": elo}], "abandoned": [{"first": 6, "last": 6}],
-        "final": {"against": "a", "wins": 2, "draws": 0, "losses": 198, "errors": 0, "elo": elo},
+        "final": whole(FinalMatch, model="b", against="a", wins=2, losses=198, elo=elo),
         "created_at": "2026-01-02T00:00:00Z", "ended_at": "2026-01-04T00:00:00Z", "games": 9,
     })  # fmt: skip
-    models = [{"model": "a", "generation": 5, "work_id": "t"}, {"model": "b", "generation": 6, "is_abandoned": True}]
+    models = [
+        whole(TrainedModel, model="a", generation=5, work_id="t"),
+        whole(TrainedModel, model="b", generation=6, is_abandoned=True),
+    ]
     changes = [
         {"loop": None, "generation": generation, "at": f"2026-01-0{day}T00:00:00Z", "text": "the code"}
         for generation, day in ((5, 1), (6, 3), (7, 5))
@@ -403,6 +412,6 @@ def test_a_status_has_the_schedulers_rule_only_among_the_details(node, run_at):
 
 
 def test_a_wait_ends_with_the_void_games_of_the_final_match(node, run_at):
-    final = {"wins": 0, "draws": 0, "losses": 3, "errors": 5}
+    final = whole(FinalMatch, losses=3, errors=5)
     node.answers["GET", "/loop/status"] = (200, {"state": "done", "history": [], "final": final})
     assert "lost 3, and 5 games had no result" in run_at(node.address, *START, "--wait")[2]

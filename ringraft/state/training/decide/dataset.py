@@ -11,7 +11,14 @@ from dataclasses import replace
 from itertools import accumulate, pairwise
 from typing import Any
 
-from ringraft.bounds import COUNT_MAX, STATE_FILES_MAX
+from ringraft.bounds import (
+    COUNT_MAX,
+    IMPORT_FILES_MAX,
+    IMPORT_GENERATION_MAX,
+    OPPONENT_CHARS_MAX,
+    ORIGIN_CHARS_MAX,
+    STATE_FILES_MAX,
+)
 from ringraft.run_key import RunKey
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, NewItem, Rejected
 from ringraft.state.payloads import SHA256_BYTES, sha256_of, unpacked, unpacked_map
@@ -32,7 +39,7 @@ from ringraft.state.training.exclusions import ORIGINS_SINCE
 from ringraft.state.training.generations import number_of
 from ringraft.state.training.health import NEW_GAMES_SINCE, health_of, is_untrained
 from ringraft.state.training.lag import LAG_SINCE
-from ringraft.state.training.league import LEAGUES_SINCE, OPPONENT_CHARS_MAX
+from ringraft.state.training.league import LEAGUES_SINCE
 from ringraft.state.training.loops import loop_id_of
 from ringraft.state.training.pages import UNKNOWN, Origin, takes, with_item
 from ringraft.state.training.records import DatasetRecord, GamesPageRecord, TallyRecord, TrainingTables
@@ -42,14 +49,7 @@ from ringraft.state.training.volumes import UNSEALED_FILES_MAX, VOLUMES_SINCE
 DATASETS_MAX = 4096
 LISTED_FILES_MAX = 1_000_000
 """Until version 8, a dataset lists this many files. Beyond it, the oldest page is dropped; the totals stay."""
-IMPORT_FILES_MAX = 1000
-"""The most files, and the most items, in one command of an import."""
-IMPORT_MODELS_MAX = 100
-"""The most models in one request of an import. Numbering them takes a few milliseconds."""
-GENERATION_MAX = 100_000_000
-"""The highest imported generation. The run can go on from it, within the nine digits of ``RUN@N``."""
 IMPORTS_REMEMBERED = 64
-ORIGIN_CHARS_MAX = 256
 DELETED_PAGES_MAX = 128
 """The most pages that one command removes. Hashing them takes a few milliseconds."""
 
@@ -315,8 +315,8 @@ def _import_fault(op: ops.ImportGames) -> tuple[str, str] | None:
     for work_id, node, model, _, _ in op.origins:
         if max(len(work_id), len(node)) > ORIGIN_CHARS_MAX or len(model) not in (0, SHA256_BYTES):
             return "/items", f"has an origin with an id of over {ORIGIN_CHARS_MAX} characters, or an invalid model"
-    if len(op.numbers) > IMPORT_FILES_MAX or not all(0 < number <= GENERATION_MAX for _, number in op.numbers):
-        return "/generations", f"must have at most {IMPORT_FILES_MAX} numbers, each from 1 to {GENERATION_MAX}"
+    if len(op.numbers) > IMPORT_FILES_MAX or not all(0 < number <= IMPORT_GENERATION_MAX for _, number in op.numbers):
+        return "/generations", f"must have at most {IMPORT_FILES_MAX} numbers, each from 1 to {IMPORT_GENERATION_MAX}"
     counts = (op.offset, *(op.window or ()), *(size for _, size in files), *(n for one in op.items for n in one[1:3]))
     if not all(0 <= count <= COUNT_MAX for count in counts):
         return "/items", f"has a count that is not from 0 to {COUNT_MAX}"

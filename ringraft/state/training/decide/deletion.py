@@ -12,6 +12,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any, Final
 
+from ringraft.bounds import OUTPUTS_MAX
 from ringraft.run_key import RunKey
 from ringraft.state.legacy import deletions as legacy
 from ringraft.state.model import PARTS, Done, Op, PartOf, Rejected
@@ -50,7 +51,6 @@ CANCELLED_MAX: Final = 2000
 MODELS_MAX: Final = 256
 LOOPS_MAX: Final = 256
 """The most models from elsewhere and loops that are remembered under one name."""
-OUTPUTS_MAX: Final = 256
 DELETED_OUTPUTS_MAX: Final = 10_000
 """The most groups and items of one deletion, and that are remembered. Beyond that, the oldest refer to files again."""
 IN_STEPS: Final = frozenset(

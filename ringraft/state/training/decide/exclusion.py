@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from ringraft.bounds import EXCLUSION_NOTE_CHARS_MAX
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import SHA256_BYTES
 from ringraft.state.queue.decide.control import key_lifetime
@@ -20,13 +21,12 @@ RULES_MAX = 1000
 """The most exclusions of one dataset."""
 BROAD_RULES_MAX = 200
 """The most of them that name no worker, item or file. Each of those is compared with every page of a window."""
-WHY_CHARS_MAX = 200
 NAME_CHARS_MAX = 256
 
 
 @decides(ops.ExcludeGames)
 def exclude(tables: TrainingTables, op: ops.ExcludeGames, at: EntryContext) -> Decision | Rejected:
-    rule = Exclusion(op.selection, at.wall_ms, op.by, op.why[:WHY_CHARS_MAX], op.file_name[:NAME_CHARS_MAX])
+    rule = Exclusion(op.selection, at.wall_ms, op.by, op.why[:EXCLUSION_NOTE_CHARS_MAX], op.file_name[:NAME_CHARS_MAX])
     return _changed(tables, op, excluding(rules_of(tables, op.key), rule), "excluded", at)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from ringraft.bounds import OPPONENT_CHARS_MAX
 from ringraft.state.model import Done, Rejected
 from ringraft.state.payloads import sha256_of, unpacked_map
 from ringraft.state.queue.decision import Decision, EntryContext, decides
@@ -72,7 +73,7 @@ def with_match(tables: TrainingTables, record: LeagueRecord, match: Item, result
     if score is None:
         return record
     rivalries = record.rivalries
-    for name in _rivals_of(tables, key_of(match.spec.new), record.league, opponent[: league.OPPONENT_CHARS_MAX]):
+    for name in _rivals_of(tables, key_of(match.spec.new), record.league, opponent[:OPPONENT_CHARS_MAX]):
         rivalries = league.with_score(rivalries, name, score)
     return replace(record, rivalries=rivalries)
 

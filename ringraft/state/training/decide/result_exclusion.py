@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from ringraft.bounds import EXCLUSION_NOTE_CHARS_MAX
 from ringraft.state.model import Done, Rejected
 from ringraft.state.queue.decide.control import key_lifetime
 from ringraft.state.queue.decision import Decision, EntryContext, decides
 from ringraft.state.training import commands as ops
-from ringraft.state.training.decide.exclusion import NAME_CHARS_MAX, WHY_CHARS_MAX
+from ringraft.state.training.decide.exclusion import NAME_CHARS_MAX
 from ringraft.state.training.records import ResultExclusion, ResultExclusionsRecord, ResultSelection, TrainingTables
 from ringraft.state.training.result_exclusions import excluding, including, rules_of
 
@@ -21,7 +22,7 @@ VARIANTS_MAX = 256
 def exclude(tables: TrainingTables, op: ops.ExcludeResults, at: EntryContext) -> Decision | Rejected:
     if (refusal := _fault(op.variant, op.selection)) is not None:
         return refusal
-    rule = ResultExclusion(op.selection, at.wall_ms, op.by, op.why[:WHY_CHARS_MAX])
+    rule = ResultExclusion(op.selection, at.wall_ms, op.by, op.why[:EXCLUSION_NOTE_CHARS_MAX])
     rules = excluding(rules_of(tables, op.variant), rule)
     return why_no_room(tables, op.variant, rules) or _changed(tables, op.variant, rules, "excluded", op.by, at)
 
