@@ -480,6 +480,22 @@ def test_an_edit_reuses_the_setup_and_each_item_has_its_own_environment(queue, t
     assert run(3)[0] == 3
 
 
+def test_a_setup_runs_again_when_a_file_that_it_has_read_changes(queue, tmp_path):
+    project, count = tmp_path / "project", tmp_path / "count"
+    setup = f"echo ran >> {count}; cat $(cut -c4- requirements.txt) > installed"
+
+    def run(files):
+        write(project, files)
+        options = {"workdir": project, "setup": setup, "setup_files": ["requirements.txt"], "target_node": "code"}
+        item = ran(queue, ["cat", "installed"], **options)
+        return item.result["six"], len(count.read_text().split()), "it reads pins/base" in queue.logs(item.work_id)
+
+    assert run({"requirements.txt": "-r pins/base.txt", "pins/base.txt": '{"six": 16}', "a.py": ""}) == (16, 1, False)
+    assert run({"a.py": "edited"}) == (16, 1, False)
+    assert run({"pins/base.txt": '{"six": 17}'}) == (17, 2, True)
+    assert run({"pins/base.txt": '{"six": 16}', "a.py": "edited again"}) == (16, 2, False)
+
+
 def test_a_setup_that_changes_other_files_is_not_reused(queue, tmp_path):
     options = {"workdir": tmp_path, "setup": "sed -i s/x/1/ result", "setup_files": ["lock"], "target_node": "code"}
     for name in "ab":

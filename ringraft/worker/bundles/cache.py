@@ -100,6 +100,8 @@ class _Ready:
     """Set if its setup ran here and serves every version with this key."""
     changed: tuple[str, ...] = ()
     """The setup files that the setup changed, such as a lock file."""
+    read: dict[str, str | None] | None = None
+    """With ``setup_key``: the hash of each other file of the bundle that the setup has read."""
     origin: str | None = None
     is_discarded: bool = False
     """It only waits to be built again or evicted."""
@@ -283,18 +285,32 @@ class Bundles:
             note("waiting for the same setup of another version of the bundle")
             await self._running[key].wait()
         self._running[key] = asyncio.Event()
+        differing = None
         try:
             for origin in [name for name, one in self._ready.items() if one.setup_key == key]:
                 with self.in_use(origin):
                     await self._discard_if_changed(origin, note)
-                    if (found := self._ready.get(origin)) and found.setup_key and found.prepared.directory.is_dir():
+                    found = self._ready.get(origin)
+                    if found is None or found.read is None or not found.prepared.directory.is_dir():
+                        continue
+                    differing = await self._as_user(setup_reuse.first_difference, entry / CODE, found.read)
+                    if differing is None:
                         prepared = await self._as_user(_with_copy, entry / CODE, found)
                         return await self._record(entry, _Ready(prepared, origin=origin))
-            ready = await self._run(entry, setup, unpacked, build)
+            if differing is not None:
+                note(f"ringraft: the setup runs again, because it reads {differing}, which has changed")
+            reads = setup_reuse.Reads(setup, entry / CODE, unpacked)
+            try:
+                await in_thread(reads.watch)
+                ready = await self._run(entry, setup, unpacked, build)
+                read = await self._as_user(reads.hashes)
+            finally:
+                await in_thread(reads.close)
             changed = await in_thread(setup_reuse.changed_files, entry / CODE, unpacked)
             if why := await self._as_user(setup_reuse.why_tied, setup, ready.prepared, changed):
                 note(f"ringraft: warning: the setup will run again after every change to the code, because {why}")
-            return await self._record(entry, ready if why else replace(ready, setup_key=key, changed=tuple(changed)))
+                return await self._record(entry, ready)
+            return await self._record(entry, replace(ready, setup_key=key, changed=tuple(changed), read=read))
         finally:
             self._running.pop(key).set()
 

@@ -19,6 +19,8 @@ from typing import Final
 
 from ringraft.worker.plan import Inputs
 
+IN_ACCESS: Final = 0x1
+IN_CLOSE_NOWRITE: Final = 0x10
 IN_OPEN: Final = 0x20
 IN_Q_OVERFLOW: Final = 0x4000
 IN_ONESHOT: Final = 0x80000000
@@ -38,7 +40,9 @@ _LIBC: Final = ctypes.CDLL(None)
 class OpenedFiles:
     """What one process has opened. A warm process may keep what it has read, so this lasts as long as it does."""
 
-    def __init__(self) -> None:
+    def __init__(self, events: int = IN_OPEN) -> None:
+        """``events`` are those of inotify that count as an open."""
+        self._events = events
         self._descriptor: int | None = None
         self._watches: dict[int, set[str]] = {}
         self._known: dict[str, bool | None] = {}
@@ -53,13 +57,13 @@ class OpenedFiles:
         for name in names:
             self._remember(name, None)
 
-    def watch(self, inputs: Inputs, scratch: Path) -> None:
-        """Start to watch. ``scratch`` is a directory for a probe."""
+    def watch(self, inputs: Inputs, scratch: Path | None) -> None:
+        """Start to watch. ``scratch`` is a directory for a probe, if the process may open the files through links."""
         self._read()
         for name, paths in inputs.items():
             if not self._known.get(name):
                 self._remember(name, False)
-                if not self._add_all(name, paths, scratch / PROBE_NAME):
+                if not self._add_all(name, paths, scratch and scratch / PROBE_NAME):
                     self._lose(name)
 
     def verdicts(self, names: Iterable[str]) -> dict[str, bool | None]:
@@ -83,7 +87,7 @@ class OpenedFiles:
     def _lose(self, *names: str) -> None:
         self._known |= {name: None for name in names if self._known.get(name) is False}
 
-    def _add_all(self, name: str, paths: Sequence[Path], probe: Path) -> bool:
+    def _add_all(self, name: str, paths: Sequence[Path], probe: Path | None) -> bool:
         """Return whether every file is watched."""
         room, count = int(LIMIT_SHARE * _limit()), 0
         try:
@@ -95,20 +99,18 @@ class OpenedFiles:
             return False
         return count > 0
 
-    def _is_reported(self, path: str, probe: Path) -> bool:
+    def _is_reported(self, path: str, probe: Path | None) -> bool:
         """Whether this file system reports an open, also through a hard link. Some sandboxes and overlays do not."""
         watch = self._add(path)
         if watch in self._watches:
             return True
-        try:
-            os.link(path, probe)
-        except OSError:  # Then the program cannot make such a link either.
+        with contextlib.ExitStack() as links:
+            if probe is not None:
+                with contextlib.suppress(OSError):  # Then the program cannot make such a link either.
+                    os.link(path, probe)
+                    links.callback(probe.unlink)
+                    path = str(probe)
             os.close(os.open(path, os.O_RDONLY))
-        else:
-            try:
-                os.close(os.open(probe, os.O_RDONLY))
-            finally:
-                probe.unlink()
         return watch in self._read()
 
     def _add(self, path: str) -> int:
@@ -116,7 +118,9 @@ class OpenedFiles:
             if not hasattr(_LIBC, "inotify_init1") or (new := _LIBC.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)) < 0:
                 raise OSError("there is no inotify instance")
             self._descriptor = new
-        watch: int = _LIBC.inotify_add_watch(self._descriptor, os.fsencode(path), ctypes.c_uint32(IN_OPEN | IN_ONESHOT))
+        watch: int = _LIBC.inotify_add_watch(
+            self._descriptor, os.fsencode(path), ctypes.c_uint32(self._events | IN_ONESHOT)
+        )
         if watch < 0:
             raise OSError(f"{path} cannot be watched")
         return watch
@@ -128,7 +132,7 @@ class OpenedFiles:
             while self._descriptor is not None:
                 for watch, mask, _, _ in EVENT.iter_unpack(os.read(self._descriptor, 4096 * EVENT.size)):
                     names = self._watches.pop(watch, set())  # Any event ends a watch: an open, or the file's end.
-                    if mask & IN_OPEN:
+                    if mask & self._events:
                         seen.add(watch)
                         self._known |= dict.fromkeys(names & self._known.keys(), True)
                     elif mask & IN_Q_OVERFLOW:

@@ -203,7 +203,7 @@ def test_without_enough_watches_only_an_open_is_reported(watcher, files, tmp_pat
 
 
 def test_where_no_open_is_reported_nothing_is_known(watcher, files, tmp_path, monkeypatch):
-    monkeypatch.setattr(opened, "IN_OPEN", 0x800)  # IN_MOVE_SELF, which the probe does not cause.
+    monkeypatch.setattr(watcher, "_events", 0x800)  # IN_MOVE_SELF, which the probe does not cause.
     watcher.watch({"a": files}, tmp_path)
     assert watcher.verdicts("a") == {"a": None}
 
