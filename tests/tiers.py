@@ -66,7 +66,7 @@ TIERS = {
         "integration/test_training_problems.py",
         # Rare surroundings: an engine at its limits, bad links, missing libraries, and users' frameworks.
         "integration/test_engine_limits.py", "relay/test_nat.py", "relay/test_thin_link.py", "node/test_libraries.py",
-        "worker/test_frameworks.py", "gpu",
+        "worker/test_frameworks.py", "worker/test_trainer_recipes.py", "gpu",
         # Searches that the stages sim and chaos of .ci/run repeat, and tests of the tools that those stages run.
         "properties", "chaos/test_sim_property.py", "chaos/test_sim_modes.py", "chaos/test_sim_commands.py",
         "chaos/test_live_run.py", "chaos/live/test_loopback.py", "chaos/live/test_netns.py", "test_sandbox.py",

@@ -8,7 +8,8 @@ from typing import Any, Final
 from ringraft.base.byte_sizes import format_bytes
 from ringraft.base.outcomes import first_few
 from ringraft.base.problem_kinds import Kind
-from ringraft.base.setup_wait import setup_wait_in
+from ringraft.base.setup_wait import STARTED_OVER, setup_wait_in
+from ringraft.base.topics import page_of
 from ringraft.data.objects.trial import KEEPS_VERSIONS, VERSIONS_FIX
 from ringraft.data.plan import SPARE_FILES
 from ringraft.problems.problem import ERROR, INFO, WARNING, Notice, Problem, counted, listed, then_check
@@ -190,9 +191,15 @@ def stalled_deletions(tables: Tables, release_fault: str | None, now_wall_ms: in
 
 
 def waiting_items(tables: Tables) -> Iterator[Problem]:
-    """Leased items that lack a file, or cannot upload theirs."""
+    """Leased items that lack a file, cannot upload theirs, or have not read their checkpoint."""
     leased = {work_id: tables.items[work_id] for held in tables.indexes.leases.values() for work_id in held}
-    if waiting := [item for item in leased.values() if item.waiting and not setup_wait_in(item.waiting)]:
+    noted = [item for item in leased.values() if item.waiting and not setup_wait_in(item.waiting)]
+    if names := sorted(item.spec.work_id for item in noted if item.waiting.startswith(STARTED_OVER)):
+        others = f" (and {len(names) - 1} more)" if len(names) > 1 else ""
+        cause = f"item {names[0]}{others} has not read its checkpoint, and has started over"
+        fix = f"make its program load from {{checkpoint}}; see ringraft work show {names[0]}"
+        yield Problem(Kind.ITEMS_RESTARTING, "checkpoint", WARNING, cause, fix, page_of("item", names[0]))
+    if waiting := [item for item in noted if not item.waiting.startswith(STARTED_OVER)]:
         first = min(waiting, key=lambda item: item.spec.seq)
         others = f" and {len(waiting) - 1} more are" if len(waiting) > 1 else " is"
         cause = f"item {first.spec.work_id}{others} {quoted_wait(first)}"

@@ -189,6 +189,8 @@ async def stuck_work(run):
         yield listed(run, "items_hung")
     await run.post("/work/renew", node_id="w1", leases=[lease | {"waiting": "waiting for a file"}])
     yield listed(run, "items_waiting")
+    await run.post("/work/renew", node_id="w1", leases=[lease | {"waiting": "starting over: it has read nothing"}])
+    yield listed(run, "items_restarting")
     with mock.patch.object(work.restarts, "restarts_of", return_value=5):
         indexes = SimpleNamespace(restarted=[item["work_id"]])
         yield work.restarting_items(SimpleNamespace(items=tables.items, indexes=indexes))

@@ -700,6 +700,7 @@ class Attempt:
     async def _spawn(self) -> None:
         self._services.staging.release_fetched()
         self._announce_inputs()
+        self._printed = self._capture.follow_printed_metrics()
         arguments = self._executor, self._item, self._context, self._log, self._gpus
         program: Program
         if self._slot is not None and await is_continuous(self._executor, self._context):
@@ -733,7 +734,9 @@ class Attempt:
         roots += [] if self._trainer_state is None else [self._trainer_state.directory]
         events = EventFiles(roots, context.uid, self._spawned_wall_s)
         meter = Meter(lambda: process.pid, partial(self._services.read_gpus, self._gpus or ()))
-        metrics = MetricsReader(self.directory / METRICS_FILE, context.uid, self._masking.redactor, events, meter)
+        metrics = MetricsReader(
+            self.directory / METRICS_FILE, context.uid, self._masking.redactor, events, meter, self._printed
+        )
         self._capture.follow_metrics(metrics, self._log.note)
         checkpoints.start(lambda: process.pid, self._services.checkpoint_s)
         self._stopper.attach(process, checkpoints.before_sigterm)
@@ -750,6 +753,7 @@ class Attempt:
         self._services.gpus.end_loan(self.token)
         checkpoints.cancel_periodic()
         self._log.flush()
+        await checkpoints.check_resumption()
         # Before artifacts are moved, and before a warm process writes the events of its next item.
         await self._capture.finish_metrics()
         level = logging.DEBUG if self._is_short and not code else logging.INFO

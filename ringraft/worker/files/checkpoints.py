@@ -36,7 +36,7 @@ from typing import Any, Final
 import psutil
 
 from ringraft.base.checkpoint_archive import BadCheckpoint
-from ringraft.base.setup_wait import CHECKPOINT_WAIT
+from ringraft.base.setup_wait import CHECKPOINT_WAIT, STARTED_OVER
 from ringraft.client import ApiError, ClientError
 from ringraft.data.checkpoints import Origin
 from ringraft.data.store import NoSuchFile, StoreError
@@ -55,6 +55,7 @@ from ringraft.worker.files.checkpoint_files import (
     unpack,
 )
 from ringraft.worker.files.job_output import JobOutput
+from ringraft.worker.files.resumption import Resumption
 from ringraft.worker.files.scratch import in_thread, remove_tree
 from ringraft.worker.files.staging import Staging, Wait, named_files
 from ringraft.worker.item import LeasedItem
@@ -85,6 +86,10 @@ FINAL_TRIES: Final = 3
 RETRY_S: Final = 1.0
 SEARCHED_FILES_MAX: Final = 8
 SEARCHED_BYTES_MAX: Final = 4 << 20
+NOT_READ: Final = (
+    "the program has saved a new state without reading its checkpoint; make it load from {checkpoint}, as in "
+    "ringraft manual trainers"
+)
 
 
 class Checkpoints:
@@ -117,6 +122,8 @@ class Checkpoints:
         self._restored_state: Tree = {}
         """The restored files that are not logs, until the first save."""
         self._restored_s = 0.0
+        self._resumption: Resumption | None = None
+        """Set while it is open whether a job's program loads what was restored."""
         self._has_skipped_newest = False
         self._serial = 0
         self._packed: Packed | None = None
@@ -206,6 +213,22 @@ class Checkpoints:
             )
         self._recorded = self._scan()
         self._restored_state = state_files(self._recorded)
+        if self._output is not None:
+            self._resumption = Resumption(directory, self._recorded)
+            self._resumption.watch()
+
+    async def check_resumption(self) -> None:
+        """Say so if a job's program has started over although it got a checkpoint."""
+        if (resumption := self._resumption) is None:
+            return
+        with contextlib.suppress(BadCheckpoint, OSError):
+            has_started_over = await in_thread(lambda: resumption.has_started_over(self._scan(), self._pid()))
+            if has_started_over is None or self._resumption is None:
+                return
+            self._resumption = None
+            await in_thread(resumption.close)
+            if has_started_over:
+                self._note(Wait(STARTED_OVER + NOT_READ))
 
     def _scan(self) -> Tree:
         return scan(self._directory, borrowed=self._borrowed)
@@ -326,6 +349,9 @@ class Checkpoints:
         self.cancel_periodic()
         if self._holding is not None:
             self._holding.cancel()
+        if self._resumption is not None:
+            asyncio.get_running_loop().run_in_executor(None, self._resumption.close)
+            self._resumption = None
 
     async def save_last(self, fatal_signal: int | None) -> None:
         """Store the checkpoint directory and the output of a stopped or failed program."""
@@ -403,6 +429,7 @@ class Checkpoints:
 
     async def _save(self, tree: Tree, *, is_periodic: bool = False, may_change: bool = False) -> None:
         if self._packed is None or self._packed.tree != tree:
+            await self.check_resumption()  # Before the packer reads the files.
             origin, cancelled = self._next_origin(), threading.Event()
             uid = None if self._user is None else self._user.uid
             packer = Packer(self._staging.files.store, self._directory, origin, uid, cancelled, borrowed=self._borrowed)
@@ -412,6 +439,8 @@ class Checkpoints:
             finally:
                 cancelled.set()
             self._is_packed_recorded = False
+            if self._resumption is not None:
+                await in_thread(self._resumption.watch)
         output = await self._pack_output(is_periodic=is_periodic)
         await self._deliver()
         size = self._packed.size_bytes

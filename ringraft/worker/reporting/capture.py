@@ -18,6 +18,7 @@ from ringraft.data.output import HEAD_BYTES, TAIL_BYTES, Position, Update, kept_
 from ringraft.worker.item import ProgramRun
 from ringraft.worker.reporting.logs import ItemLog
 from ringraft.worker.reporting.metrics import MetricsReader, Sample
+from ringraft.worker.reporting.printed import PrintedMetrics
 from ringraft.worker.reporting.reports import Cluster
 
 logger = logging.getLogger(__name__)
@@ -56,6 +57,7 @@ class Capture:
         self._size = 0
         self._is_closed = False
         self._metrics: MetricsReader | None = None
+        self._printed: PrintedMetrics | None = None
         self._warn: Callable[[str], None] | None = None
         self._warned: set[str] = set()
         self._reading: asyncio.Task[None] | None = None
@@ -74,6 +76,13 @@ class Capture:
         """Append redacted output."""
         self._keep(data)
         self._uploader.notice(self)
+        if self._printed is not None:
+            self._printed.feed(data)
+
+    def follow_printed_metrics(self) -> PrintedMetrics:
+        """Pick the metrics from the output from now on, so not from a setup's."""
+        self._printed = PrintedMetrics()
+        return self._printed
 
     def _announce(self, data: bytes) -> None:
         self._keep(data)

@@ -1,4 +1,4 @@
-"""Reads a running program's metrics file and event files, and keeps a bounded, evenly downsampled set of points."""
+"""Reads a running program's metrics file, event files and printed metrics, and keeps a bounded set of points."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from ringraft.data.output import (
     point_text,
 )
 from ringraft.data.store import NoSuchFile, open_plain
+from ringraft.worker.reporting.printed import PrintedMetrics
 from ringraft.worker.reporting.redaction import Redactor
 from ringraft.worker.reporting.tensorboard import TAGS_MAX, EventFiles
 
@@ -66,11 +67,13 @@ class MetricsReader:
         redactor: Redactor,
         events: EventFiles | None = None,
         meter: Meter | None = None,
+        printed: PrintedMetrics | None = None,
     ) -> None:
         self._path = path
         self._events = events
         self._own_names: set[str] = set()
         """The metrics file's fields. A program that also writes them for TensorBoard has each only once."""
+        self._printed = printed
         self._uid = uid
         self._redactor = redactor
         self._offset = 0
@@ -112,6 +115,8 @@ class MetricsReader:
         """Whether ``read`` may find new data. Quick enough for the event loop."""
         if not is_last and self._is_meter_due():
             return True
+        if self._printed is not None and self._printed.has_lines:
+            return True
         return self._has_new_lines(is_last=is_last) or (self._events is not None and self._events.may_have_data())
 
     def _is_meter_due(self) -> bool:
@@ -139,6 +144,11 @@ class MetricsReader:
             value = {name: one for name, one in scalars.items() if name == "step" or name not in self._own_names}
             if len(value) > 1:
                 self._add(value)
+        # Printed numbers are rounded and have no step, so they count only for a program without other metrics.
+        has_others = bool(self._own_names) or (self._events is not None and self._events.has_files)
+        for printed in () if self._printed is None else self._printed.read():
+            if not has_others:
+                self._add(printed)
         if self._meter is not None and self._is_meter_due() and (counters := self._meter.measure()):
             self._add(counters.as_point())
             self.measurements += 1

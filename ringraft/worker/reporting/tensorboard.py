@@ -1,11 +1,14 @@
 """Finds the TensorBoard event files that a program writes, and follows their scalars as points of its metrics.
 
+A program without any may have Lightning's CSV log instead, which the same search finds.
+
 The program decides what is in its directories, so the time and memory that they can cost are bounded. Events from
 before its start came with the bundle, a checkpoint or the previous item of a warm process, and are left out.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import time
@@ -18,6 +21,7 @@ from typing import BinaryIO, Final
 
 from ringraft.data.output import POINT_BYTES_MAX
 from ringraft.data.store import NoSuchFile, open_plain
+from ringraft.worker.reporting import lightning_csv
 from ringraft.worker.reporting.event_format import (
     FOOTER_BYTES,
     HEADER_BYTES,
@@ -74,21 +78,29 @@ class EventFiles:
         """``started_s`` is the Unix time just before the program started."""
         self._roots, self._uid, self._started_s = roots, uid, started_s
         self._files: dict[str, _File] = {}
+        self._csv_logs: dict[str, lightning_csv.CsvLog] = {}
         self._names: dict[tuple[Path, str], str] = {}
         self._taken = {"step"}
         self._search_at_s = 0.0
         self.first_error: str | None = None
 
+    @property
+    def has_files(self) -> bool:
+        return bool(self._files or self._csv_logs)
+
     def may_have_data(self) -> bool:
         """Whether ``read`` could find anything. Quick enough for the event loop."""
-        names = [entry.name for entry in islice(self._entries(), QUICK_ENTRIES_MAX)]
-        return len(names) == QUICK_ENTRIES_MAX or any(FILE_NAME.search(name) for name in names)
+        entries = list(islice(self._entries(), QUICK_ENTRIES_MAX))
+        has_logs = any(FILE_NAME.search(entry.name) or lightning_csv.PATH.search(entry.path) for entry in entries)
+        return has_logs or len(entries) == QUICK_ENTRIES_MAX
 
     def read(self, *, is_last: bool) -> Iterator[Point]:
         """Yield the new points: the scalars of one step in one file, and ``step``."""
         if is_last or time.monotonic() >= self._search_at_s:
             self._search()
         until_s = time.thread_time() + (LAST_READ_S if is_last else READ_S)
+        if not self._files:
+            yield from self._read_csv_logs(until_s)
         for place, followed in enumerate(self._files.values()):
             offset, share_s = followed.offset, (until_s - time.thread_time()) / (len(self._files) - place)
             try:
@@ -99,6 +111,14 @@ class EventFiles:
                     self._note(followed, f"cannot be read: {error}")
             if followed.point and (is_last or followed.offset == offset):
                 yield _take_point(followed)
+
+    def _read_csv_logs(self, until_s: float) -> Iterator[Point]:
+        for path, log in self._csv_logs.items():
+            with contextlib.suppress(NoSuchFile, OSError), open_plain(Path(path), self._uid) as file:
+                for point in log.read(file):
+                    yield point
+                    if time.thread_time() >= until_s:
+                        return
 
     def _entries(self) -> Iterator[os.DirEntry[str]]:
         """Breadth first. Links are not followed."""
@@ -120,6 +140,8 @@ class EventFiles:
             if entry.path not in self._files and (match := FILE_NAME.search(entry.name)) and self._is_written(entry):
                 is_own = int(match[1] or 0) > self._started_s
                 found.append(_File(Path(entry.path), 0.0 if is_own else self._started_s))
+            elif lightning_csv.PATH.search(entry.path) and len(self._csv_logs) < FILES_MAX and self._is_written(entry):
+                self._csv_logs.setdefault(entry.path, lightning_csv.CsvLog())
         for followed in sorted(found, key=lambda one: one.path):
             if len(self._files) < FILES_MAX:
                 self._files[str(followed.path)] = followed
