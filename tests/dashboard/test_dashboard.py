@@ -233,9 +233,9 @@ async def test_a_selection_is_cancelled_and_retried_after_a_confirmation(page, c
     assert states() == ["CANCELLED", "PENDING", "CANCELLED", "CANCELLED"]
     await page.shows(".chips", "Cancelled\n3")
     await page.click("thead input")
-    await confirm(page, "#selection [data-verb=retry]", "Retried 4 items.")
+    await confirm(page, "#selection [data-verb=retry]", "Retried 3 items.")
     assert states() == ["PENDING"] * 4
-    cluster.post("n1", "/work/cancel", {"work_id": "pick-late"}).ok()
+    assert cluster.item("pick-late")["state"] == "CANCELLED", "the filter by type hides it"
     for number in range(4):
         cluster.post("n1", "/work/cancel", {"work_id": f"pick-{number}"}).ok()
 
@@ -413,7 +413,7 @@ async def test_experiments_are_side_by_side_and_one_click_plays_a_match(page):
         await experiments.step(ask)
         await experiments.lose_match(ask, 10)
         await page.reload()
-        await page.shows("#matches", "wide is stronger")
+        await page.shows("#comparison", "wide is stronger")
         await page.width(390)
         await page.until(f"{TOO_WIDE}.length === 0")
         await page.click("#side-by-side td a")
