@@ -115,8 +115,8 @@ async def test_a_distrust_names_the_models_that_the_worker_had_a_part_in_and_the
             await run(player, "selfplay", {"games": 2, "sha256": sha(number)}, model | {"num_games": 2})
             await run(trainer, "training", {"model": sha(100 + number)}, model, window_games=2)
         assert [one["generation"] for one in (await api.get(f"{PATH}:a/items"))[1]["items"]] == [0, 1, 2, 3]
-        assert await named("w7") == [([2, 3, 4], [], "ringraft model rollback hex8_2p:a@1 # generation 1")]
-        assert await named("t7") == [([3, 4], [3], "ringraft model rollback hex8_2p:a@2 # generation 2")]
+        assert await named("w7") == [([2, 3, 4], [], "ringraft model rollback hex8_2p:a@1")]
+        assert await named("t7") == [([3, 4], [3], "ringraft model rollback hex8_2p:a@2")]
         assert await named("w1") == [([1, 2, 3, 4], [], None)]
 
 
