@@ -3,15 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ringraft.run_key import UNNAMED
+
+if TYPE_CHECKING:
+    from ringraft.responses.ratings import Interval, Match, Verdict
+    from ringraft.responses.training import (
+        Activity,
+        Counts,
+        GamesUsed,
+        GateOutcome,
+        GenerationRange,
+        Loop,
+        LoopFailures,
+        LoopFigures,
+        LoopGeneration,
+        UseRatios,
+    )
 
 ELO_SHOWN_MAX: Final = 1200.0
 """The Elo of a score is clamped to this. No practical number of games can measure a larger one."""
 RUNS_SHOWN: Final = 5
 
-ACTIVITY_BEFORE_STEP = {"judge": "training", "promote": "gate", "end": "final match"}
+ACTIVITY_BEFORE_STEP: Final[Mapping[str, Activity]] = {"judge": "training", "promote": "gate", "end": "final match"}
 """A loop's ``step`` is the one that runs next. The other steps wait for games."""
 PURPOSE_NAMES: Final = {"play": "self-play", "train": "training", "final": "final match", "test": "match"}
 """The manual's words for the purposes of a loop's items, where they differ."""
@@ -23,14 +38,13 @@ def format_dollars(dollars: float) -> str:
     return f"${dollars:.4f}" if 0 < dollars < 0.1 else f"${dollars:,.2f}"
 
 
-def cost_text(cost: Mapping[str, Any]) -> str:
-    """``cost`` has ``dollars`` and ``unpriced_share``."""
-    unpriced = cost["unpriced_share"]
+def cost_text(dollars: float, unpriced: float) -> str:
+    """``unpriced`` is the share of the run time that had no price."""
     without = f", without the {max(unpriced, 0.01):.0%} of its run time on machines that have no price"
-    return format_dollars(cost["dollars"]) + (without if unpriced else "")
+    return format_dollars(dollars) + (without if unpriced else "")
 
 
-def outcome_of(entry: Mapping[str, Any]) -> str:
+def outcome_of(entry: LoopGeneration) -> GateOutcome:
     """Return what became of the model of an entry in a loop's history."""
     if entry.get("is_abandoned"):
         return "abandoned"
@@ -43,7 +57,7 @@ def outcome_of(entry: Mapping[str, Any]) -> str:
     return "overtaken" if entry.get("is_overtaken") else "rejected"
 
 
-def activity_of(report: Mapping[str, Any]) -> str:
+def activity_of(report: LoopFigures) -> Activity:
     """Return what an unfinished loop is doing."""
     if activity := ACTIVITY_BEFORE_STEP.get(str(report.get("step"))):
         return activity
@@ -52,7 +66,7 @@ def activity_of(report: Mapping[str, Any]) -> str:
     return "training" if report.get("trainer_plays") else "self-play"
 
 
-def failures_text(row: Mapping[str, Any], *, is_recent: bool) -> str:
+def failures_text(row: LoopFailures, *, is_recent: bool) -> str:
     """Word a row of a loop's ``failures``, as in ``3 of the last 4 milestone items``."""
     failed, ended = (row["recent_failed"], row["recent_ended"]) if is_recent else (row["failed"], row["ended"])
     items = f"{PURPOSE_NAMES.get(row['purpose'], row['purpose'])} item{'' if ended == 1 else 's'}"
@@ -61,7 +75,7 @@ def failures_text(row: Mapping[str, Any], *, is_recent: bool) -> str:
     return f"{failed:,} of {'the last ' if is_recent else ''}{ended:,} {items}"
 
 
-def failure_lines(loop: Mapping[str, Any]) -> list[str]:
+def failure_lines(loop: Loop) -> list[str]:
     """Count a loop's items that failed for good, and name one to reproduce unless none has failed lately."""
     rows = loop["failures"]
     counts = ", ".join(failures_text(row, is_recent=False) for row in rows)
@@ -70,9 +84,13 @@ def failure_lines(loop: Mapping[str, Any]) -> list[str]:
     return [counts, f"ringraft work reproduce {loop.get('failed_item') or rows[0]['work_id']}"]
 
 
-def elo_text(elo: Mapping[str, Any], unit: str = " Elo", sign: str = "+") -> str:
+def _parts(interval: Interval) -> tuple[float, float, float]:
+    return interval["value"], interval["low"], interval["high"]
+
+
+def elo_text(elo: Interval, unit: str = " Elo", sign: str = "+") -> str:
     """The Elo of a score with its interval. A perfect score sets only one bound."""
-    value, low, high = (f"{round(elo[part]):{sign}d}" for part in ("value", "low", "high"))
+    value, low, high = (f"{round(part):{sign}d}" for part in _parts(elo))
     if elo["low"] == -ELO_SHOWN_MAX and elo["high"] == ELO_SHOWN_MAX:
         return f"{value}{unit} (no bounds)"
     if elo["high"] >= ELO_SHOWN_MAX and elo["value"] in (elo["low"], elo["high"]):
@@ -99,17 +117,17 @@ def first_few(names: Sequence[str], limit: int = RUNS_SHOWN) -> str:
     return ", ".join(names[:limit]) + more
 
 
-def mean_text(mean: Mapping[str, Any]) -> str:
+def mean_text(mean: Interval) -> str:
     """Mean points with their interval, as in ``54.2 (48.1 to 60.3)``."""
-    value, low, high = (points_text(mean[part]) for part in ("value", "low", "high"))
+    value, low, high = (points_text(part) for part in _parts(mean))
     return f"{value} ({low} to {high})"
 
 
-def lead_text(lead: Mapping[str, Any], *, is_points: bool, sign: str = "+") -> str:
+def lead_text(lead: Interval, *, is_points: bool, sign: str = "+") -> str:
     """A lead with its interval, as in ``+0.24 points a game (+0.11 to +0.37)``."""
     if not is_points:
         return elo_text(lead, sign=sign)
-    value, low, high = (points_text(lead[part], sign) for part in ("value", "low", "high"))
+    value, low, high = (points_text(part, sign) for part in _parts(lead))
     return f"{value} points a game ({low} to {high})"
 
 
@@ -117,42 +135,42 @@ def points_text(points: float, sign: str = "-") -> str:
     return f"{points:{sign},.0f}" if abs(points) >= 100 else f"{points:{sign}.3g}"
 
 
-def answer_text(verdict: Mapping[str, Any]) -> str:
+def answer_text(verdict: Verdict) -> str:
     """Whether the best model is stronger than the first, with the gain and the generation that has it."""
     stronger = verdict["stronger"]
     return ", ".join(filter(None, (stronger["answer"], stronger.get("figure"))))
 
 
-def verdict_text(verdict: Mapping[str, Any]) -> str:
+def verdict_text(verdict: Verdict) -> str:
     """That answer, and its reason."""
     return f"{answer_text(verdict)}. {verdict['stronger']['detail']}"
 
 
-def has_trend(verdict: Mapping[str, Any]) -> bool:
-    return bool(verdict["trend"]["answer"] != "Too early")
+def has_trend(verdict: Verdict) -> bool:
+    return verdict["trend"]["answer"] != "Too early"
 
 
-def trend_text(verdict: Mapping[str, Any]) -> str:
+def trend_text(verdict: Verdict) -> str:
     """Whether training is still gaining, and the reason."""
-    return "{answer}. {detail}".format_map(verdict["trend"])
+    return f"{verdict['trend']['answer']}. {verdict['trend']['detail']}"
 
 
-def both_answers(verdict: Mapping[str, Any]) -> str:
+def both_answers(verdict: Verdict) -> str:
     """The answers without their reasons, for a table's cell."""
     trend = f"; still gaining: {verdict['trend']['answer']}" if has_trend(verdict) else ""
     return answer_text(verdict) + trend
 
 
-def verdict_lines(verdict: Mapping[str, Any]) -> list[str]:
+def verdict_lines(verdict: Verdict) -> list[str]:
     """The questions with their answers."""
     return [f"Stronger than the first model? {verdict_text(verdict)}", f"Still gaining? {trend_text(verdict)}"]
 
 
-def ranges_text(ranges: Iterable[Mapping[str, Any]]) -> str:
-    return ", ".join("-".join(map(str, dict.fromkeys((one["first"], one["last"])))) for one in ranges)
+def ranges_text(ranges: Iterable[GenerationRange]) -> str:
+    return ", ".join("-".join(map(str, dict.fromkeys((span["first"], span["last"])))) for span in ranges)
 
 
-def generations_text(ranges: Sequence[Mapping[str, Any]]) -> str:
+def generations_text(ranges: Sequence[GenerationRange]) -> str:
     is_one = len(ranges) == 1 and ranges[0]["first"] == ranges[0]["last"]
     return f"{'generation' if is_one else 'generations'} {ranges_text(ranges)}"
 
@@ -162,7 +180,7 @@ def cancelled_text(counts: Mapping[str, int]) -> str:
     return ", ".join(f"{count:,} {name}{'' if count == 1 else 's'}" for count, name in named)
 
 
-def record_text(counts: Mapping[str, Any]) -> str:
+def record_text(counts: Counts) -> str:
     return f"won {counts['wins']}, drew {counts['draws']} and lost {counts['losses']}"
 
 
@@ -187,7 +205,7 @@ def as_subject(words: str) -> str:
     return words[0].upper() + words[1:] if " " in words else words
 
 
-def match_lines(match: Mapping[str, Any]) -> list[str]:
+def match_lines(match: Match) -> list[str]:
     """The score of a match between experiments, and then its verdict and any trouble."""
     sides = " against ".join(
         f"{label(name)} (generation {number})"
@@ -198,20 +216,20 @@ def match_lines(match: Mapping[str, Any]) -> list[str]:
     if (verdict := match["verdict"]) is None:
         lines = [f"Match of {sides}: {match['state']}, {match['games']} of {match['num_games']} games."]
     else:
-        record = record_text(match) + even_note(match.get("num_players"))
+        record = record_text(match) + even_note(match["num_players"])
         if lead := match.get("points_lead"):
             record = f"{lead_text(lead, is_points=True)} in {match['games']:,} rounds"
         lines = [f"Match of {sides}: {record}.", f"{verdict['answer']}. {verdict['detail']}"]
-    return [*lines, str(match["why"])] if match["why"] else lines
+    return [*lines, match["why"]] if match["why"] else lines
 
 
-def use_text(use: Mapping[str, Any]) -> str:
+def use_text(use: GamesUsed) -> str:
     """What trainings did with a dataset's games. The newest trainings are named apart if they differ.
 
     The games that still wait for their first training are in no figure.
     """
 
-    def ratios(of: Mapping[str, Any]) -> str:
+    def ratios(of: UseRatios) -> str:
         times = of["times_trained"]
         others = "" if times is None else f", and trained games were used {times:,.1f} times each"
         return f"{of['unused_share']:.0%} left the window untrained{others}"

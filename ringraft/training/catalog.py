@@ -20,6 +20,7 @@ from ringraft.games.manifest import NO_OPPONENT
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.payloads.games import BuildConfig, GameConfig
 from ringraft.payloads.plans import PlanConfig
+from ringraft.responses.work import WorkItem
 from ringraft.run_key import RunKey
 from ringraft.state.records import GameRecord
 from ringraft.state.training.declaration import Declaration
@@ -48,9 +49,9 @@ NO_OPTIONS: Final = (
 _MODEL: Final = re.compile(r"[0-9a-f]{64}")
 
 
-def of_item(item: Mapping[str, Any]) -> Description:
+def of_item(item: WorkItem) -> Description:
     """The game of a stage's item, in the API's format."""
-    return named(GameConfig.of(item["config"]).board_type, BUNDLE if item.get("game") else None)
+    return named(GameConfig.of(item["config"]).board_type, BUNDLE if "game" in item else None)
 
 
 def of_plan(config: Mapping[str, Any], default: str | None = None) -> Description:

@@ -28,8 +28,9 @@ async def outcome_of(node: ServedNode, notice: NoticeRecord) -> list[str]:
     try:
         async with asyncio.timeout(WAIT_S):
             if notice.topic == "loop_finished" and (loop := tables.loops.get(name)) is not None:
-                if (cost := cost_view(tables.loop_usage[name].cost))["dollars"] is not None:
-                    lines.append(f"It cost {cost_text(cost)}.")
+                cost = cost_view(tables.loop_usage[name].cost)
+                if cost["dollars"] is not None:
+                    lines.append(f"It cost {cost_text(cost['dollars'], cost['unpriced_share'])}.")
                 [line] = await lines_of(node, RunKey.of(loop.key).variant, [loop.key])
                 lines[:0] = verdict_lines(await asyncio.to_thread(verdict_of, line))
             elif notice.topic == "group_finished" and name.startswith(MATCH_PREFIX):

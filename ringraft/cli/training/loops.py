@@ -219,7 +219,7 @@ def _shown(report: Status) -> dict[str, object]:
         "started": ago(report.get("created_at")),
         "ended": ago(report.get("ended_at")),
         "run time": _run_time_text(report),
-        "cost": None if report.get("dollars") is None else cost_text(report),
+        "cost": None if (dollars := report.get("dollars")) is None else cost_text(dollars, report["unpriced_share"]),
         "traffic": traffic_text(report.get("traffic")),
         "settings": pairs_text(({"endless": True} if report.get("endless") else {}) | report.get("settings", {})),
         "params": pairs_text(report.get("params") or {}),
@@ -470,8 +470,8 @@ def _summary(report: Status) -> list[str]:
         played = "" if report.get("trainer_plays") else f" and played {report['games']:,} games of self-play"
         lines.append(f"It took {format_duration(took.total_seconds())}{played}.")
         lines.append(f"Run time of its items, uploads included: {_run_time_text(report)}.")
-        if report.get("dollars") is not None:
-            lines.append(f"It cost {cost_text(report)}.")
+        if (dollars := report.get("dollars")) is not None:
+            lines.append(f"It cost {cost_text(dollars, report['unpriced_share'])}.")
         elif report.get("unpriced_share"):
             lines.append(HOW_TO_PRICE)
         if traffic := traffic_text(report.get("traffic")):

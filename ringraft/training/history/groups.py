@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from itertools import combinations, product
 from statistics import fmean
 from typing import Final, NamedTuple
@@ -137,7 +137,7 @@ class Scale:
         return Interval(self.rounded(interval.value), self.rounded(interval.low), self.rounded(interval.high))
 
     def text(self, interval: Interval) -> str:
-        return f"{mean_text(asdict(interval))} points" if self.is_score else elo_text(asdict(interval), sign="-")
+        return f"{mean_text(interval.shown)} points" if self.is_score else elo_text(interval.shown, sign="-")
 
 
 def compare(entries: Sequence[ComparedRun], length: int | None = None) -> tuple[list[RunGroup], GroupVerdict | None]:

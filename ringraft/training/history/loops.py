@@ -229,11 +229,12 @@ def complete_report(config: Mapping[str, Any], report: Mapping[str, Any]) -> Loo
         "best": None,
         **report,
     }
-    if "step" in status and status["state"] not in ENDED:
-        status["activity"] = activity_of(status)
-    if isinstance(history := status.get("history"), list):  # A worker of an earlier release may have written it.
-        status["history"] = [entry | {"outcome": outcome_of(entry)} for entry in history if isinstance(entry, dict)]
-    return cast(LoopReport, status)
+    completed = cast(LoopReport, status)
+    if "step" in completed and completed["state"] not in ENDED:
+        completed["activity"] = activity_of(completed)
+    if isinstance(history := completed.get("history"), list):  # A worker of an earlier release may have written it.
+        completed["history"] = [entry | {"outcome": outcome_of(entry)} for entry in history if isinstance(entry, dict)]
+    return completed
 
 
 def _step_report(record: LoopRecord, lookup: Lookup) -> Json:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from statistics import NormalDist
 from typing import Final, NamedTuple
 
@@ -38,7 +38,7 @@ class Lead(NamedTuple):
         return Lead(self.elo.negated, self.points and self.points.negated)
 
     def text(self, sign: str = "+") -> str:
-        return lead_text(asdict(self.interval), is_points=self.points is not None, sign=sign)
+        return lead_text(self.interval.shown, is_points=self.points is not None, sign=sign)
 
 
 @dataclass(frozen=True, slots=True)

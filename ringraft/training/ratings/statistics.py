@@ -260,6 +260,10 @@ class Interval:
     low: float
     high: float
 
+    @property
+    def shown(self) -> ShownInterval:
+        return {"value": self.value, "low": self.low, "high": self.high}
+
     def round(self, digits: int) -> tuple[float, float, float]:
         return round(self.value, digits), round(self.low, digits), round(self.high, digits)
 

@@ -7,15 +7,19 @@ newest models. Every function here can raise ArgumentError and ClientError.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from dataclasses import asdict
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, replace
+from typing import Any, Final, NamedTuple
 
 from ringraft.base.endings import ArgumentError
 from ringraft.base.run_name import players_of
 from ringraft.client import ApiError
 from ringraft.games.description import Description
 from ringraft.games.manifest import TOTALS
+from ringraft.payloads.games import GameConfig, MatchConfig, TrainingConfig
+from ringraft.payloads.plans import PlanConfig
+from ringraft.responses.ratings import MatchWorkers
+from ringraft.responses.training import Dataset, Game, Loop, Models
 from ringraft.run_key import RunKey
 from ringraft.state.times import wall_ms_of
 from ringraft.training import catalog
@@ -33,40 +37,53 @@ NO_GAMES: Final = "there are no games of {} to train on: add selfplay first, or 
 NO_MODEL: Final = "no model of {} has been trained: add a training item first, or name the players in the config"
 
 
+class _Described(NamedTuple):
+    agents: Sequence[str]
+    has_gate: bool
+    trainer_plays: bool = False
+    version: int | None = None
+
+
 async def plan(cluster: Cluster, item: StoredItem) -> Resolved:
     """Fetch the inputs of a planner's item: its finished dependencies, the game's models and gate, and its workers."""
-    config = item.config
+    config, step = item.config, PlanConfig.of(item.config)
     game = catalog.of_plan(config)
     described = await _described(cluster, game, config)
-    if not described:
-        raise ArgumentError(catalog.GAME_REMOVED.format(config["board_type"]))
+    if described is None:
+        raise ArgumentError(catalog.GAME_REMOVED.format(step.board_type))
     found: dict[str, Any] = {}
     names = item.depends_on
     for start in range(0, len(names), READS_AT_ONCE):
         some = names[start : start + READS_AT_ONCE]
         found |= zip(some, await asyncio.gather(*(cluster.get(f"/work/item/{name}") for name in some)), strict=True)
     variant = game.variant(config)
-    models = await _get(cluster, f"/models/{_key_of(item, variant)}") if variant else {}
-    source = models.get("games_from")
-    workers = await _get(cluster, f"/elo/workers?config={variant}") if variant else {}
-    query = f"id={config.get('loop', item.work_id)}&consistency=linearizable"
-    status = await _get(cluster, f"/loop/status?{query}") if config.get("planner") == "loop" else {}
-    standing = Standing(
-        earlier=[(row["number"], row["model"]) for row in models.get("earlier", ())],
-        trained=models.get("trained", ()),
-        has_gate=described.get("gate", True),
-        generation=models.get("generation") or 0,
-        newest=models.get("newest_generation") or 0,
-        generations=models.get("generations") or {},
-        choices=models.get("choices") or 0,
-        has_dataset=models.get("has_dataset", False),
-        peer=(await _get(cluster, f"/models/{source}")).get("model") if source else None,
-        set_aside={row["node_id"].lower(): wall_ms_of(row["since"]) for row in workers.get("set_aside", ())},
+    standing = Standing(has_gate=described.has_gate)
+    models: Models | None = await _get(cluster, f"/models/{_key_of(item, variant)}") if variant else None
+    if models is not None:
+        source = models["games_from"]
+        peer: Models | None = await _get(cluster, f"/models/{source}") if source else None
+        standing = replace(
+            standing,
+            earlier=[(row["number"], row["model"]) for row in models["earlier"]],
+            trained=models["trained"],
+            generation=models["generation"] or 0,
+            newest=models["newest_generation"],
+            generations=models["generations"],
+            choices=models["choices"],
+            has_dataset=models["has_dataset"],
+            peer=_best(peer),
+        )
+    workers: MatchWorkers | None = await _get(cluster, f"/elo/workers?config={variant}") if variant else None
+    if workers is not None:
+        set_aside = {row["node_id"].lower(): wall_ms_of(row["since"]) for row in workers["set_aside"]}
         # A gate would wait long for its check, and without a third worker the games of both would count anyway.
-        workers=1 if workers.get("has_slow_second") else workers.get("available"),
-        changes=status.get("changes", {}),
-    )
-    return Resolved({**config, CLUSTER_FIELD: asdict(standing)}, {"dependencies": found, "best": models.get("model")})
+        available = 1 if workers["has_slow_second"] else workers["available"]
+        standing = replace(standing, set_aside=set_aside, workers=available)
+    query = f"id={step.loop or item.work_id}&consistency=linearizable"
+    loop: Loop | None = await _get(cluster, f"/loop/status?{query}") if step.planner == "loop" else None
+    if loop is not None and "changes" in loop:
+        standing = replace(standing, changes=loop["changes"])
+    return Resolved({**config, CLUSTER_FIELD: asdict(standing)}, {"dependencies": found, "best": _best(models)})
 
 
 async def selfplay(cluster: Cluster, item: StoredItem) -> Resolved:
@@ -75,7 +92,7 @@ async def selfplay(cluster: Cluster, item: StoredItem) -> Resolved:
     # A campaign made its item at this claim, and gave it the best model if there was one.
     is_current = item.campaign is not None and not item.history
     if "model" not in config and not is_current and _game_of(item).items_take_best:
-        config = {**config, "model": (await _models(cluster, item)).get("model")}
+        config = {**config, "model": _best(await _models(cluster, item))}
     return Resolved(_without_null(config))
 
 
@@ -90,25 +107,26 @@ async def training(cluster: Cluster, item: StoredItem) -> Resolved:
     if item.is_of_loop and item.game:
         config = {"files": None, **config}
     if ("files" not in config and not window) or ("model" not in config and _game_of(item).items_take_best):
-        known = await _models(cluster, item)
-        config = {"files": known.get("files"), "model": known.get("model"), **config}
+        models = await _models(cluster, item)
+        config = {"files": None if models is None else models["files"], "model": _best(models), **config}
     if window:
         config = {**config, "files": None}
-    elif not config["files"]:
+    elif not TrainingConfig.of(config).files:
         if not await _trainer_plays(cluster, item):
             raise ArgumentError(NO_GAMES.format(_key_of(item)))
         config = {**config, "files": None}
     elif item.game:
-        window = (await _get(cluster, f"/datasets/{_key_of(item)}")).get("window")
-    return Resolved(_without_null({**config, **{name: (window or {}).get(name) for name in TOTALS}}))
+        dataset: Dataset | None = await _get(cluster, f"/datasets/{_key_of(item)}")
+        window = None if dataset is None else dataset["window"]
+    return Resolved(_without_null({**config, **{name: window.get(name) if window else None for name in TOTALS}}))
 
 
 async def _trainer_plays(cluster: Cluster, item: StoredItem) -> bool:
     """Whether a training needs no games. The cluster describes only the current version, so a loop knows better."""
     game = await _described(cluster, _game_of(item), item.config)
-    if item.is_of_loop and item.game and item.game["version"] != game.get("version"):
+    if item.is_of_loop and item.game and (game is None or item.game["version"] != game.version):
         return True
-    return bool(game.get("trainer_plays"))
+    return game is not None and game.trainer_plays
 
 
 async def evaluation(cluster: Cluster, item: StoredItem) -> Resolved:
@@ -116,14 +134,14 @@ async def evaluation(cluster: Cluster, item: StoredItem) -> Resolved:
     config = item.config
     if "candidate" in config and "opponent" in config:
         return Resolved(config)
-    known = await _models(cluster, item)
-    newest_first = [*reversed(known.get("trained", ())), known.get("model")]
-    candidate = config.get("candidate") or next(filter(None, newest_first), None)
+    models, match = await _models(cluster, item), MatchConfig.of(config)
+    newest_first = [*reversed(_trained(models)), _best(models)]
+    candidate = match.candidate or next(filter(None, newest_first), None)
     if candidate is None:
         raise ArgumentError(NO_MODEL.format(_variant_of(item)))
     # If the newest model is the best, it plays the previous model. The first model plays the game's first agent.
-    rivals = (known.get("model"), *newest_first, *await _agents(cluster, _game_of(item), config))
-    opponent = config.get("opponent") or next((each for each in rivals if each and each != candidate), None)
+    rivals = (_best(models), *newest_first, *await _agents(cluster, _game_of(item), config))
+    opponent = match.opponent or next((each for each in rivals if each and each != candidate), None)
     if opponent is None:
         raise ArgumentError(f"there is no default opponent for {candidate}: set opponent in the config")
     return Resolved({**config, "candidate": candidate, "opponent": opponent})
@@ -137,11 +155,11 @@ async def tournament(cluster: Cluster, item: StoredItem) -> Resolved:
     config = item.config
     if "seats" in config:
         return Resolved(config)
-    known = await _models(cluster, item)
-    models = [each for each in (*known.get("trained", ())[-ROUND_MODELS:], known.get("model")) if each]
-    if not models:
+    models = await _models(cluster, item)
+    newest = [model for model in (*_trained(models)[-ROUND_MODELS:], _best(models)) if model]
+    if not newest:
         raise ArgumentError(NO_MODEL.format(_variant_of(item)))
-    agents, players = list(dict.fromkeys(models)), players_of(_variant_of(item))
+    agents, players = list(dict.fromkeys(newest)), players_of(_variant_of(item))
     agents += (await _agents(cluster, _game_of(item), config))[: max(0, players - len(agents))]
     if len(agents) < players:
         raise ArgumentError(
@@ -166,7 +184,7 @@ def _variant(game: Description, config: Mapping[str, Any]) -> str:
 
 
 def _game_of(item: StoredItem) -> Description:
-    return catalog.named(item.config.get("board_type"), catalog.BUNDLE if item.game else None)
+    return catalog.named(GameConfig.of(item.config).board_type, catalog.BUNDLE if item.game else None)
 
 
 def _variant_of(item: StoredItem) -> str:
@@ -178,30 +196,41 @@ def _key_of(item: StoredItem, variant: str = "") -> str:
     return item.game_dataset["dataset"] if item.game_dataset else variant or _variant_of(item)
 
 
-async def _models(cluster: Cluster, item: StoredItem) -> Mapping[str, Any]:
-    """Fetch the models and the newest self-play files of the item's game. Empty before its first self-play."""
-    return await _get(cluster, f"/models/{_key_of(item)}")
+async def _models(cluster: Cluster, item: StoredItem) -> Models | None:
+    """Fetch the models and the newest self-play files of the item's game. None before its first self-play."""
+    models: Models | None = await _get(cluster, f"/models/{_key_of(item)}")
+    return models
+
+
+def _best(models: Models | None) -> str | None:
+    return None if models is None else models["model"]
+
+
+def _trained(models: Models | None) -> list[str]:
+    return [] if models is None else models["trained"]
 
 
 async def _agents(cluster: Cluster, game: Description, config: Mapping[str, Any]) -> list[str]:
-    return list((await _described(cluster, game, config)).get("agents", ()))
+    described = await _described(cluster, game, config)
+    return [] if described is None else list(described.agents)
 
 
-async def _described(cluster: Cluster, game: Description, config: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the game's agents and gate, from the cluster if the description lacks them. Empty for a removed game."""
+async def _described(cluster: Cluster, game: Description, config: Mapping[str, Any]) -> _Described | None:
+    """Return the game's agents and gate, from the cluster if the description lacks them. None for a removed game."""
     if game.agents:
-        return {"agents": game.agents, "gate": game.gate}
-    found = await _get(cluster, f"/games/{RunKey(_variant(game, config)).board_type}")
+        return _Described(game.agents, game.gate)
+    current: Game | None = await _get(cluster, f"/games/{RunKey(_variant(game, config)).board_type}")
     # A built-in game of the same name can take the place of a removed one.
-    return found if found.get("source") == game.source else {}
+    if current is None or current["source"] != game.source:
+        return None
+    return _Described(current["agents"], current["gate"], current["trainer_plays"], current["version"])
 
 
-async def _get(cluster: Cluster, path: str) -> Mapping[str, Any]:
-    """GET ``path`` from the cluster. Return an empty mapping for a 404."""
+async def _get(cluster: Cluster, path: str) -> Any:
+    """GET ``path`` from the cluster. Return None for a 404."""
     try:
-        found: Mapping[str, Any] = await cluster.get(path)
+        return await cluster.get(path)
     except ApiError as error:
         if error.status == 404:
-            return {}
+            return None
         raise
-    return found

@@ -27,6 +27,14 @@ from ringraft.games.loop_settings import LoopSettings
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage, data_matcher
 from ringraft.games.stage_hashes import hash_stages
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.payloads.games import (
+    BuildConfig,
+    MatchResult,
+    SelfplayResult,
+    StageResult,
+    TrainingConfig,
+    TrainingResult,
+)
 from ringraft.state.matching import gpu_count
 from ringraft.state.training import play_stats
 from ringraft.state.training.match_counts import COUNTS
@@ -330,7 +338,7 @@ def _viewer_warnings(path: Path) -> Iterator[str]:
 
 
 def _stats_warnings(stage_name: str, result: Mapping[str, Any]) -> Iterator[str]:
-    ignored = result.get("stats")
+    ignored = StageResult.of(result).stats
     if isinstance(ignored, dict):
         valid = play_stats.training_stats_of(result) if stage_name == "train" else play_stats.stats_of(result)
         ignored = {name: value for name, value in ignored.items() if name not in valid}
@@ -429,10 +437,10 @@ class _Trial:
         if (directory := self._compile(engine.archive)) is None:
             return
         build = builds.without_notes(builds.with_bench_line(engine.build, is_checked=declared.bench_line))
-        self._inputs[build["source"]] = directory
+        self._inputs[BuildConfig.of(build).source] = directory
         config = {"candidate": "build", "opponent": "build", builds.FIELD: {"build": build}}
         result = self._run("match of the build" if declared.bench is None else "bench and match", "evaluation", config)
-        if result is not None and (signature := result.get(builds.SIGNATURES, {}).get("build")):
+        if signature := MatchResult.of(result).signatures.get("build"):
             steps[-1] = replace(steps[-1], detail=f"signature {signature}; {steps[-1].detail}")
 
     def _compile(self, archive: Path) -> Path | None:
@@ -598,7 +606,7 @@ class _Trial:
         for ending in endings:
             if not isinstance(ending, Finished):
                 return None if seconds >= limit_s else ending
-            games += ending.result["games"]
+            games += SelfplayResult.of(ending.result).games or 0
         return Timing(games / len(slots), seconds)
 
     def _check_seed(self, files: list[str], config: Mapping[str, Any]) -> None:
@@ -630,8 +638,8 @@ class _Trial:
         """Train until there is a model, and add the games that this takes to ``files``."""
         for tries_left in reversed(range(TRAININGS_MAX)):
             result = self._train("train", {"files": files})
-            if result is None or result["model"] is not None:
-                return None if result is None else str(result["model"])
+            if (model := TrainingResult.of(result).model) is not None or result is None:
+                return model
             if not tries_left or not (more := self._selfplay(f"selfplay {TRAININGS_MAX - tries_left + 1}", {})):
                 break
             files += more
@@ -646,10 +654,10 @@ class _Trial:
         result = self._train("train", {})
         if result is None:
             return None
-        model = str(result["model"])
+        model = TrainingResult.of(result).model
         if kept := sorted({"model", "state"} & self._game.stages["train"].placeholders):
             later = self._train(f"train from a {kept[0]}", {"model": model})
-            if later is not None and later["model"] == model:
+            if later is not None and TrainingResult.of(later).model == model:
                 self._report.warnings.append(f"train wrote the same model twice, so it may ignore {{{kept[0]}}}")
         return model
 
@@ -666,7 +674,7 @@ class _Trial:
         except (BadCheckpoint, OSError) as error:
             self._report.steps[-1] = replace(self._report.steps[-1], state="failed", detail=str(error))
             return None
-        if not tree and result["model"] is not None:
+        if not tree and TrainingResult.of(result).model is not None:
             self._report.warnings.append("train left {state} empty, so the next training cannot continue from it")
         return result
 
@@ -685,8 +693,8 @@ class _Trial:
             pair, name = {"candidate": candidate, "opponent": agent}, f"match against {agent}"
             if result := self._run(name, "evaluation", pair):
                 played.append(_Match.of(pair, result, self._latest))
-                if result.get("warning"):
-                    self._report.warnings.append(f"{self._named(name)}: {result['warning']}")
+                if warning := MatchResult.of(result).warning:
+                    self._report.warnings.append(f"{self._named(name)}: {warning}")
         games = 2 * self._players if self._match_games == self._players else self._players
         short = {"candidate": candidate, "opponent": candidate, "num_games": games}
         constant = self._latest if self._run("match of another size", "evaluation", short) else []
@@ -768,10 +776,11 @@ class _Trial:
         if result is None:
             return []
         self._selfplay_s, self._selfplay_row = self._report.steps[-1].seconds, len(self._report.steps) - 1
-        if self._game.is_continuous and result["engine"].get("killed"):
-            self._report.warnings.append(result["warning"])
-        rows = result.get("rows")
-        self._totals["total_games"] += result["games"]
+        played = SelfplayResult.of(result)
+        if self._game.is_continuous and played.engine.get("killed"):
+            self._report.warnings.append(played.warning)
+        rows = played.rows
+        self._totals["total_games"] += played.games or 0
         self._totals["total_rows"] += rows if type(rows) is int and rows > 0 else 0
         if rows is None and train is not None and any("{total_rows}" in argument for argument in train.command):
             self._report.warnings.append(
@@ -802,7 +811,7 @@ class _Trial:
         name, stage_name = self._named(name), STAGE_NAMES[work_type]
         context = self._stage_context(stage_name)
         # A trainer with a state need not open games that it has had.
-        files = frozenset(config.get("files", ()))
+        files = frozenset(TrainingConfig.of(config).files or ())
         context = replace(context, checks_inputs="state" not in config or not files <= self._trained)
         self._trained |= files
         declared = self._game.stages[stage_name]
@@ -957,15 +966,16 @@ async def attempt(
 
 def _copy_state(config: Mapping[str, Any], copy: Path) -> dict[Path, Path]:
     """Copy a training's state before the trainer changes it. Returns the copy by its original, if there is one."""
-    if "state" not in config:
+    if not (state := TrainingConfig.of(config).state):
         return {}
     with contextlib.suppress(OSError):  # The check of the state names a file that cannot be read.
-        shutil.copytree(config["state"], copy, symlinks=True)
-    return {Path(config["state"]): copy}
+        shutil.copytree(state, copy, symlinks=True)
+    return {Path(state): copy}
 
 
 def _sums_of(result: Mapping[str, Any]) -> points.PointSums:
-    return points.PointSums.read(result.get(points.FIELD), result["games"])
+    match = MatchResult.of(result)
+    return points.PointSums.read(match.point_sums, match.games)
 
 
 def _summary(work_type: str, result: Mapping[str, Any]) -> str:
@@ -973,11 +983,12 @@ def _summary(work_type: str, result: Mapping[str, Any]) -> str:
         own, other = sums.candidate.total / sums.rounds, sums.opponent.total / sums.rounds
         counts = _summary(work_type, {**result, points.FIELD: None})
         return f"rounds: {counts}; {own:g} points a game against {other:g}"
-    if work_type == "training" and result["model"] is None:
+    trained = TrainingResult.of(result)
+    if work_type == "training" and trained.model is None:
         return "no model: too little new data"
-    if work_type == "training" and "model_files" in result:
-        return f"the model is a directory of {result['model_files']} files, stored as {result['model_name']}"
-    if work_type == "evaluation" and result["errors"]:
+    if work_type == "training" and trained.model_files is not None:
+        return f"the model is a directory of {trained.model_files} files, stored as {trained.model_name}"
+    if work_type == "evaluation" and MatchResult.of(result).errors:
         return "{wins} won, {draws} drawn, {losses} lost, {errors} void".format_map(result)
     return {
         "selfplay": "{games} games",
