@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.reach.backoff import retry_after_s
+
+if TYPE_CHECKING:
+    from ringraft.responses.errors import FieldError
 
 OVERLOADED: Final = "overloaded"
 """The ``reason`` of a 429 from a node that cannot keep up with its requests."""
@@ -42,7 +45,7 @@ class ApiError(ClientError):
         self.problem: dict[str, Any] = problem
         self.code: str = problem.get("code") or f"http_{status}"
         self.detail: str = problem.get("detail") or problem.get("title") or str(body or "")[:200]
-        self.errors: list[dict[str, str]] = problem.get("errors") or []
+        self.errors: list[FieldError] = problem.get("errors") or []
         self.retryable: bool = problem.get("retryable") is True
         self.outcome = problem.get("outcome") or "unknown"
         # Append only the field errors that the detail does not already contain.

@@ -5,7 +5,7 @@ These modules import neither aiohttp nor asyncio, because the command line loads
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import quote
 
@@ -94,13 +94,3 @@ async def or_none(asked: Awaitable[T]) -> T | None:
         if error.status != 404:
             raise
         return None
-
-
-async def if_found(asked: Awaitable[Mapping[str, Any]]) -> Mapping[str, Any]:
-    """The answer to a read; empty for a 404."""
-    try:
-        return await asked
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        return {}

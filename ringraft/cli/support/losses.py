@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from ringraft.base.outcomes import first_few
 from ringraft.cli.support.confirmation import Loss, read_loss
@@ -22,6 +22,7 @@ from ringraft.client.training import Datasets, Games
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses.training import Loop, LoopRow
     from ringraft.responses.work import WorkItem
 
 
@@ -53,7 +54,7 @@ async def of_queue(client: Client) -> Loss:
     return await read_loss(client, *lines)
 
 
-async def of_loops(client: Client, loops: Sequence[Mapping[str, Any]]) -> Loss:
+async def of_loops(client: Client, loops: Sequence[Loop | LoopRow]) -> Loss:
     return await read_loss(
         client, *(f"{loop['id']} of {loop['config']}{_author_text(loop.get('author'))}" for loop in loops)
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 import click
 
@@ -28,19 +28,11 @@ from ringraft.cli.support.watch import Body, watchable
 from ringraft.client.subject import Subject
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
     from ringraft.responses.parts import Items, Page
 
-    T = TypeVar("T", default=Any)
-else:
-    from typing import TypeVar
-
-    T = TypeVar("T")
+T = TypeVar("T")
 Document = TypeVar("Document", bound=Mapping[str, Any])
 
-Answer = Any
-Cell = str | Callable[[Any], Any]
 Columns = dict[str, Callable[[T], object]]
 """Maps each column's heading, with the markers of ``tables.py``, to the function that gives a row's cell."""
 Option = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -58,23 +50,16 @@ class Listing(NamedTuple):
     source: object
 
 
+@dataclass(frozen=True)
 class Rows(Generic[T]):
     """The view that prints rows of the type ``T`` as a table. Annotate it: ``ROWS: Rows[Schedule] = Rows(...)``."""
 
-    member: str
-    columns: Any
-    empty: Any
-
-    @overload
-    def __init__(self, columns: Columns[T], /, empty: str | None = None) -> None: ...
-    @overload
-    def __init__(self: Rows[Any], member: str, columns: Mapping[str, Any], /, empty: str | None = None) -> None: ...
-    def __init__(self, *given: Any, **named: Any) -> None:
-        given = (*given, named.get("empty"))
-        self.member, self.columns, self.empty, *_ = *(given if isinstance(given[0], str) else ("", *given)), None
+    columns: Columns[T]
+    empty: str | None = None
+    """What a terminal gets in place of a table without rows."""
 
     def __call__(self, rows: Iterable[T]) -> None:
-        print_table(tuple(self.columns), self.cells(rows), empty=self.empty)
+        print_table(tuple(self.columns), self._cells(rows), empty=self.empty)
 
     def items(self, answer: Items[T]) -> None:
         """The view of an answer that has the rows as its ``items``."""
@@ -82,13 +67,10 @@ class Rows(Generic[T]):
 
     def of(self, rows: Iterable[T], *, source: object = None) -> Listing:
         """A table for ``print_fields_and``. ``source`` is the answer's value, if the rows were made from it."""
-        return Listing(Table(tuple(self.columns), self.cells(rows)), rows if source is None else source)
+        return Listing(Table(tuple(self.columns), self._cells(rows)), rows if source is None else source)
 
-    def cells(self, answer: Answer) -> list[list[Any]]:
-        found = answer.get(self.member, ()) if self.member else answer
-        if isinstance(found, dict):
-            found = [{"key": key, **each} for key, each in found.items()]
-        return [[row[cell] if isinstance(cell, str) else cell(row) for cell in self.columns.values()] for row in found]
+    def _cells(self, rows: Iterable[T]) -> list[list[object]]:
+        return [[cell(row) for cell in self.columns.values()] for row in rows]
 
 
 def print_rows(rows: Iterable[T], columns: Columns[T], empty: str | None = None) -> None:
@@ -116,28 +98,22 @@ class Commands:
         return self._add(name, with_examples(doc, example), watchable(ask) if can_watch else ask, options)
 
     def write(
-        self, name: str, method: Method[Document], doc: str, message: str | Callable[[Document], str], *,
+        self, name: str, method: Method[Document], doc: str, message: Callable[[Document], str], *,
         example: str, options: Sequence[Option] = (), loss: Callable[..., Awaitable[Loss]] | None = None,
     ) -> click.Command:  # fmt: skip
-        """``message`` may name the options and the answer's fields.
-
-        A command that destroys something has ``loss``, which takes the client and the options.
-        """
+        """A command that destroys something has ``loss``, which takes the client and the options."""
 
         async def ask(target: Target, **given: Any) -> None:
             if loss is not None:
                 await announce(lambda: loss(target.client, **given))
             answer = await method(self.subject(target.client), **given)
             warn(answer.get("warnings", ()))
-            render(
-                answer,
-                lambda _: echo_err(message(answer) if callable(message) else message.format_map({**given, **answer})),
-            )
+            render(answer, lambda _: echo_err(message(answer)))
 
         return self._add(name, with_examples(doc, example), ask, options)
 
-    def _add(self, name: str, doc: str, body: Body, own: Sequence[Option]) -> click.Command:
-        command = click.command(name, help=doc)(options(own)(cluster_command(body)))
+    def _add(self, name: str, doc: str, body: Body, decorators: Sequence[Option]) -> click.Command:
+        command = click.command(name, help=doc)(options(decorators)(cluster_command(body)))
         if self.group is not None:
             self.group.add_command(command)
         return command
@@ -161,24 +137,6 @@ def print_fields_and(answer: Mapping[str, Any], *listings: Listing) -> None:
     if output_format() is not OutputFormat.ID:
         others = {name: value for name, value in answer.items() if all(value is not source for _, source in listings)}
         fields = list(_flatten(others))
-        print_fields(fields)
-    for index, table in enumerate(tables):
-        if is_terminal() and (fields or index):
-            echo()
-        stdout_console().print(table)
-
-
-def fields_and(*rows: Rows) -> View:
-    """The view that prints a response's other fields as name-value lines, followed by tables."""
-    return lambda answer: _print_all(answer, rows)
-
-
-def _print_all(answer: Answer, rows: Sequence[Rows]) -> None:
-    tables = [table for one in rows if (table := Table(tuple(one.columns), one.cells(answer))) or len(rows) == 1]
-    fields = []
-    if isinstance(answer, dict) and output_format() is not OutputFormat.ID:
-        tabled = {one.member for one in rows}
-        fields = list(_flatten({key: value for key, value in answer.items() if key not in tabled}))
         print_fields(fields)
     for index, table in enumerate(tables):
         if is_terminal() and (fields or index):

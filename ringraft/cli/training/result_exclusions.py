@@ -35,12 +35,12 @@ SELECTION = (
 )
 
 
-async def _checked(target: Target, fields: dict[str, Any]) -> dict[str, Any]:
+async def _checked(target: Target, agent: str | None, dry_run: bool, **fields: Any) -> dict[str, Any]:
     """Raises UsageError if nothing is selected."""
-    if all(fields[name] is None for name in CONDITIONS):
+    if agent is None and all(fields.get(name) is None for name in CONDITIONS):
         raise click.UsageError("say which results: give --item, --agent, --node, --since or --until")
-    agent = fields["agent"] and (await expand_agents(target.client, [fields["agent"]]))[0]
-    return {**fields, "agent": agent, "dry_run": fields["dry_run"] or None}
+    agent = agent and (await expand_agents(target.client, [agent]))[0]
+    return {**fields, "agent": agent, "dry_run": dry_run or None}
 
 
 def _counted(count: ResultCount) -> str:
@@ -75,7 +75,7 @@ async def exclude(target: Target, run: RunKey, **fields: Any) -> None:
     Examples:
       ringraft elo exclude hex8 --since 3h --until 1h --dry-run
     """
-    done = await Ratings(target.client).exclude(run.run, **await _checked(target, fields))
+    done = await Ratings(target.client).exclude(run.run, **await _checked(target, **fields))
     render(done, *_lines(done))
 
 
@@ -90,7 +90,7 @@ async def include(target: Target, run: RunKey, **fields: Any) -> None:
     Examples:
       ringraft elo include hex8 --agent my-engine
     """
-    done = await Ratings(target.client).include(run.run, **await _checked(target, fields))
+    done = await Ratings(target.client).include(run.run, **await _checked(target, **fields))
     render(done, *_lines(done))
 
 

@@ -212,7 +212,8 @@ async def _with_archived(
     known = {item["work_id"].lower() for item in recent}
     history = await Items(client).history(limit and limit + len(recent), **params)
     archived = [item for item in history if item["work_id"].lower() not in known]
-    return sorted([*reversed(archived), *recent], key=lambda item: item["created_at"]) if archived else recent
+    merged = [*archived[::-1], *recent]
+    return sorted(merged, key=lambda item: item["created_at"]) if archived else recent
 
 
 @work.command()
