@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.base.git_commit import describe_commit
+from ringraft.base.setup_wait import STARTED_OVER
 from ringraft.cli.cluster.nodes import reset_queue
 from ringraft.cli.files import transfer
 from ringraft.cli.support import completion, items, losses
@@ -282,7 +283,8 @@ def _fields(item: WorkItem) -> Iterator[tuple[str, Any]]:
     first = {"work_id": item["work_id"], "work_type": item["work_type"], "state": item["state"]}
     yield from first.items()
     if item.get("waiting"):
-        yield "waiting", item["waiting"].removeprefix("waiting ")
+        label = "warning" if item["waiting"].startswith(STARTED_OVER) else "waiting"
+        yield label, item["waiting"].removeprefix("waiting ")
     yield "node", items.node_of(item)
     yield "attempts", items.attempts(item)
     if item["started_at"]:
