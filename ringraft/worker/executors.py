@@ -25,6 +25,7 @@ from ringraft.requests.base import Request
 from ringraft.worker.inherited import find_program
 from ringraft.worker.item import ProgramRun, StoredItem
 from ringraft.worker.plan import Plan
+from ringraft.worker.report_body import ReportBody
 from ringraft.worker.reporting.reports import Cluster
 
 logger = logging.getLogger(__name__)
@@ -87,7 +88,7 @@ class Resolved:
     """The item's config with defaults filled in. Its files are fetched, and the program receives it."""
     surroundings: Mapping[str, Any] | None = None
     """The values that ``Task.dependencies`` and ``Task.best`` return."""
-    completion: dict[str, Any] | None = None
+    completion: ReportBody | None = None
     """The body of the item's completion, when no program has to run."""
 
 

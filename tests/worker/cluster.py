@@ -197,7 +197,8 @@ class FakeCluster:
         if body["token"] != item["newest"]:
             raise refusal(409, "stale_token")
         if "checkpoint" in body:
-            new = {"rank": 0, "written_ms": 0, "is_last": False, **body["checkpoint"], "token": body["token"]}
+            defaults = {"rank": 0, "written_ms": 0, "is_last": False, "saved_at": "earlier"}
+            new = {**defaults, **body["checkpoint"], "token": body["token"]}
             saves = item.get("checkpoint", {}).get("saves", [])
             previous = saves[-1:] if new.get("replaces_newest") else saves[:1]
             item["checkpoint"] = item.get("checkpoint", {}) | new | {"saves": [new, *previous]}

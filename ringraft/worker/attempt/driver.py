@@ -25,11 +25,13 @@ from ringraft.base.not_kept import NotKept
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.setup_wait import LINE_CHARS_MAX, SetupWait
 from ringraft.client import ApiError, ClientError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.data.store import StoreError
 from ringraft.data.traffic import CAUSE
 from ringraft.data.transfer import TransferFailed
 from ringraft.games.builds import sources_of
 from ringraft.payloads.job import StoredArtifact
+from ringraft.requests.leases import ByToken, Cause, LeaseRenewal, RenewRequest, SuspectFile
 from ringraft.state.training.results import DIVERGED, SUSPECT
 from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables, wait_for_members
@@ -104,6 +106,7 @@ from ringraft.worker.process.run_files import (
 from ringraft.worker.process.stopping import Stopper
 from ringraft.worker.process.supervisor import Program, has_diverged
 from ringraft.worker.process.warm import WarmPool
+from ringraft.worker.report_body import ReportBody
 from ringraft.worker.reporting.batches import Batches
 from ringraft.worker.reporting.capture import Uploader
 from ringraft.worker.reporting.logs import Logs
@@ -282,11 +285,13 @@ class Attempt:
 
     def renewal(self, progress: Any) -> dict[str, Any]:
         """The attempt's entry in a renewal request, given the program's latest progress."""
-        lease = {"work_id": self.work_id, "token": self.token}
-        if self._has_announced_exit and not self.wants_lease:
-            lease["has_exited"] = True  # The leader would take the renewal as a sign that the program still runs.
+        # Without this, the leader would take the renewal as a sign that the program still runs.
+        has_exited = self._has_announced_exit and not self.wants_lease
         progress = self._progress.to_send(self._masking.request({"progress": progress})["progress"])
-        return lease if progress is None else lease | {"progress": progress}
+        lease: dict[str, Any] = fields_of(lambda: LeaseRenewal)(
+            work_id=self.work_id, token=self.token, has_exited=if_given(has_exited or None), progress=if_given(progress)
+        )
+        return lease
 
     @property
     def wants_lease(self) -> bool:
@@ -566,10 +571,11 @@ class Attempt:
 
     async def _send_start(self) -> bool:
         """Tell the cluster that the item is running, until it answers. Returns False if the lease is lost."""
+        body = fields_of(lambda: ByToken)(work_id=self.work_id, token=self.token)
         while True:
             try:
                 async with self._services.starts:
-                    await self._services.cluster.post("/work/start", {"work_id": self.work_id, "token": self.token})
+                    await self._services.cluster.post("/work/start", body)
                 return True
             except ApiError as error:
                 if error.code == "wrong_state" and self.wants_lease and await self._reclaim():
@@ -806,17 +812,18 @@ class Attempt:
 
     async def _failure_with_cause(self, ending: AttemptFailure, *, was_signalled: bool) -> Outcome:
         """A training's report says that it has diverged, or which file of its window it may have failed on."""
-        body: dict[str, Any] = {"error": ending.error, "retryable": ending.retryable}
+        body = ReportBody(error=ending.error, retryable=ending.retryable)
         if self._has_diverged:
-            body["cause"] = {"diverged": ending.error.removeprefix(DIVERGED)}
+            body["cause"] = fields_of(lambda: Cause)(diverged=ending.error.removeprefix(DIVERGED))
         elif not was_signalled and self._item.window:
             output = f"{self._log.tail()}\n{ending.error}"
             suspect = await asyncio.to_thread(suspect_in, output, self.directory, self._services.windows.directory)
-            body["cause"] = {}
+            file = None
             if suspect is not None:
                 note = SUSPECT.format(name=suspect.name, sha256=suspect.sha256)
                 body["error"] = f"{ending.error[: ERROR_CHARS_MAX - len(note) - 2]}; {note}"
-                body["cause"]["file"] = suspect._asdict()
+                file = fields_of(lambda: SuspectFile)(name=suspect.name, sha256=suspect.sha256)
+            body["cause"] = fields_of(lambda: Cause)(file=if_given(file))
         return Outcome("fail", body)
 
     async def _is_fault_of_gpu(self, process: Program, gpus: Sequence[str]) -> bool:
@@ -853,11 +860,10 @@ class Attempt:
         if self.state.outcome.verb == "fail" and self.state.stop is None and self._gpus:
             await asyncio.sleep(FAILURE_FIRST_S)
         self._has_announced_exit = True
-        leases = [{"work_id": self.work_id, "token": self.token, "has_exited": True}]
+        lease = fields_of(lambda: LeaseRenewal)(work_id=self.work_id, token=self.token, has_exited=True)
+        body = fields_of(lambda: RenewRequest)(node_id=self._item.node_id, leases=[lease])
         with contextlib.suppress(ClientError):
-            await self._services.cluster.post(
-                "/work/renew", {"node_id": self._item.node_id, "leases": leases}, deadline_s=ANNOUNCE_S_MAX
-            )
+            await self._services.cluster.post("/work/renew", body, deadline_s=ANNOUNCE_S_MAX)
 
     @property
     def _has_earlier_files(self) -> bool:
@@ -870,13 +876,14 @@ class Attempt:
 
     async def _store(self) -> Outcome | None:
         assert self._process is not None
-        staging, body, sources = self._services.staging, dict(self.state.outcome.body), self._process.context.sources
+        staging, body, sources = self._services.staging, self.state.outcome.body.copy(), self._process.context.sources
         state_files: list[str] = []
         try:
             if self._trainer_state is not None:
                 saved = await self._services.trainer_states.save(self._trainer_state, self.token, sources.uid)
                 body["trainer_state"], state_files = saved.field, saved.new_files
-            if self._left is not None and isinstance(listed := body.get("artifacts", []), list):
+            listed: Any = body.get("artifacts", [])
+            if self._left is not None and isinstance(listed, list):
                 await self._left.list_for_result(listed)
                 body["artifacts"] = [*listed, *await self._name_not_kept(self._left.not_kept)]
             finished = Finished(**self._masking.request(body))

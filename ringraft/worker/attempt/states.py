@@ -14,11 +14,11 @@ An attempt normally gives up its slot when its program exits, so the next progra
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from enum import Enum, IntEnum, auto
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from ringraft.state.model import Compact, record
+from ringraft.worker.report_body import ReportBody
 
 REPLACED_CODES: Final = frozenset({"stale_token", "not_found", "forbidden"})
 """Renewal errors which mean that this worker may no longer save the item's checkpoint."""
@@ -75,7 +75,7 @@ class Outcome(NamedTuple):
     """The report of an attempt. Without a verb nothing is reported, because the lease has ended."""
 
     verb: str | None
-    body: Mapping[str, Any] = {}
+    body: ReportBody = ReportBody()
     is_passed_on: bool = False
     """True if the item is released because this worker cannot run it."""
 

@@ -29,7 +29,7 @@ import signal
 import stat
 import threading
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -38,9 +38,12 @@ import psutil
 from ringraft.base.checkpoint_archive import BadCheckpoint
 from ringraft.base.setup_wait import CHECKPOINT_WAIT, STARTED_OVER
 from ringraft.client import ApiError, ClientError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.data.checkpoints import Origin
 from ringraft.data.store import NoSuchFile, StoreError
 from ringraft.data.transfer import TransferFailed
+from ringraft.requests.leases import CheckpointRequest, CheckpointSave, Save
+from ringraft.responses.parts import Json
 from ringraft.responses.work import CheckpointSaved
 from ringraft.worker.files.checkpoint_choice import Choice, choose, last_numbered, state_files
 from ringraft.worker.files.checkpoint_files import (
@@ -110,7 +113,6 @@ class Checkpoints:
         output: JobOutput | None = None,
     ) -> None:
         self._item = item
-        self._lease = {"work_id": item.work_id, "token": item.token}
         self._directory = directory
         self._user = user
         self._staging = staging
@@ -341,7 +343,7 @@ class Checkpoints:
         pause_s = 0.2
         while True:
             with contextlib.suppress(ClientError):
-                await self._post({"hold_s": HOLD_S})
+                await self._post(hold_s=HOLD_S)
             await asyncio.sleep(pause_s)
             pause_s = min(1.5 * pause_s, HOLD_S / 3)
 
@@ -373,17 +375,17 @@ class Checkpoints:
 
     async def finish(self, progress: Any) -> None:
         """Store the last progress unless that is None, and let the item be granted again."""
-        body: dict[str, Any] = {}
+        hold_s = sent_progress = None
         if self._holding is not None:
             self._holding.cancel()
-            body["hold_s"] = 0
+            hold_s = 0
         with contextlib.suppress(TransferFailed, StoreError):
             if progress is not None and not self._rank:
                 await self._staging.send(named_files(progress))
-                body["progress"] = progress
+                sent_progress = progress
         try:
-            if body:
-                await self._post(body)
+            if hold_s is not None or sent_progress is not None:
+                await self._post(hold_s=hold_s, progress=sent_progress)
         except ClientError as error:
             logger.warning(
                 "cannot store an item's final progress action=progress_lost work_id=%s error=%s",
@@ -444,11 +446,11 @@ class Checkpoints:
         output = await self._pack_output(is_periodic=is_periodic)
         await self._deliver()
         size = self._packed.size_bytes
-        saved = {"serial": self._serial, "files": self._packed.files, "bytes": size}
+        saved = self._describe_save(self._packed, tree)
         if is_periodic:
             # No later attempt repeats the steps before this checkpoint. The last save cannot afford the wait.
             await self._flush_metrics()
-        await self._post({"checkpoint": saved | self._circumstances(tree), **output})
+        await self._post(checkpoint=saved, output=output)
         self._recorded, self._recorded_output = tree, self._output_files
         self._has_checkpoint = self._is_packed_recorded = True
         self._restored_state, self._has_skipped_newest = {}, False
@@ -468,27 +470,28 @@ class Checkpoints:
         if not self._is_packed_recorded:
             self._packed = None  # This newer save makes its files garbage.
         await self._deliver()
-        await self._post(output)
+        await self._post(output=output)
         self._recorded_output = self._output_files
 
-    async def _pack_output(self, *, is_periodic: bool) -> dict[str, Any]:
-        """Pack the job's output, and return its part of the request. That is empty if there is none to record."""
+    async def _pack_output(self, *, is_periodic: bool) -> Json | None:
+        """Pack the job's output, and return its part of the request. That is None if there is none to record."""
         output = self._output
         if output is None or not (output.files or output.has_own_files()):
-            return {}
+            return None
         if not self._can_store_output:
             await self._ask_voters()
         if not self._can_store_output:
-            return {}
+            return None
         if is_periodic:
             await self._wait_for_writes(output.directory)
         await output.pack(self._next_origin(), self._may_be_cut)
         if not output.files:
-            return {}
-        return {"output": {"serial": self._serial, "files": output.files, "bytes": output.size_bytes}}
+            return None
+        saved: Json = fields_of(lambda: Save)(serial=self._serial, files=output.files, bytes=output.size_bytes)
+        return saved
 
     async def _ask_voters(self) -> None:
-        answer = await self._post({})
+        answer = await self._post()
         self._can_store_output = "has_checkpoint" in answer
         self._has_checkpoint = answer.get("has_checkpoint", self._has_checkpoint)
 
@@ -522,20 +525,41 @@ class Checkpoints:
         await self._staging.send([name for name in files if name not in self._delivered and name not in inherited])
         self._delivered.update(files)
 
-    def _circumstances(self, tree: Tree) -> dict[str, Any]:
-        """What a later attempt needs to know in order to choose among the saves."""
-        found: dict[str, Any] = {"replaces_newest": True} if self._has_skipped_newest else {}
+    def _describe_save(self, packed: Packed, tree: Tree) -> Json:
+        """Return a save's part of the request, with what a later attempt needs in order to choose among the saves."""
+        written_ms = is_last = None
         if self._item.gang:
             written_ns = max((entry.modified_ns for entry in state_files(tree).values()), default=0)
-            found["written_ms"] = max(0, written_ns // 1_000_000)
-            found["is_last"] = self._at_sigterm is not None and tree != self._at_sigterm[0]
-        return found
-
-    async def _post(self, body: Mapping[str, Any]) -> CheckpointSaved:
-        # The request is idempotent. With an idempotency key, the client retries after a lost response.
-        saved: CheckpointSaved = await self._cluster.post(
-            SAVE_PATH, {**self._lease, **body}, key="checkpoint", deadline_s=REQUEST_S
+            written_ms = max(0, written_ns // 1_000_000)
+            is_last = self._at_sigterm is not None and tree != self._at_sigterm[0]
+        saved: Json = fields_of(lambda: CheckpointSave)(
+            serial=self._serial,
+            files=packed.files,
+            bytes=packed.size_bytes,
+            replaces_newest=if_given(self._has_skipped_newest or None),
+            written_ms=if_given(written_ms),
+            is_last=if_given(is_last),
         )
+        return saved
+
+    async def _post(
+        self,
+        *,
+        checkpoint: Json | None = None,
+        output: Json | None = None,
+        hold_s: float | None = None,
+        progress: Any = None,
+    ) -> CheckpointSaved:
+        body = fields_of(lambda: CheckpointRequest)(
+            work_id=self._item.work_id,
+            token=self._item.token,
+            checkpoint=if_given(checkpoint),
+            output=if_given(output),
+            hold_s=if_given(hold_s),
+            progress=if_given(progress),
+        )
+        # The request is idempotent. With an idempotency key, the client retries after a lost response.
+        saved: CheckpointSaved = await self._cluster.post(SAVE_PATH, body, key="checkpoint", deadline_s=REQUEST_S)
         return saved
 
     def _warn(self, reason: str, *, is_waiting: bool = False) -> None:

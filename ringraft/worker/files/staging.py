@@ -21,6 +21,7 @@ from ringraft.worker.files.artifacts import Artifact, BadArtifacts, Sources, fin
 from ringraft.worker.files.output_cleanup import mark
 from ringraft.worker.files.shared_inputs import SHARED_BYTES_MIN
 from ringraft.worker.files.workdir import copy_file
+from ringraft.worker.report_body import ReportBody
 
 PROGRESS_FILES_MAX: Final = 8
 TRANSFERS_MAX: Final = 4
@@ -282,7 +283,7 @@ class Staging:
         return kept
 
 
-def storage_failure(error: Exception) -> dict[str, Any]:
+def storage_failure(error: Exception) -> ReportBody:
     """The failure report for an attempt whose artifacts could not be stored.
 
     A bug in the worker would strike again after the whole program had run again, so that is not retried.

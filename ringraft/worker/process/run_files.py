@@ -42,6 +42,7 @@ from ringraft.worker.process.run_context import (
     TEMPORARY_DIRECTORY,
     RunContext,
 )
+from ringraft.worker.report_body import ReportBody
 from ringraft.worker.reporting.logs import printable
 from ringraft.worker.task import (
     CHECKPOINT_DIRECTORY,
@@ -82,11 +83,20 @@ class Finished:
     trainer_state: Any = None
     """Set by the worker, never by a program."""
 
-    def body(self) -> dict[str, Any]:
+    def body(self) -> ReportBody:
         """The fields for ``/work/complete``."""
-        parts = {"result": self.result, "artifacts": self.artifacts, "spawn": self.spawn, "then": self.then}
-        parts["trainer_state"] = self.trainer_state
-        return {name: part for name, part in parts.items() if part is not None}
+        body: ReportBody = {}
+        if self.result is not None:
+            body["result"] = self.result
+        if self.artifacts is not None:
+            body["artifacts"] = self.artifacts
+        if self.spawn is not None:
+            body["spawn"] = self.spawn
+        if self.then is not None:
+            body["then"] = self.then
+        if self.trainer_state is not None:
+            body["trainer_state"] = self.trainer_state
+        return body
 
 
 def prepare_process(context: RunContext) -> None:

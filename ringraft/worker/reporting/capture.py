@@ -15,6 +15,8 @@ from typing import Final
 
 from ringraft.client import ClientError
 from ringraft.data.output import HEAD_BYTES, TAIL_BYTES, Position, Update, kept_ranges
+from ringraft.responses.parts import Items
+from ringraft.responses.work import OutputPosition
 from ringraft.worker.item import ProgramRun
 from ringraft.worker.reporting.logs import ItemLog
 from ringraft.worker.reporting.metrics import MetricsReader, Sample
@@ -274,7 +276,9 @@ class Uploader:
         if not batch:
             return 0
         # With an idempotency key, the client also retries on the other voters.
-        answer = await self._cluster.post(UPLOAD_PATH, {"updates": updates}, key="output", deadline_s=REQUEST_S)
+        answer: Items[OutputPosition | None] = await self._cluster.post(
+            UPLOAD_PATH, {"updates": updates}, key="output", deadline_s=REQUEST_S
+        )
         for capture, stored in zip(batch, answer["items"], strict=True):
             self._waiting.pop(capture, None)
             # None means that the cluster no longer knows the attempt, and will never accept its output.
