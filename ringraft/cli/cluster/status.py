@@ -64,8 +64,8 @@ async def collect(client: Client) -> Overview:
     """Fetch everything that the status screen shows."""
     import asyncio
 
-    cluster: ClusterStatus  # mypy infers Any from gather.
-    cluster, work = await asyncio.gather(cluster_status(client), Items(client).status(consistency="stale"))
+    cluster = await cluster_status(client)
+    work = await Items(client).status(consistency="stale")
     # Ask the node that gave the status. A node that has just started does not know every worker yet.
     listed = await _ask(client, cluster.get("url"), Nodes, Nodes.all) or await Nodes(client).all()
     events = await Nodes(client).events(newest=True)
