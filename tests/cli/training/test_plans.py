@@ -8,7 +8,7 @@ from ringraft.base.outcomes import outcome_of
 from ringraft.cli.work import warnings
 from ringraft.client import plans
 from ringraft.responses.ratings import Progress, TrainedModel
-from ringraft.responses.training import FinalMatch, PlanStarted, PlanStatus
+from ringraft.responses.training import FinalMatch, LeagueRow, PlanStarted, PlanStatus
 from ringraft.training.history.loops import is_overtaken
 from tests.cli.fake_node import FakeNode, item
 from tests.cli.kit import on_terminal
@@ -271,7 +271,7 @@ def test_a_finished_loop_has_its_old_failures_only_among_the_details(ungated, ru
 def test_a_healthy_status_fits_one_screen_and_wide_has_the_rest(ungated, run_at, columns):
     elo = {"value": 60, "low": 10, "high": 110}
     history = [entry(number, f"{number:064}", "a", True) | {"score": 0.6, "elo": elo} for number in range(1, 81)]
-    member = {"kind": "agent", "agent": "random", "run": None, "share": 0.1, "score": 0.9, "games": 20}
+    member = whole(LeagueRow, kind="agent", agent="random", share=0.1, score=0.9, games=20)
     ungated.answers["GET", "/loop/status"][1].update(
         history=history, league=[member] * 10, generation=80, step="judge", threshold=0.55, games=32_000,
         settings={"window_games": 4000}, created_at="2026-01-01T00:00:00Z", dollars=12.5, unpriced_share=0.2,
