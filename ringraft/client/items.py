@@ -6,11 +6,14 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 from ringraft.client.errors import ApiError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import FINAL
-from ringraft.client.subject import Subject, given
+from ringraft.client.subject import Subject
 
 if TYPE_CHECKING:
+    from ringraft.requests.search import SearchQuery
+    from ringraft.requests.work import ItemQuery, ItemSelection, NewPriority, NewWorkItems
     from ringraft.responses import parts, work
 
 LONG_POLL_S: Final = 20.0
@@ -44,11 +47,12 @@ class Items(Subject):
         return await self._write("/work/add", item, key, params={"local": "1"} if local else None)
 
     async def add_batch(self, items: Sequence[Mapping[str, Any]]) -> parts.Items[work.Added]:
-        return await self._write("/work/add_batch", {"items": items}, None)
+        return await self._write("/work/add_batch", fields_of(lambda: NewWorkItems)(items=if_given(items)), None)
 
     async def get(self, work_id: str, *, wait_s: float | None = None, consistency: str | None = None) -> work.WorkItem:
         """With ``wait_s``, the answer comes when the item has finished, or after that time."""
-        return await self._get_known(f"/work/item/{work_id}", wait_s=wait_s, consistency=consistency)
+        query = fields_of(lambda: ItemQuery)(wait_s=if_given(wait_s))
+        return await self._get_known(f"/work/item/{work_id}", consistency=consistency, **query)
 
     async def wait(self, work_id: str) -> work.WorkItem:
         """Wait without a time limit until the item has finished."""
@@ -70,7 +74,7 @@ class Items(Subject):
 
     async def folded_until(self, group: str) -> str | None:
         """The time up to which items of a loop's group were folded into totals; None if none was."""
-        found: work.Found = await self._get("/work/search", group=group, limit=1)
+        found: work.Found = await self._get("/work/search", **fields_of(lambda: SearchQuery)(group=group, limit=1))
         return found["folded_until"]
 
     async def buffered(self) -> list[work.OfflineAdd]:
@@ -100,17 +104,19 @@ class Items(Subject):
         return await self._get(f"/work/item/{work_id}/metrics", **selection)
 
     async def cancel(self, work_id: str | None = None, *, group: str | None = None) -> work.Cancelled:
-        return await self._change("/work/cancel", work_id, group)
+        return await self._write("/work/cancel", _selection(work_id, group), None)
 
     async def retry(self, work_id: str | None = None, *, group: str | None = None) -> work.Cancelled:
-        return await self._change("/work/retry", work_id, group)
+        return await self._write("/work/retry", _selection(work_id, group), None)
 
     async def set_priority(
         self, work_id: str | None = None, *, group: str | None = None, priority: int
     ) -> work.Cancelled:
-        return await self._change("/work/priority", work_id, group, priority=priority)
+        body = fields_of(lambda: NewPriority)(**_selection(work_id, group), priority=priority)
+        return await self._write("/work/priority", body, None)
 
-    async def _change(self, path: str, work_id: str | None, group: str | None, **more: int) -> work.Cancelled:
-        if (work_id is None) == (group is None):
-            raise ValueError("give either work_id or group")
-        return await self._write(path, given(work_id=work_id, group=group, **more), None)
+
+def _selection(work_id: str | None, group: str | None) -> Any:
+    if (work_id is None) == (group is None):
+        raise ValueError("give either work_id or group")
+    return fields_of(lambda: ItemSelection)(work_id=if_given(work_id), group=if_given(group))

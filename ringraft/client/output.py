@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Final
 from ringraft.base.invocation import Invocation, parse
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.items import Items
 from ringraft.client.outages import outlasting_outages
 from ringraft.client.records import FINAL
 
 if TYPE_CHECKING:
+    from ringraft.requests.output import AttemptQuery, OutputQuery
     from ringraft.responses.work import AttemptRow, Output
 
 LONG_POLL_S: Final = 10.0
@@ -26,7 +28,8 @@ ATTEMPTS_READ_MAX: Final = 5
 
 def selection(attempt: int | None, rank: int) -> dict[str, int]:
     """Return the query parameters that select an attempt and a gang member, without the defaults."""
-    return ({} if attempt is None else {"attempt": attempt}) | ({"rank": rank} if rank else {})
+    query: dict[str, int] = fields_of(lambda: AttemptQuery)(attempt=if_given(attempt), rank=if_given(rank or None))
+    return query
 
 
 async def read_log(client: Client, work_id: str, attempt: int | None = None, rank: int = 0) -> str:
@@ -69,7 +72,8 @@ async def follow_log(
     """
     number, offset, announced = attempt, 0, 0
     while True:
-        page = await _read_page(client, work_id, selection(number, rank) | {"offset": offset, "wait_s": LONG_POLL_S})
+        query = selection(number, rank) | fields_of(lambda: OutputQuery)(offset=offset, wait_s=LONG_POLL_S)
+        page = await _read_page(client, work_id, query)
         number, offset = page["attempt"] or None, page["next_offset"]
         if number is not None and number != announced:
             on_attempt(announced := number, page["node_id"])
@@ -86,7 +90,9 @@ async def follow_log(
             offset = len(text.encode())
         while attempt is None and page["attempts"] == number and page["state"] not in FINAL:
             await asyncio.sleep(POLL_S)
-            page = await _read_page(client, work_id, selection(number, rank) | {"offset": offset})
+            page = await _read_page(
+                client, work_id, selection(number, rank) | fields_of(lambda: OutputQuery)(offset=offset)
+            )
             offset = page["next_offset"]
             if page["text"]:
                 yield page["text"]

@@ -13,6 +13,7 @@ from ringraft.client.subject import Subject
 
 if TYPE_CHECKING:
     from ringraft.requests.loops import LoopRecovery, NamedLoop
+    from ringraft.requests.plans import GauntletsQuery, NamedPlan, PlanPriority
     from ringraft.responses import training
 
 POLL_S: Final = 1.0
@@ -101,15 +102,16 @@ class StreamingPlans(Plans[Row, Status]):
 
     async def pause(self, plan_id: str, *, key: str | None = None) -> training.PlanChanged:
         """Start no more games. Those that run finish, and count."""
-        return await self._write(f"/{self.kind}/pause", {"id": plan_id}, key)
+        return await self._write(f"/{self.kind}/pause", fields_of(lambda: NamedPlan)(id=plan_id), key)
 
     async def resume(self, plan_id: str, *, key: str | None = None) -> training.PlanChanged:
         """Go on after a pause."""
-        return await self._write(f"/{self.kind}/resume", {"id": plan_id}, key)
+        return await self._write(f"/{self.kind}/resume", fields_of(lambda: NamedPlan)(id=plan_id), key)
 
     async def set_priority(self, plan_id: str, priority: int, *, key: str | None = None) -> training.PlanChanged:
         """Give its waiting and later games this priority, from 0 to 100."""
-        return await self._write(f"/{self.kind}/set", {"id": plan_id, "priority": priority}, key)
+        body = fields_of(lambda: PlanPriority)(id=plan_id, priority=priority)
+        return await self._write(f"/{self.kind}/set", body, key)
 
 
 class Gauntlets(StreamingPlans["training.GauntletRow", "training.Gauntlet"]):
@@ -119,7 +121,7 @@ class Gauntlets(StreamingPlans["training.GauntletRow", "training.Gauntlet"]):
 
     async def tests(self, limit: int | None = None) -> list[training.GauntletRow]:
         """Like ``all``, without the gates of loops and campaigns."""
-        return await self._all("/gauntlet/list", limit, gates=False)
+        return await self._all("/gauntlet/list", limit, **fields_of(lambda: GauntletsQuery)(gates=False))
 
 
 class Tunings(StreamingPlans["training.TuningRow", "training.Tuning"]):

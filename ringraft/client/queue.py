@@ -14,6 +14,7 @@ from ringraft.base.rows import Commas
 from ringraft.client import artifacts, batches, comparison, output, reruns, runs, transfer
 from ringraft.client.cluster import Client
 from ringraft.client.errors import TransferError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.files import Files
 from ringraft.client.items import LONG_POLL_S, Items
 from ringraft.client.nodes import Nodes
@@ -23,6 +24,7 @@ from ringraft.client.transfer import Progress
 from ringraft.client.work import LEASE_S, Work
 
 if TYPE_CHECKING:
+    from ringraft.requests.leases import ClaimRequest
     from ringraft.responses.work import AttemptRow, Claimed
 
 logger = logging.getLogger(__name__)
@@ -218,11 +220,13 @@ class Queue:
         capabilities: Mapping[str, Any] | None = None,
     ) -> Work | None:  # fmt: skip
         """Claim an item as a context manager (see ``Work``). Returns None when none is available within ``wait_s``."""
-        body: dict[str, Any] = {"node_id": node_id, "work_types": list(work_types), "lease_s": lease_s}
-        if capabilities is not None:
-            body["capabilities"] = capabilities
-        if wait_s:
-            body["wait_s"] = wait_s
+        body = fields_of(lambda: ClaimRequest)(
+            node_id=node_id,
+            work_types=list(work_types),
+            lease_s=lease_s,
+            capabilities=if_given(capabilities),
+            wait_s=if_given(wait_s or None),
+        )
         answer: Claimed = await self.client.post("/work/claim", body, wait_s=wait_s)
         return Work(self.client, answer["items"][0], node_id, lease_s) if answer["items"] else None
 

@@ -12,9 +12,11 @@ from ringraft.base.endings import ERROR_CHARS_MAX, AttemptFailure, completion, e
 from ringraft.base.payload import NotStorable, largest_field, storable_progress
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError
+from ringraft.client.fields import fields_of, if_given
 from ringraft.client.records import WorkItem
 
 if TYPE_CHECKING:
+    from ringraft.requests.leases import ByToken, FailRequest, LeaseRenewal, RenewRequest
     from ringraft.responses import work
 
 logger = logging.getLogger(__name__)
@@ -71,7 +73,7 @@ class Work:
         self._node_id = node_id
         self._lease_s = lease_s
         assert body["lease"] is not None
-        self._lease_ref = {"work_id": self.item.work_id, "token": body["lease"]["token"]}
+        self._lease_ref = fields_of(lambda: ByToken)(work_id=self.item.work_id, token=body["lease"]["token"])
         self._renewer: asyncio.Task[None] | None = None
 
     @property
@@ -150,12 +152,15 @@ class Work:
             )
 
     async def _fail(self, broken: AttemptFailure) -> None:
+        def body(error: str) -> Any:
+            return fields_of(lambda: FailRequest)(**self._lease_ref, error=error, retryable=broken.retryable)
+
         try:
-            await self._post("/work/fail", {"error": broken.error, "retryable": broken.retryable})
+            await self._post("/work/fail", body(broken.error))
         except ApiError as error:
             if error.status not in UNFIT:
                 raise
-            await self._post("/work/fail", {"error": broken.error[:ERROR_CHARS_SURE], "retryable": broken.retryable})
+            await self._post("/work/fail", body(broken.error[:ERROR_CHARS_SURE]))
 
     async def _post(self, path: str, more: Mapping[str, Any], *, deadline_s: float | None = None) -> None:
         """Post a request with the lease's token. Raises LeaseGone, ClientError."""
@@ -193,7 +198,9 @@ class Work:
         answer = None
         if progress is not None:
             try:
-                answer = await self._send_renewal({**self._lease_ref, "progress": progress}, deadline_s)
+                answer = await self._send_renewal(
+                    fields_of(lambda: LeaseRenewal)(**self._lease_ref, progress=progress), deadline_s
+                )
             except ClientError as error:
                 errors.append(str(error))  # A node closes the connection if the body is far too large.
         if answer is not None and answer.get("code") == "too_large":
@@ -209,7 +216,7 @@ class Work:
         return answer or await self._send_renewal(self._lease_ref, deadline_s)
 
     async def _send_renewal(self, lease: Mapping[str, Any], deadline_s: float) -> work.Renewal:
-        body = {"node_id": self._node_id, "leases": [lease]}
+        body = fields_of(lambda: RenewRequest)(node_id=self._node_id, leases=if_given([lease]))
         renewed: work.Renewed = await self._client.post("/work/renew", body, deadline_s=deadline_s)
         return renewed["leases"][0]
 

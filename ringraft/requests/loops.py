@@ -3,12 +3,12 @@
 from typing import Annotated
 
 from ringraft.base.schema import Field, Integer, String
-from ringraft.requests.base import Request
+from ringraft.requests.plans import NamedPlan
 
 _WORD = "[A-Za-z0-9][A-Za-z0-9._-]*"
 
 
-class NamedLoop(Request):
+class NamedLoop(NamedPlan):
     id: Annotated[
         str,
         Field(

@@ -15,7 +15,6 @@ from typing import Annotated, Any, ClassVar, Final, NamedTuple, Self, TypeVar, d
 
 from msgspec import Struct, structs
 
-from ringraft.bounds import AVOIDED_NODES_MAX as AVOIDED_NODES_MAX
 from ringraft.responses.work import ItemState
 
 T = TypeVar("T")

@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from ringraft.api.server import rfc3339 as times
 from ringraft.api.server.leader import at_leader, commit
 from ringraft.api.server.route import Answer, Call, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.api.training import exclusions
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
+from ringraft.base import rfc3339 as times
 from ringraft.base.schema import Checker
 from ringraft.requests.cluster import Ban, Unban
 from ringraft.responses.admin import DatasetOfNode, Distrust, TrustChanged

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ringraft.base.rfc3339 import TIME as TIME
 from ringraft.base.schema import (
     ID,
     NODE_ID,
@@ -16,7 +15,6 @@ from ringraft.base.schema import (
 )
 from ringraft.requests import leases, work
 from ringraft.requests.base import RequestSchema
-from ringraft.requests.work import WAIT_S_MAX as WAIT_S_MAX
 from ringraft.state.model import Limits
 
 

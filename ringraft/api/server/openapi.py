@@ -13,12 +13,12 @@ import msgspec
 
 import ringraft
 from ringraft.api.server import strictjson
-from ringraft.api.server.query import PAGING
 from ringraft.api.server.route import JSON_TYPE, Consistency, Route, consistency_field
 from ringraft.auth.problems import KINDS, PROBLEM_TYPE
 from ringraft.base.clock import Clock
 from ringraft.base.schema import NAME, VALUE_REF, Array, Field, Number
 from ringraft.base.timeslice import in_slices
+from ringraft.requests.base import Paging
 from ringraft.requests.leases import Capabilities
 from ringraft.responses import errors
 
@@ -92,7 +92,10 @@ SHARED_BODIES = {
 """The same for whole bodies, by the path of one route that takes them."""
 COMMON_PARAMETERS = ("timeout_s", "redirect")
 """Query parameters that every cluster route accepts."""
-SHARED_PARAMETERS = {f"consistency.{default}": consistency_field(default) for default in Consistency} | PAGING
+SHARED_PARAMETERS = {
+    **{f"consistency.{default}": consistency_field(default) for default in Consistency},
+    **Paging.schema().fields,
+}
 """Query parameters that many routes have, by component name. A parameter's own name is the part before the dot."""
 COMMON_HEADERS = ("Node", "Leader", "Term", "Index", "Request-Id", "Lag", "Served-By")
 

@@ -17,10 +17,6 @@ from ringraft.base.schema import (
     Object,
     Schema,
 )
-from ringraft.requests import base
-
-CURSOR_CHARS_MAX, PAGE_DEFAULT, PAGE_MAX = base.CURSOR_CHARS_MAX, base.PAGE_DEFAULT, base.PAGE_MAX
-PAGING = dict(base.Paging.schema().fields)
 
 
 def parse_text(schema: Schema, text: str) -> object:

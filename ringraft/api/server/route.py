@@ -70,6 +70,8 @@ class Route:
     """The declaration of one method of one path: its handler, access rules, schemas and documentation.
 
     - ``roles``: any of these roles may use the route.
+    - ``query`` and ``body``: the schema of a class in ``ringraft.requests``. Only fields that belong to a document with
+      a schema of its own, such as a pool or a plan's config, are a plain ``Object``.
     - ``consistency``: the default for a read of the replicated state; None if the route reports on the node itself.
     - ``is_local``: a node without a Raft log serves the route itself instead of forwarding it.
     - ``upgrades``: the route is a WebSocket, which OpenAPI cannot describe.
@@ -83,7 +85,7 @@ class Route:
     tag: str
     answers: Sequence[Answer] = ()
     problems: tuple[str, ...] = ()
-    query: RequestSchema | Mapping[str, Field] = field(default_factory=dict)
+    query: Object = field(default_factory=Request.schema)
     body: Object | None = None
     body_forms: tuple[Mapping[str, Any], ...] = ()
     """JSON Schemas of which the body must match one. They are only documented; the handler enforces them."""
@@ -146,7 +148,7 @@ class Route:
 
     def query_object(self, timeout_s_max: float) -> Object:
         """The route's query schema, including the common parameters."""
-        fields: dict[str, Field] = dict(self.query.fields if isinstance(self.query, RequestSchema) else self.query)
+        fields: dict[str, Field] = dict(self.query.fields)
         fields["timeout_s"] = Field(
             Number(0, timeout_s_max, above=True), "Seconds to wait for a leader and for the commit.", refers=True
         )

@@ -466,7 +466,7 @@ def routes() -> list[Route]:
                      body_example={"id": name, **example})  # fmt: skip
 
     return [
-        *plans.routes_of(served, KIND, problems=("not_found", "conflict", "upgrading"), named=NAMED.fields["id"]),
+        *plans.routes_of(served, KIND, problems=("not_found", "conflict", "upgrading"), named=NamedLoop),
         route("pause", "Pause a loop", "None of its items starts. Those that run go on, and count."),
         route("resume", "Resume a loop",
               "A failed loop repeats the work that failed, with the newest version of its game."),

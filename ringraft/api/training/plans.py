@@ -14,7 +14,6 @@ from typing import Any, cast
 
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import at_leader, commit, ensure_key
-from ringraft.api.server.query import PAGE_MAX, PAGING
 from ringraft.api.server.route import Answer, Call, Consistency, Route
 from ringraft.api.server.verbs import Body, Verb
 from ringraft.api.training.agent_names import name_after_files
@@ -24,12 +23,13 @@ from ringraft.archive.store import BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, problem_from_faults
 from ringraft.base.endings import ArgumentError
-from ringraft.base.schema import ID, Boolean, Checker, Fault, Field, Integer, Object
+from ringraft.base.schema import Fault, Object
 from ringraft.client.plans import ENDED
 from ringraft.games import builds
-from ringraft.games.arguments import NEEDS, PLAN_PRIORITY
+from ringraft.games.arguments import NEEDS
 from ringraft.games.description import OPTIONS, Description
 from ringraft.games.work_types import NO_SEARCH_STEPS, STAGE_NAMES
+from ringraft.requests.plans import LIST_MAX, GauntletsQuery, NamedPlan, PlanPriority, PlansQuery
 from ringraft.responses.parts import Json, Page
 from ringraft.responses.training import (
     Gauntlet,
@@ -74,19 +74,15 @@ from ringraft.training.requests.loop_names import IDS_SHOWN, PREFIX_DIGITS_MIN
 
 ID_DIGITS = 12
 """Hex digits in a plan's id (48 bits), which is derived from the caller and the idempotency key."""
-LIST_DEFAULT, LIST_MAX = 50, 200
-"""The default and maximum number of plans in a page. Each plan costs a few reads of the archive."""
 STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
 """The config of every plan step but the first has one of these keys, with the id of its plan."""
-PLAN_ID = Field(ID, "The id that the start request returned, or the start of it.", required=True)
 PLAYED_WITH = "played_with"
 """The key of a test's config that has its match's parameters with the defaults, which a later version may change."""
 NOUNS = {"cmaes": "CMA-ES search", "spsa": "tuning"}
-_NAMED = {"id": PLAN_ID}
 STEERING = {
-    "pause": ("paused", Object(_NAMED), "Start no more games of this {}"),
-    "resume": ("resumed", Object(_NAMED), "Go on with a paused {}"),
-    "set": ("set", Object({**_NAMED, "priority": replace(PLAN_PRIORITY, required=True)}), "Change this {}'s priority"),
+    "pause": ("paused", NamedPlan.schema(), "Start no more games of this {}"),
+    "resume": ("resumed", NamedPlan.schema(), "Go on with a paused {}"),
+    "set": ("set", PlanPriority.schema(), "Change this {}'s priority"),
 }
 """By action: the status in its answer, its body and its summary."""
 
@@ -122,7 +118,7 @@ class Plans:
         """``prefix`` starts each id, in place of the kind's name."""
         self._kind = kind
         self._prefix = prefix or f"{kind.name}-"
-        self._verb = Verb(f"{kind.name}_start", Role.SUBMITTER, True, False, Checker(kind.body))
+        self._verb = Verb(f"{kind.name}_start", Role.SUBMITTER, True, False)
 
     async def start(self, call: Call) -> PlanStarted:
         """Start a plan, such as a tournament, by adding its first step as a work item.
@@ -242,7 +238,7 @@ class Plans:
 
     async def status(self, call: Call) -> Plan:
         """Return a plan's progress: the report of its newest finished step, updated with items finished since."""
-        item = await self._first_item(call, call.query["id"])
+        item = await self._first_item(call, call.query_as(NamedPlan).id)
         name = item["work_id"]
         # A plan whose games stream may have taken many thousands of steps.
         start = await self._recent_step(call, name) if self._kind.name in STREAMING_PLANNERS else None
@@ -253,14 +249,15 @@ class Plans:
         """Pause or resume a plan, or change the priority of its games."""
         assert call.route is not None
         await at_leader(call)
-        action, first = call.route.path.rpartition("/")[2], await self._first_item(call, call.body["id"])
+        action, first = call.route.path.rpartition("/")[2], await self._first_item(call, call.body_as(NamedPlan).id)
         name = first["work_id"]
         # A gauntlet that has begun anew against a new best model has another group since then.
         waiting = (await self._report(call, name, await self._recent_step(call, name) or first)).get("next")
         step = call.node.replica.machine.tables.item(waiting or name)
         group = name if step is None or waiting is None else step.spec.new.group or name
-        op = SteerPlan(group, {"pause": True, "resume": False}.get(action), call.body.get("priority"))
-        verb = Verb(f"{self._kind.name}_{action}", Role.SUBMITTER, True, False, Checker(STEERING[action][1]))
+        priority = call.body_as(PlanPriority).priority if action == "set" else None
+        op = SteerPlan(group, {"pause": True, "resume": False}.get(action), priority)
+        verb = Verb(f"{self._kind.name}_{action}", Role.SUBMITTER, True, False)
         await commit(call, call.command(verb, op), verb)
         return {"status": STEERING[action][0], "id": name}
 
@@ -335,14 +332,15 @@ class Plans:
 
     async def list_plans(self, call: Call) -> Page[PlanRow]:
         """Return a page of plans of this kind, newest first. Within the page, unfinished ones come first."""
-        cursor, archive = call.query.get("cursor"), call.node.archive
+        query = GauntletsQuery.of(call.query)  # The queries of the other kinds have a subset of its fields.
+        cursor, archive = query.cursor, call.node.archive
         # Read before the archive, so that a first step that finishes in between is not missed.
-        prefix = "" if call.query.get("gates", True) else self._prefix
+        prefix = "" if query.gates else self._prefix
         unstarted = self._unstarted(call) if cursor is None else []
         unstarted = [step for step in unstarted if step["work_id"].startswith(prefix)]
         await call.node.replica.wait_archived()
         try:
-            limit = min(call.query.get("limit", LIST_DEFAULT), LIST_MAX)
+            limit = min(query.limit, LIST_MAX)
             started, following = await archive.plans(self._kind.name, cursor=cursor, limit=limit, prefix=prefix)
             firsts = {item["work_id"]: item for item in (*started, *unstarted) if self._is_own(item)}
             rows = [await self._row(call, item) for item in firsts.values() if not self._is_deleted(call, item)]
@@ -508,15 +506,14 @@ def _steering_routes(plans: Plans, kind: Kind) -> list[Route]:
     ]  # fmt: skip
 
 
-def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = (), named: Field = PLAN_ID) -> list[Route]:
-    """``problems`` are further reasons to refuse a start. ``named`` is the ``id`` of a request for the status."""
+def routes_of(
+    plans: Plans, kind: Kind, problems: tuple[str, ...] = (), named: type[NamedPlan] = NamedPlan
+) -> list[Route]:
+    """``problems`` are further reasons to refuse a start. ``named`` is the query of a request for the status."""
     status, page = ANSWERS[kind.name]
     starts, reads = SUMMARIES[kind.name]
     is_loop = kind.name == "loop"
-    limit = Field(Integer(1, PAGE_MAX), f"The page size: {LIST_DEFAULT} by default, and capped at {LIST_MAX}.")
-    query = {**PAGING, "limit": limit}
-    if kind.name == "gauntlet":
-        query["gates"] = Field(Boolean(), "With false, only those that `/gauntlet/start` has started.")
+    query = (GauntletsQuery if kind.name == "gauntlet" else PlansQuery).schema()
     return [
         Route("GET", f"/{kind.name}/list", plans.list_plans, (Role.READER,), f"List {kind.name} plans", "training",
               answers=[Answer(200, "Newest first; within a page, unfinished ones come first.", page)],
@@ -529,5 +526,5 @@ def routes_of(plans: Plans, kind: Kind, problems: tuple[str, ...] = (), named: F
         Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
               answers=[Answer(200, "Its latest progress report, updated with the items finished since.", status)],
               problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
-              query={"id": named}, shows_scheduler=is_loop),
+              query=named.schema(), shows_scheduler=is_loop),
     ]  # fmt: skip

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from ringraft.api.server.route import Answer, Call, Consistency, Route
-from ringraft.api.work.search import SEARCH_QUERY, since_of
+from ringraft.api.work.search import since_of
 from ringraft.api.work.since_end import find_reruns
 from ringraft.archive.failures import keys_with_error
 from ringraft.archive.reruns import Kind, replaced_items
@@ -15,6 +15,7 @@ from ringraft.archive.retired import retryable_keys
 from ringraft.archive.search import archived_item
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
+from ringraft.requests.search import RetryableQuery
 from ringraft.responses.work import Retryable
 from ringraft.state.records import ItemSpec
 
@@ -22,14 +23,14 @@ ITEMS_MAX: Final = 10_000
 
 
 async def retryable(call: Call) -> Retryable:
-    if ("group" in call.query) == ("error" in call.query):
-        raise Problem("conflict", "give either group or error")
-    archive = call.node.archive
-    await call.node.replica.wait_archived()
-    if "group" in call.query:
-        keys = partial(retryable_keys, group=call.query["group"])
+    query, archive = call.query_as(RetryableQuery), call.node.archive
+    if query.group is not None and query.error is None:
+        keys = partial(retryable_keys, group=query.group)
+    elif query.error is not None and query.group is None:
+        keys = partial(keys_with_error, signature=query.error, since_wall_ms=since_of(call, query.span_s) or 0)
     else:
-        keys = partial(keys_with_error, signature=call.query["error"], since_wall_ms=since_of(call) or 0)
+        raise Problem("conflict", "give either group or error")
+    await call.node.replica.wait_archived()
 
     def read_stopped(connection: sqlite3.Connection) -> tuple[list[ItemSpec], int]:
         found = keys(connection)
@@ -54,7 +55,7 @@ def routes() -> list[Route]:
             "work",
             doc="They are FAILED or CANCELLED, and no rerun has replaced them. `span_s` applies only to `error`.",
             answers=[Answer(200, f"Up to {ITEMS_MAX:,} ids, in the order in which they were added.", Retryable)],
-            query={name: SEARCH_QUERY[name] for name in ("group", "error", "span_s")},
+            query=RetryableQuery.schema(),
             problems=("conflict", "rate_limited"),
             consistency=Consistency.LINEARIZABLE,
         )

@@ -58,7 +58,7 @@ async def _search(call: Call) -> Found:
         group=asked.group,
         node_id=asked.node_id,
         signature=asked.error,
-        since_wall_ms=since_of(call),
+        since_wall_ms=since_of(call, asked.span_s),
         folds_groups=asked.fold,
         skips_job_errors=viewer_of(call) is not None,
     )
@@ -79,8 +79,7 @@ async def _search(call: Call) -> Found:
     }
 
 
-def since_of(call: Call) -> int | None:
-    span_s = FailuresQuery.of(call.query).span_s
+def since_of(call: Call, span_s: int | None) -> int | None:
     return None if span_s is None else call.node.clock.wall_ms() - 1000 * span_s
 
 
@@ -164,13 +163,10 @@ def _group_row(group: Group) -> FoundRow:
 
 async def failures(call: Call) -> Failures:
     asked = call.query_as(FailuresQuery)
-    since_wall_ms, limit = since_of(call) or 0, asked.limit
+    since_wall_ms, limit = since_of(call, asked.span_s) or 0, asked.limit
     await call.node.replica.wait_archived()
     found: Failures = await call.node.archive.read(lambda connection: failure_report(connection, since_wall_ms, limit))
     return found
-
-
-SEARCH_QUERY = SearchQuery.schema().fields
 
 
 def routes() -> list[Route]:

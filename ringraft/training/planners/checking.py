@@ -14,8 +14,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
+from ringraft.bounds import AVOIDED_NODES_MAX
 from ringraft.games.points import PointSums
-from ringraft.state.model import AVOIDED_NODES_MAX
 from ringraft.state.training.match_counts import sum_rotations, void_games
 from ringraft.training.planners.judging import Judge, MinScore
 from ringraft.training.planners.steps import FinishedItem
