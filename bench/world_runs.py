@@ -16,6 +16,7 @@ import numpy as np
 
 from bench.worlds import Player, World
 from ringraft.state.training.results import with_replaced
+from ringraft.training.plan_item import PlannedItem
 from ringraft.training.planners.loop import Loop
 from ringraft.training.planners.milestones import Schedule
 from ringraft.training.ratings import trend
@@ -84,7 +85,7 @@ class WorldRun:
         if self._last_milestone is not None and self._last_milestone[0] == generation:
             self._is_first_outclassed = self.look().baseline is not None
 
-    def _make_matches(self, generation: int, games: int) -> list[dict[str, Any]]:
+    def _make_matches(self, generation: int, games: int) -> list[PlannedItem]:
         best = self._bests[-1]
         schedule = Schedule.of(self._models, set(self._bests), self._bests[0], self._last_milestone)
         schedule = replace(schedule, is_first_outclassed=self._is_first_outclassed)
