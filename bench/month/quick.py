@@ -86,7 +86,8 @@ class QuickMonth(Month):
 
     def _finish(self, item: Mapping[str, Any], purpose: Purpose) -> FinishedItem:
         result = self._play_match(item["config"])
-        self.leader.rate({**item, "state": "COMPLETED", "result": result, "origin": {"purpose": purpose}})
+        finished: Any = {**item, "state": "COMPLETED", "result": result, "origin": {"purpose": purpose}}
+        self.leader.rate(finished)
         return FinishedItem("COMPLETED", result, config=item["config"])
 
     def _play_checks(self) -> None:

@@ -453,10 +453,10 @@ def test_with_games_from_a_loop_fails_once_the_games_have_stopped_coming():
     assert sum(item["work_type"] == "training" for item in queue.items.values()) == 13
 
 
-def test_ids_seeds_counts_and_reports_are_those_of_release_0_4():
-    """The digest is from the planner of 0.5, which differs from it by a new seed for a model that could not play."""
-    ended_early = {11, 29}  # That release ignored generations that were added during the last match.
+def test_ids_seeds_counts_and_reports_are_those_of_release_0_10():
+    """The digest is from the planner of 0.10, as its leader ran it."""
+    ended_early = {11, 29}  # These add generations during the last match.
     assert (
         digest([list(tell(seed, plan)) for seed in range(60) if seed not in ended_early])
-        == "3f68e4201c99d65ad40c59ef766d3b68244ea3906ae1857508e00fe91dceae6c"
+        == "a6428382b7d45cf49bb6e60c6e65471322e7b6727efcf1ff5ad7eb77d173a812"
     )

@@ -223,7 +223,7 @@ async def _add_and_end(cards, steps):
             ids = await gpus.take(lease["token"], wanted)
             assert len(set(ids)) == max(1, wanted["count"]) and all(fits_gpu(wanted, cards[int(one)]) for one in ids)
             running.append((item, ids))
-            if len(running) % 3 and (model := gpus.chosen_model(item)):
+            if len(running) % 3 and (model := gpus.chosen_model(read_leased(item))):
                 cluster.done(ops.Renew("w1", (ops.LeaseRef(item["work_id"], lease["token"], gpu_name=model),)))
         for place in range(len(cards)):
             counts = counts_of(item for item, ids in running if str(place) in ids)
