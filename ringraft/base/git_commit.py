@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.base.schema import Boolean, Checker, Field, Object, String
+
+if TYPE_CHECKING:
+    from ringraft.responses.parts import GitCommit
 
 COMMIT: Final = String(64, 40, r"^[0-9a-f]+$", "a git commit's hash")
 GIT: Final = Object(
@@ -18,7 +21,7 @@ GIT: Final = Object(
 SHOWN_CHARS: Final = 12
 
 
-def read_commit(directory: Path) -> dict[str, Any] | None:
+def read_commit(directory: Path) -> GitCommit | None:
     """Return the value of ``GIT`` for a directory, or None if git tracks nothing in it or fails. Blocks."""
     from ringraft.base.gitignore import GitError, run_git, tracked
 
@@ -36,7 +39,7 @@ def read_commit(directory: Path) -> dict[str, Any] | None:
     return {"commit": commit, "has_changes": any(not line.startswith("#") for line in lines)}
 
 
-def stored_commit(git: Mapping[str, Any] | None) -> tuple[str, bool] | None:
+def stored_commit(git: GitCommit | None) -> tuple[str, bool] | None:
     return None if git is None else (git["commit"], git["has_changes"])
 
 

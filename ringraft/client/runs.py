@@ -36,6 +36,7 @@ from ringraft.client.nodes import Raft
 from ringraft.client.records import Job
 from ringraft.client.transfer import Upload, put_file
 from ringraft.payloads.job import JobConfig
+from ringraft.responses.parts import GitCommit
 
 ARRAY_ITEMS_MAX: Final = 10_000
 """The most items in a job array. It equals the default of ``queue.group_items_max``, the size limit of a group."""
@@ -332,7 +333,7 @@ async def voters_before(client: Client, command_version: int) -> list[str]:
     ]
 
 
-async def commit_of(directory: Path | None) -> dict[str, Any] | None:
+async def commit_of(directory: Path | None) -> GitCommit | None:
     """Return the git commit of a directory, if it has one."""
     return None if directory is None else await asyncio.to_thread(read_commit, directory)
 

@@ -23,6 +23,12 @@ class GivenParameter(TypedDict):
     rate: NotRequired[float]
 
 
+class GivenBuild(Build, total=False):
+    """A build as a request defines it."""
+
+    bench_line: str
+
+
 class Side(msgspec.Struct, frozen=True):
     name: str
     generation: int | None
@@ -44,6 +50,8 @@ class PlanConfig(GameConfig, frozen=True):
     """That of its run."""
     loop: str | None = None
     """The id of its loop, in all steps but the first."""
+    search: str | None = None
+    """Likewise the id of its CMA-ES search."""
     source: str | None = None
     """Who plays its game, as in ``Description``."""
     trainer_plays: bool = False
@@ -56,6 +64,7 @@ class PlanConfig(GameConfig, frozen=True):
     promote: bool = False
     candidate: str = ""
     opponents: Sequence[str] = ()
+    agents: object = None
     sides: object = None
 
     @property

@@ -358,7 +358,7 @@ class Worker:
     def status(self) -> WorkerStatus:
         """The ``worker`` section of this node's ``/status``."""
         node, detection = self._node, self._node.health.detection
-        running: list[Any] = [attempt.status() for attempt in self._slots.attempts.values()]
+        running = [attempt.status() for attempt in self._slots.attempts.values()]
         return {
             "phase": self._phase,
             "is_drained": self._claims.is_drained,

@@ -305,7 +305,7 @@ class Submission:
             config = self._merged_config(body, item)
         config, key = variants.of_item(self.tables(), config, item.work_type)
         is_strict = item.strict
-        if key:
+        if key and work_type in STAGE_TYPES:
             run = _run_of(body, item, key)
             if not is_follow_up and (repeated := self._repeated_config(item.work_id, config, run, stored)):
                 config, is_strict = repeated, False
@@ -317,7 +317,7 @@ class Submission:
             warnings = self._warning_faults(item, config, later=later)
             faults += [fault._replace(pointer=pointer + fault.pointer) for fault in warnings]
         if body.keys() <= _COMMON_FIELDS and work_type != RUN_TYPE:
-            packed = self.packed(config, f"{pointer}/config", faults)
+            packed = self._payload(config, f"{pointer}/config", faults) or b"\x80"
             return NewItem(work_type, packed, item.work_id, item.priority, group=item.group, class_key=key)
         gang, earlier, dataset = item.gang, item.rerun_of, item.game_dataset or _NO_DATASET
         window = window_size(dataset.window_games, dataset.window)
@@ -447,8 +447,6 @@ class Submission:
     def _merged_config(self, body: Body, item: NewWorkItem) -> Body:
         # A key inside config takes precedence; ``_clash_warnings`` reports the conflict.
         folded = {name: value for name, value in body.items() if name not in self._item_fields} | item.given_config
-        if "grace_s" in body and "config" not in body:
-            folded["grace_s"] = body["grace_s"]  # In release 0.1.0 it was a config key, which a program may read.
         return dict(sorted(folded.items()))
 
     def _payload(self, value: Any, pointer: str, faults: list[Fault]) -> bytes | None:

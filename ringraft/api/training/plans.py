@@ -29,6 +29,7 @@ from ringraft.games import builds
 from ringraft.games.arguments import NEEDS
 from ringraft.games.description import OPTIONS, Description
 from ringraft.games.work_types import NO_SEARCH_STEPS, STAGE_NAMES
+from ringraft.payloads.plans import PlanConfig, PlanResult, gauntlet_report
 from ringraft.requests.plans import LIST_MAX, GauntletsQuery, NamedPlan, PlanPriority, PlansQuery
 from ringraft.responses.parts import Json, Page
 from ringraft.responses.training import (
@@ -130,7 +131,7 @@ class Plans:
             await at_leader(call)
         body = await self._request(call)
         body = variants.with_game(call.node.replica.machine.tables, body, self._kind.work_types)
-        name_of_game = body.get("board_type", self._kind.default_game or "")
+        name_of_game = PlanConfig.of(body).board_type or self._kind.default_game or ""
         config = self._config(call.node.replica.machine.tables, name_of_game, body)
         is_match = self._kind.work_types[0] in MATCH_TYPES
         if is_match:
@@ -151,7 +152,7 @@ class Plans:
         config = match_conditions.for_match(tables, self._key(config), config)
         config = build_requests.with_cores(tables, self._variant(config), config)
         params = match_conditions.match_params(game_catalog.of_config(tables, config), config)
-        if params and params != config.get("params") and self._kind.name in STREAMING_PLANNERS:
+        if params and params != PlanConfig.of(config).params and self._kind.name in STREAMING_PLANNERS:
             config[PLAYED_WITH] = params
         return dict(sorted(config.items()))
 
@@ -160,7 +161,8 @@ class Plans:
 
     def _key(self, config: Mapping[str, Any]) -> str:
         """The run that a plan is started for."""
-        return RunKey.join(Game.of(config, self._kind.default_game).description.variant(config), config.get("name"))
+        variant = Game.of(config, self._kind.default_game).description.variant(config)
+        return RunKey.join(variant, PlanConfig.of(config).name)
 
     async def _request(self, call: Call) -> Body:
         """The fields that the plan is started with. Raises Problem."""
@@ -168,7 +170,7 @@ class Plans:
 
     def _needs_leader(self, body: Body) -> bool:
         """Only the leader is sure to know a registered game's newest version, and the workers."""
-        return body.get("board_type", self._kind.default_game) not in catalog.RESERVED
+        return (PlanConfig.of(body).board_type or self._kind.default_game) not in catalog.RESERVED
 
     async def _first_op(self, call: Call, name: str, config: Body) -> Op:
         return call.service.submission.verbs["add"].build(dict(plan_item(name, name, config)), call.principal)
@@ -179,7 +181,7 @@ class Plans:
         if game is None:
             raise problem_from_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
         faults: list[Fault] = []
-        key = RunKey.join(game.variant({**game.plan_fields, **body, "board_type": name}), body.get("name", ""))
+        key = RunKey.join(game.variant({**game.plan_fields, **body, "board_type": name}), PlanConfig.of(body).name)
         # A worker's own executor may have agents of any name.
         is_open = game.source == catalog.EXECUTOR and "model" not in body
         variant = RunKey.of(key).variant
@@ -191,8 +193,9 @@ class Plans:
             raise self._refusal(tables, game, body, variant, faults)
         config = {**game.plan_fields, **body, "planner": self._kind.name}
         faults = _as_params(game, config) + _parameter_faults(game, self._kind, config)
-        faults += parameters.type_faults(config.get("parameters", {}))
-        if tables.version < parameters.TYPES_SINCE and parameters.has_newer_fields(config.get("parameters", {})):
+        tuned = PlanConfig.of(config).parameters
+        faults += parameters.type_faults(tuned)
+        if tables.version < parameters.TYPES_SINCE and parameters.has_newer_fields(tuned):
             fix = "see `ringraft node members`"
             raise Problem("upgrading", f"a parameter's type and rate work once every voter is upgraded; {fix}")
         faults = catalog.faults_of(game, {**body, "params": config.get("params")}, self._stages(config)) + faults
@@ -252,7 +255,7 @@ class Plans:
         action, first = call.route.path.rpartition("/")[2], await self._first_item(call, call.body_as(NamedPlan).id)
         name = first["work_id"]
         # A gauntlet that has begun anew against a new best model has another group since then.
-        waiting = (await self._report(call, name, await self._recent_step(call, name) or first)).get("next")
+        waiting = PlanResult.of(await self._report(call, name, await self._recent_step(call, name) or first)).next
         step = call.node.replica.machine.tables.item(waiting or name)
         group = name if step is None or waiting is None else step.spec.new.group or name
         priority = call.body_as(PlanPriority).priority if action == "set" else None
@@ -281,7 +284,7 @@ class Plans:
 
     def _verdict(self, call: Call, first: Step, report: Json) -> Json:
         """Return the field ``verdict`` of a finished match or collapse check."""
-        if report.get("state") != "done" or not report.get("opponents"):
+        if PlanResult.of(report).state != "done" or not gauntlet_report(report).get("opponents"):
             return {}
         if CHECK_ID.match(first["work_id"]):
             run_lead = lead_points(call.node.replica.machine.tables, self._key(first["config"]))
@@ -299,7 +302,7 @@ class Plans:
 
     def _agent_names(self, call: Call, first: Step, report: Json) -> Json:
         """Return the field ``agent_names`` of a plan, unless none of its models has a name."""
-        opponents = [row["opponent"] for row in report.get("opponents", ())]
+        opponents = [row["opponent"] for row in gauntlet_report(report).get("opponents", ())]
         agents = [*agent_names.agents_in(first["config"]), *opponents]
         tables, variant = call.node.replica.machine.tables, self._variant(first["config"])
         names = agent_names.of_agents(tables, variant, agents)
@@ -320,8 +323,8 @@ class Plans:
             start, unstarted = f"{word or self._kind.name}-{digits}", self._unstarted(call)
             await call.node.replica.wait_archived()
             started, _ = await call.node.archive.plans(self._kind.name, cursor=None, limit=LIST_MAX, prefix=start)
-            own = filter(self._is_own, (*started, *unstarted))
-            found = {one["work_id"]: one for one in own if one["work_id"].startswith(start)}
+            steps = [step for step in (*started, *unstarted) if self._is_own(step)]
+            found = {step["work_id"]: step for step in steps if step["work_id"].startswith(start)}
         if len(found) > 1:
             ids = ", ".join(sorted(found)[:IDS_SHOWN])
             raise Problem("not_found", f"{given} stands for {len(found)} ids; give a whole id: {ids}")
@@ -357,14 +360,14 @@ class Plans:
         return rows
 
     def _is_own(self, item: Step) -> bool:
-        return bool(item["work_type"] == WORK_TYPE and item["config"].get("planner") == self._kind.name)
+        return item["work_type"] == WORK_TYPE and PlanConfig.of(item["config"]).planner == self._kind.name
 
     def _is_deleted(self, call: Call, first: Step) -> bool:
         tables = call.node.replica.machine.tables
         if not tables.deleted_runs:
             return False
         # A step that was added by hand may hold anything.
-        variant, name = self._variant(first["config"]), first["config"].get("name")
+        variant, name = self._variant(first["config"]), PlanConfig.of(first["config"]).name
         return bool(variant) and is_deleted_plan(tables, RunKey.join(variant, name if type(name) is str else ""), first)
 
     def _unstarted(self, call: Call) -> list[Step]:

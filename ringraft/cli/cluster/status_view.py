@@ -208,7 +208,7 @@ def gpus(seen: Overview) -> Iterator[str]:
 
 
 def _gpu_reports(peer: Peer) -> list[Mapping[str, Any]]:
-    """A node's report on each of its GPUs. An older release sends only their names."""
+    """A node's report on each of its GPUs. Voters pass on whatever a node has sent."""
     return [gpu for gpu in peer["gpus"] if isinstance(gpu, dict)]
 
 

@@ -23,6 +23,7 @@ from ringraft.cli.work.model_names import expand_agents
 
 if TYPE_CHECKING:
     from ringraft.cli.support.connect import Target
+    from ringraft.payloads.plans import GivenBuild
 
 AGENT_FIELDS: Final = ("candidate", "opponents", "agents")
 SOURCE: Final = re.compile(r"(git|dir):(.+)")
@@ -77,7 +78,7 @@ class Source(NamedTuple):
     """A source that has been packed."""
 
     kind: str
-    fields: dict[str, Any]
+    fields: GivenBuild
     """Those of its builds."""
     content: Mapping[str, str]
     """A hash of each of its files, without the ignore files, which only a commit's bundle has."""
@@ -91,7 +92,7 @@ class _Builds:
     def __init__(self, target: Target) -> None:
         self._target = target
         self._sources: dict[tuple[str, ...], Source] = {}
-        self.by_name: dict[str, dict[str, Any]] = {}
+        self.by_name: dict[str, GivenBuild] = {}
 
     async def name_of(self, text: str) -> str:
         """Define the build that a text describes, and return its name. Any other agent is returned as it is."""
@@ -100,7 +101,7 @@ class _Builds:
         if source is None and not (options and all("=" in option for option in options)):
             return text
         (agent, *options), signature = _split_signature(text)
-        build: dict[str, Any] = {"signature": signature} if signature else {}
+        build: GivenBuild = {"signature": signature} if signature else {}
         if source is None:
             build["agent"] = (await expand_agents(self._target.client, [agent]))[0]
             label = short_agent(agent)
@@ -125,7 +126,7 @@ class _Builds:
         if not directories and (warning := next(filter(None, (commit.uncommitted for commit in commits)), None)):
             echo_err(f"warning: {warning}")
 
-    def _define(self, label: str, build: dict[str, Any]) -> str:
+    def _define(self, label: str, build: GivenBuild) -> str:
         from ringraft.games.arguments import BUILD_NAME_CHARS_MAX
 
         stem = re.sub(r"[^A-Za-z0-9._]+", "-", label.replace("=", "")).strip("._-")[: BUILD_NAME_CHARS_MAX - 10]
@@ -178,12 +179,15 @@ def _directory_name(place: str) -> str:
     return Path(place).expanduser().resolve().name
 
 
-def pack_build(text: str, archive: Path) -> dict[str, Any]:
+def pack_build(text: str, archive: Path) -> GivenBuild:
     """Write the bundle of one ``git:`` or ``dir:`` agent, and return its build."""
     (agent, *options), signature = _split_signature(text)
     files = [option for option in options if FILE_OPTION.fullmatch(option)]
-    build = _pack_source(agent, files, archive).fields | ({"signature": signature} if signature else {})
-    return build | {"options": dict(parse_pairs(option for option in options if option not in files))}
+    build = _pack_source(agent, files, archive).fields
+    if signature:
+        build["signature"] = signature
+    build["options"] = dict(parse_pairs(option for option in options if option not in files))
+    return build
 
 
 def _pack_source(text: str, files: Sequence[str], archive: Path) -> Source:
@@ -202,7 +206,7 @@ def _pack_source(text: str, files: Sequence[str], archive: Path) -> Source:
     return Source(kind, {"source": _sha256(archive), **fields}, content, uncommitted)
 
 
-def _pack_commit(ref: str, archive: Path) -> tuple[dict[str, Any], str | None]:
+def _pack_commit(ref: str, archive: Path) -> tuple[GivenBuild, str | None]:
     from ringraft.base.git_source import find_commit, pack_commit
     from ringraft.base.gitignore import GitError
 
@@ -212,14 +216,14 @@ def _pack_commit(ref: str, archive: Path) -> tuple[dict[str, Any], str | None]:
     except GitError as error:
         fix = "run this in the engine's checkout, and name a branch, a tag or a commit of it"
         raise click.UsageError(f"git:{ref} cannot be read ({error}); {fix}") from None
-    fields: dict[str, Any] = {"git": {"commit": commit.hash, "has_changes": False}}
+    fields: GivenBuild = {"git": {"commit": commit.hash, "has_changes": False}}
     if benches := BENCH_LINE.findall(commit.message):
         fields["bench_line"] = benches[-1].replace(",", "")
     warning = f"git:{ref} lacks the changes that you have not committed; to test those, commit them, or give dir:."
     return fields, warning if commit.is_behind_checkout else None
 
 
-def _pack_directory(place: str, archive: Path) -> dict[str, Any]:
+def _pack_directory(place: str, archive: Path) -> GivenBuild:
     from ringraft.base.bundle import pack
     from ringraft.base.git_commit import read_commit
 

@@ -32,6 +32,7 @@ from ringraft.data.transfer import TransferFailed
 from ringraft.games.builds import sources_of
 from ringraft.payloads.job import StoredArtifact
 from ringraft.requests.leases import ByToken, Cause, LeaseRenewal, RenewRequest, SuspectFile
+from ringraft.responses.cluster import RunningAttempt
 from ringraft.state.training.results import DIVERGED, SUSPECT
 from ringraft.telemetry import trace
 from ringraft.worker.attempt.gang import gang_variables, wait_for_members
@@ -244,7 +245,7 @@ class Attempt:
         self.task = asyncio.create_task(self._run(), name=f"run-{self.work_id}")
         """Cancelling it kills the program."""
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> RunningAttempt:
         """The attempt's entry in the worker's status."""
         return {
             "work_id": self.work_id,

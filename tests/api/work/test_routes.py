@@ -514,8 +514,8 @@ async def test_changed_limits_apply_without_a_restart(node: FakeNode) -> None:
             assert status == 422
 
 
-@pytest.mark.parametrize(("rest", "config"), [({}, {"grace_s": 5}), ({"config": {"lr": 1}}, {"lr": 1})])
-async def test_grace_s_stays_a_config_key_in_a_flat_body(api: ApiClient, rest: dict, config: dict) -> None:
+@pytest.mark.parametrize(("rest", "config"), [({}, {}), ({"config": {"lr": 1}}, {"lr": 1})])
+async def test_grace_s_is_an_items_field_in_a_flat_body_too(api: ApiClient, rest: dict, config: dict) -> None:
     await api.post("/work/add", {"work_type": "mine", "work_id": "a", "grace_s": 5, **rest})
     _, item, _ = await api.get("/work/item/a")
     assert (item["grace_s"], item["config"]) == (5, config)

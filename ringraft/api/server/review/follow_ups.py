@@ -21,6 +21,8 @@ from ringraft.api.server import strictjson
 from ringraft.api.server.trust import HOW_TO_TRUST
 from ringraft.base.schema import Fault
 from ringraft.games.arguments import GAMES_MAX, PLAYERS_MAX
+from ringraft.payloads.games import GameConfig
+from ringraft.payloads.plans import PlanConfig
 from ringraft.state.commands import Complete
 from ringraft.state.matching import unpack_map
 from ringraft.state.model import NewItem
@@ -58,7 +60,7 @@ def adjusted(tables: Tables, item: Item, op: Complete) -> Complete:
         return new if new.priority <= most or _is_plan(new) else replace(new, priority=most)
 
     spawn, then = tuple(map(lowered, op.spawn)), op.then and lowered(op.then)
-    if then is not None and _is_plan(then) and unpacked_map(then.config).get("promote"):
+    if then is not None and _is_plan(then) and _plan_of(then).promote:
         if (model := model_of(tables, item, op.result, op.artifacts)) is not None and item.spec.new.class_key:
             then = _gauntlet(tables, item, model)
     return replace(op, spawn=spawn, then=then)
@@ -70,7 +72,7 @@ def _gauntlet(tables: Tables, training: Item, model: bytes) -> NewItem | None:
     config = unpacked_map(new.config)
     if "judge" in config or is_of_campaign or _is_clusters(tables, _head(training.spec.id)):
         return None
-    game = game_catalog.find(tables, config["board_type"], ("evaluation",))
+    game = game_catalog.find(tables, GameConfig.of(config).board_type, ("evaluation",))
     fields = {**(game.plan_fields if game else {}), **(evaluation_config(config, model, is_of_campaign=True) or {})}
     fields |= {"name": new.experiment} if new.experiment else {}
     return NewItem(
@@ -96,7 +98,7 @@ def faults_of(tables: Tables, item: Item, op: Complete) -> Iterator[Fault]:
 
 def _why_refused(tables: Tables, item: Item, op: Complete, new: NewItem, is_kept: Callable[[str], bool]) -> str | None:
     parent = item.spec.new
-    if parent.work_type == PLAN_TYPE and unpacked_map(parent.config).get("planner") == "cmaes":
+    if parent.work_type == PLAN_TYPE and _plan_of(parent).planner == "cmaes":
         return None if _continues_search(item, new) else f"is no part of the search of {item.spec.work_id}"
     own = f"tournament-{op.token:x}" if parent.work_type == "tournament" else item.spec.id
     for field, name in (("id", new.work_id), ("group", new.group)):
@@ -113,7 +115,7 @@ def _why_refused(tables: Tables, item: Item, op: Complete, new: NewItem, is_kept
         return f"is an item of the type {new.work_type}, which the worker of {item.spec.work_id} may not add"
     if new.target_node is not None or new.excluded_nodes or new.avoided_nodes or new.gang_size:
         return "chooses the workers of a game's item"
-    if type(games := config.get("num_games")) is int and games > GAMES_MAX:
+    if type(games := GameConfig.of(config).num_games) is int and games > GAMES_MAX:
         return f"has {games} games, and the limit is {GAMES_MAX}"
     wanted = unpack_map(with_game(tables, replace(new, requirements=b"")).requirements).get("labels") or {}
     labels = unpack_map(with_game(tables, new).requirements).get("labels") or {}
@@ -129,14 +131,14 @@ def _may_add(tables: Tables, item: Item, op: Complete, new: NewItem, config: Map
             return False
         if new is op.then and new == _gauntlet(tables, item, model):
             return True
-        is_match = new.work_type == "evaluation" or (config.get("planner") == "gauntlet" and _is_start(new, config))
+        is_match = new.work_type == "evaluation" or (_plan_of(new).planner == "gauntlet" and _is_start(new, config))
         return is_match and str(config.get("candidate", model.hex())).partition("@")[0] == model.hex()
     if parent.work_type == "tournament":
         asked = unpacked_map(parent.config)
         is_same = all(config.get(name) == asked.get(name) for name in (*asked, "cycles", "rounds", "params"))
         chosen = {name: value for name, value in config.items() if name not in asked}
-        is_plan = new is op.then and chosen.get("planner") == "tournament" and _is_start(new, chosen)
-        is_small = isinstance(agents := config.get("agents"), list) and len(agents) <= PLAYERS_MAX
+        is_plan = new is op.then and PlanConfig.of(chosen).planner == "tournament" and _is_start(new, chosen)
+        is_small = isinstance(agents := _plan_of(new).agents, list) and len(agents) <= PLAYERS_MAX
         return "seats" not in asked and is_plan and is_same and is_small
     # A follow-up of an own type passes unchecked, so it must not open the way for game items.
     if parent.work_type in (*STAGE_TYPES, "sync") or (item.spec.parent is not None and parent.work_type != PLAN_TYPE):
@@ -146,25 +148,29 @@ def _may_add(tables: Tables, item: Item, op: Complete, new: NewItem, config: Map
 
 def _is_start(new: NewItem, config: Mapping[str, Any]) -> bool:
     """Whether the item is the first step of a plan that promotes nothing."""
-    if not _is_plan(new) or config.get("promote") or config.get("name", "") != new.experiment:
+    if not _is_plan(new) or PlanConfig.of(config).promote or config.get("name", "") != new.experiment:
         return False
-    return config.keys() <= STARTS.get(config["planner"], set())
+    return config.keys() <= STARTS.get(PlanConfig.of(config).planner or "", set())
 
 
 def _continues_search(step: Item, new: NewItem) -> bool:
     """For a leader that lacks the optimiser's library. A worker then chooses a search's weights, and nothing else."""
     asked, config = unpacked_map(step.spec.new.config), unpacked_map(new.config)
-    name = str(asked.get("search", step.spec.work_id))
+    name = str(PlanConfig.of(asked).search or step.spec.work_id)
     if new.group != name or not (new.work_id or "").startswith(f"{name}.") or new.target_node or new.gang_size:
         return False
     if new.work_type == PLAN_TYPE:
-        return config.get("search") == name and all(config.get(one) == asked.get(one) for one in STARTS["cmaes"])
+        return _plan_of(new).search == name and all(config.get(field) == asked.get(field) for field in STARTS["cmaes"])
     return new.work_type == "cmaes" and config.get("board_type") == asked.get("board_type", config.get("board_type"))
+
+
+def _plan_of(new: NewItem) -> PlanConfig:
+    return PlanConfig.of(unpacked_map(new.config))
 
 
 def _is_plan(new: NewItem) -> bool:
     """Whether the item is a step of one of ringraft's own planners."""
-    return new.work_type == PLAN_TYPE and str(unpacked_map(new.config).get("planner")) in PLANNERS
+    return new.work_type == PLAN_TYPE and str(_plan_of(new).planner) in PLANNERS
 
 
 def _is_game_item(new: NewItem) -> bool:
