@@ -292,9 +292,9 @@ async def _steer_each(
 
 
 def _state_after(answer: LoopChanged | PlanCancelled, state_before: str) -> str:
-    if answer["status"] == "resumed" or answer.get("is_resumed"):
-        return "running"
-    return state_before if answer["status"] == "set" else answer["status"]
+    if "is_resumed" in answer:
+        return "running" if answer["is_resumed"] else state_before
+    return {"resumed": "running", "set": state_before}.get(answer["status"], answer["status"])
 
 
 async def show(
