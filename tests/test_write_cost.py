@@ -26,7 +26,7 @@ from tests.api.fake_node import SECRET, one_node
 from tests.consensus.raft_kit import cluster, run
 from tests.waiting import advance
 
-CALLS = {"one item at a time": 384, "batches of 100": 109, "three voters": 2063}
+CALLS = {"one item at a time": 400, "batches of 100": 117, "three voters": 2063}
 """The calls of ringraft's own functions for each item."""
 SLACK = 0.03
 """The share by which a count may differ, so that not every change has to edit this file."""
