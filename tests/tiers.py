@@ -19,10 +19,8 @@ TIERS = {
         # Whatever is not listed below: mostly tests in one process or on a virtual clock.
         "",
         # The guarantees, on real processes and through real failovers.
-        "chaos/test_disk_deaths.py", "integration/test_contract_keys.py",
-        "integration/test_contract_minority.py", "integration/test_contract_reads.py",
-        "integration/test_trainer_state.py", "node/test_lost_tail_process.py", "node/test_voters_process.py",
-        "api/server/test_read_your_writes.py",
+        "integration/test_contract_keys.py", "integration/test_contract_minority.py",
+        "integration/test_contract_reads.py", "node/test_lost_tail_process.py", "api/server/test_read_your_writes.py",
         # The checkers that judge the fault runs.
         "chaos/test_conservation.py", "chaos/test_linearizability.py",
         # What every user meets first: the queue's API, its commands, a game's file and a loop.
@@ -37,7 +35,7 @@ TIERS = {
         # Whole clusters of real processes.
         "integration", "defences", "node/enrolment", "node/test_cluster_process.py", "worker/test_live.py",
         "compat/test_release.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
-        "compat/test_three_voters.py",
+        "node/test_voters_process.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         # Every crash point or mode in turn. The default tier has a smaller test of each of these subjects.
@@ -46,7 +44,7 @@ TIERS = {
         "scheduling/test_choice_of_copies.py", "scheduling/test_promises.py", "scheduling/test_engines.py",
         # Schedules that need many samples.
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
-        "scheduling/test_combinations.py", "scheduling/test_machine_time.py", "scheduling/test_rules.py",
+        "scheduling/test_machine_time.py", "scheduling/test_rules.py",
         "state/training/test_history_properties.py",
         "state/queue/test_failing_workers.py", "state/queue/scheduling/test_submitters.py", "state/test_old_logs.py",
         # The manual's commands against such a cluster.
@@ -54,7 +52,7 @@ TIERS = {
         # Other programs: pip, Prometheus, and pytest itself.
         "test_wheel.py", "bin", "ops",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
-        "fuzz", "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
+        "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
         "consensus/modes/test_election_model.py", "chaos", "bench",
     ),
     "long": (
@@ -87,6 +85,16 @@ TIERS = {
         "api/training/test_points.py", "api/training/test_milestones.py", "api/training/test_lag.py",
         "dashboard/test_training_pages.py", "problems/test_advice.py", "integration/test_notify.py",
         "integration/test_own_game.py",
+        # Whole clusters, hosts or pages in rare situations.
+        "integration/test_small_disk.py", "integration/test_engine_tests.py", "integration/test_continuous.py",
+        "integration/test_whole_run.py", "integration/test_handover.py", "integration/test_keeping_files.py",
+        "integration/test_connections.py", "run/test_moved_jobs.py", "run/test_outage.py", "run/test_dev.py",
+        "dashboard/test_true_work.py", "dashboard/test_true_runs.py", "cli/demo/test_processes.py",
+        "fleet/test_onhost.py", "games/test_katago_example.py", "scheduling/test_combinations.py", "fuzz",
+        "worker/games/test_check.py", "worker/files/test_artifact_packs.py", "tls/test_tls_cluster.py",
+        "membership/conformance", "integration/test_contract_retention.py",
+        # Data from before the last release. The tier before opens the last one's, and replays its logs.
+        "compat/test_three_voters.py",
         # Statistics over many simulated runs.
         "bench/test_circle.py", "bench/test_variants.py", "bench/test_verdicts.py",
     ),

@@ -33,7 +33,7 @@ OUTSIDERS = ("reader", "submitter", "idle")
 HASH = re.compile(r"[0-9a-f]{64}")
 
 
-@pytest.fixture(scope="module", params=["voters", "bucket"])
+@pytest.fixture(scope="module", params=["voters", pytest.param("bucket", marks=pytest.mark.long)])
 def cluster(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("visibility")
     flags = ["data.sync_s=0.5", "data.spare_bytes=0", "data.free_bytes_min=0"]
