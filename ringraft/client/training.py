@@ -124,7 +124,7 @@ class Datasets(Subject):
 class Models(_Deleting):
     """The best model of each variant or experiment. A model is the SHA-256 of its file."""
 
-    async def all(self) -> list[training.ModelsRow]:
+    async def all(self) -> list[training.Models]:
         return await self._items("/models")
 
     async def get(self, config: str) -> training.Models:

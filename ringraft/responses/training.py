@@ -45,7 +45,7 @@ class Branches(TypedDict):
     """The variant or experiment whose games it trains on."""
 
 
-class ModelsRow(Branches):
+class Models(Branches):
     config: str
     model: str | None
     promoted_at: Time | None
@@ -54,16 +54,13 @@ class ModelsRow(Branches):
     games_at: Time | None
     nodes: list[str]
     trained: list[str]
-
-
-class Models(ModelsRow):
-    has_dataset: bool
-    files: list[str]
-    earlier: list[EarlierModel]
-    experiments: list[str]
-    generations: dict[str, int]
+    has_dataset: NotRequired[bool]
+    files: NotRequired[list[str]]
+    earlier: NotRequired[list[EarlierModel]]
+    experiments: NotRequired[list[str]]
+    generations: NotRequired[dict[str, int]]
     """The newest generation of each model in ``trained``."""
-    choices: int
+    choices: NotRequired[int]
     """How often a user has set the best model."""
 
 

@@ -126,7 +126,7 @@ class User:
 def stored_bytes(disk):
     """The loop adds and deletes files meanwhile."""
     blocks = 0
-    for path in (disk / "files").glob("??/" + "?" * 64):
+    for path in (disk / "files").glob("*/" + "?" * 64):
         with contextlib.suppress(FileNotFoundError):
             blocks += path.stat().st_blocks
     return 512 * blocks

@@ -16,7 +16,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from ringraft.api.cluster import joining
 from ringraft.base.join_token import JoinTarget, JoinToken
 from ringraft.base.providers import PAID
 from ringraft.client.tokens import make_token
@@ -29,6 +28,7 @@ from ringraft.pools.providers.catalog import open_provider
 from ringraft.pools.providers.spec import Spec
 from ringraft.release import archives, stub
 from ringraft.release.line import LINE_CHARS_MAX, start_command
+from ringraft.requests.cluster import JoinFailure
 from tests.integration.cluster import meanwhile
 from tests.node.processes import ROOT
 from tests.tls.kit import CertificateDirectory
@@ -251,7 +251,8 @@ def test_a_reported_reason_is_short_and_has_no_secret():
     reason = f"pip: https://me:pw@index.example/a?sig=abc\n{TOKEN} {make_token('3b7f')} a-providers-key \udcff"
     assert failure.public(reason, environment) == "pip: https://***@index.example/a?*** *** *** *** ?"
     long = failure.public(f"cause {'word ' * 500} remedy", {})
-    assert long.startswith("cause") and long.endswith("remedy") and len(long) <= joining.REASON_CHARS_MAX
+    assert long.startswith("cause") and long.endswith("remedy")
+    assert JoinFailure.schema().fields["reason"].type.predicate()(long)
 
 
 def test_the_last_message_of_a_worker_is_kept_and_all_its_output_passed_on(capfd):

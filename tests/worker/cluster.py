@@ -101,6 +101,8 @@ class FakeCluster:
             raise Unreachable("nobody there", "not_applied")
         if path == "/models":
             return {"items": [{"trained": [], **row} for row in self.models]}
+        if path.startswith("/datasets/"):
+            raise refusal(404, "not_found")
         if path.startswith("/loop/status"):
             return {"state": self.loop_state}
         if path == "/peers":

@@ -16,7 +16,7 @@ from ringraft.requests.runs import (
     Promotion,
 )
 from ringraft.responses.parts import Items
-from ringraft.responses.training import EarlierModel, Models, ModelsRow, Promoted
+from ringraft.responses.training import EarlierModel, Models, Promoted
 from ringraft.run_key import RunKey
 from ringraft.state.commands import Op, PromoteModel
 from ringraft.state.records import ConfigRecord
@@ -57,7 +57,7 @@ async def promote(call: Call) -> Promoted:
     return {**done, "warnings": lineage_warnings.of_promotion(tables, done["config"], best)}
 
 
-async def models(call: Call) -> Items[ModelsRow]:
+async def models(call: Call) -> Items[Models]:
     """Return every variant that has games or models."""
     tables = call.node.replica.machine.tables
     shared, holders = _experiments(tables), call.query_as(ModelsQuery).holders
@@ -67,7 +67,7 @@ async def models(call: Call) -> Items[ModelsRow]:
     return {"items": [row for row in rows if row["config"] not in shared or _has_history(row)]}
 
 
-def _has_history(row: ModelsRow) -> bool:
+def _has_history(row: Models) -> bool:
     return bool(row["promotions"] or row["games_at"] or row["trained"])
 
 
@@ -102,14 +102,14 @@ async def model(call: Call) -> Models:
     }
 
 
-def _row(call: Call, record: ConfigRecord, *, has_experiments: bool, with_holders: bool = True) -> ModelsRow:
+def _row(call: Call, record: ConfigRecord, *, has_experiments: bool, with_holders: bool = True) -> Models:
     tables, games_ms = call.node.replica.machine.tables, record.games_wall_ms
     lineage, dataset = tables.lineages.get(record.class_key), tables.datasets.get(record.class_key)
     # A variant's record also notes the games of its experiments, and none that were imported.
     if has_experiments or games_ms is None:
         games_ms = None if dataset is None else known_time(dataset.next_wall_ms)
     return {
-        **branches_view(tables, record.class_key),
+        **cast(Models, branches_view(tables, record.class_key)),
         "config": record.class_key,
         "model": record.model.hex() or None,
         "promoted_at": rfc3339(record.promoted_wall_ms),
@@ -124,7 +124,7 @@ def _row(call: Call, record: ConfigRecord, *, has_experiments: bool, with_holder
 def routes() -> list[Route]:
     return [
         Route("GET", "/models", models, (Role.READER,), "List the best model of each run", "training",
-              answers=[Answer(200, "Sorted by variant.", Items[ModelsRow])], consistency=Consistency.STALE,
+              answers=[Answer(200, "Sorted by variant.", Items[Models])], consistency=Consistency.STALE,
               query=ModelsQuery.schema(),
               doc="A model is promoted when it beats the previous one in a gate, or in a gauntlet with `promote`. "
                   "The promotion is in the log entry that ends it. "

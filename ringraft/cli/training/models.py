@@ -50,8 +50,8 @@ from ringraft.run_key import FORM, RunKey
 
 if TYPE_CHECKING:
     from ringraft.client import Client
+    from ringraft.responses import training
     from ringraft.responses.scheduling import Priorities
-    from ringraft.responses.training import ModelsRow
 
 NONE = "none"
 DETAILS_S = 10.0
@@ -61,7 +61,7 @@ ABOUT = f"Show, download and roll back the models of a run.\n\n{ABOUT_RUNS} Self
 model = click.Group("model", help=with_examples(ABOUT, "model list", "model show hex8:baseline@40"))
 
 
-def _best_table(copies: Mapping[str, int | str]) -> Rows[ModelsRow]:
+def _best_table(copies: Mapping[str, int | str]) -> Rows[training.Models]:
     return Rows(
         {
             "RUN": lambda row: row["config"],
@@ -134,7 +134,7 @@ async def _list_generations(client: Client, config: str, first: int | None) -> N
     render(document, lambda _: print_generations(run, rows, details), hint)
 
 
-async def _count_copies(client: Client, rows: Sequence[ModelsRow]) -> dict[str, int | str]:
+async def _count_copies(client: Client, rows: Sequence[training.Models]) -> dict[str, int | str]:
     """Count each run's copies. Gossip lags, so only a leader with a settled catalog can say that there are none."""
     unsure = {row["config"]: row["model"] for row in rows if row["model"] and not row["nodes"]}
     copies: dict[str, int | str] = {row["config"]: len(row["nodes"]) for row in rows if row["nodes"]}

@@ -18,7 +18,7 @@ from typing import Final
 from ringraft.client import ClientError
 from ringraft.data.traffic import CAUSE
 from ringraft.responses.parts import Items
-from ringraft.responses.training import ModelsRow
+from ringraft.responses.training import Models
 from ringraft.worker.files.staging import Staging
 from ringraft.worker.reporting.reports import Cluster
 
@@ -33,7 +33,7 @@ class Candidates:
     def __init__(self) -> None:
         self._was_best: dict[str, bool] = {}
 
-    def worth_fetching(self, row: ModelsRow) -> list[str]:
+    def worth_fetching(self, row: Models) -> list[str]:
         """The candidate in a row of ``/models``, if at least half of those before it became the best."""
         newest = row["trained"][-1:]
         for model in newest:
@@ -57,7 +57,7 @@ async def prefetch_models(
 
     The cluster is asked only if ``tag`` has changed, or is None.
     """
-    rows: list[ModelsRow] = []
+    rows: list[Models] = []
     rows_tag: str | None = None
     variant_of: dict[str, str] = {}
     """By model in use. The cluster stops listing a model some time after it is replaced."""
@@ -69,7 +69,7 @@ async def prefetch_models(
             continue
         try:
             if (current := tag()) is None or current != rows_tag:
-                listed: Items[ModelsRow] = await cluster.get("/models" if current is None else "/models?holders=false")
+                listed: Items[Models] = await cluster.get("/models" if current is None else "/models?holders=false")
                 rows = listed["items"]
             rows_tag = current
         except ClientError as error:

@@ -21,7 +21,7 @@ class MixedCluster:
         items = [dict(zip(("node_id", "role", "data_id", "command_version"), row, strict=True)) for row in rows]
         self.answers = {"/whoami": {"role": role}, "/raft/members": {"items": items}}
 
-    async def get(self, path):
+    async def get(self, path, **options):
         return self.answers[path]
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from ringraft.cli.support.exits import ExitCode
 from ringraft.responses.ratings import Leaderboard, RatedResult, Rating
-from ringraft.responses.training import Models, ModelsRow
+from ringraft.responses.training import Models
 from tests.cli.fake_node import FakeNode
 from tests.cli.responses import whole
 
@@ -123,7 +123,7 @@ def test_a_game_stands_for_its_variant_and_a_short_hash_for_its_model(live, ok, 
 
 @pytest.mark.parametrize(("is_settled", "shown"), [(False, "unknown"), (True, "0")])
 def test_a_model_has_no_nodes_only_if_a_settled_leader_says_so(run_at, is_settled, shown):
-    row = whole(ModelsRow, config="a_2p", model="0f" * 32, promotions=1)
+    row = whole(Models, config="a_2p", model="0f" * 32, promotions=1)
     with FakeNode() as node:
         node.answers["GET", "/models"] = (200, {"items": [row]})
         node.answers["GET", "/sync/status"] = (200, {"is_settled": is_settled})
