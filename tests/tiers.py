@@ -19,8 +19,10 @@ TIERS = {
         # Whatever is not listed below: mostly tests in one process or on a virtual clock.
         "",
         # The guarantees, on real processes and through real failovers.
-        "integration/test_contract_keys.py", "integration/test_contract_minority.py",
-        "integration/test_contract_reads.py", "node/test_lost_tail_process.py", "api/server/test_read_your_writes.py",
+        "chaos/test_disk_deaths.py", "integration/test_contract_keys.py",
+        "integration/test_contract_minority.py", "integration/test_contract_reads.py",
+        "integration/test_trainer_state.py", "node/test_lost_tail_process.py", "node/test_voters_process.py",
+        "api/server/test_read_your_writes.py",
         # The checkers that judge the fault runs.
         "chaos/test_conservation.py", "chaos/test_linearizability.py",
         # What every user meets first: the queue's API, its commands, a game's file and a loop.
@@ -35,13 +37,13 @@ TIERS = {
         # Whole clusters of real processes.
         "integration", "defences", "node/enrolment", "node/test_cluster_process.py", "worker/test_live.py",
         "compat/test_release.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
-        "node/test_voters_process.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
         "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         # Every crash point or mode in turn. The default tier has a smaller test of each of these subjects.
         "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
         "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "compat/test_logs.py",
         "scheduling/test_choice_of_copies.py", "scheduling/test_promises.py", "scheduling/test_engines.py",
+        "scheduling/test_cpu_stages.py",
         # Schedules that need many samples.
         "state/queue/scheduling/test_gangs.py", "state/queue/scheduling/test_fair_shares.py",
         "scheduling/test_machine_time.py", "scheduling/test_rules.py",
