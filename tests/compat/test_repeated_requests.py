@@ -1,13 +1,17 @@
 """A script whose requests a release has answered gets the same answers when it runs again after the upgrade."""
 
+import subprocess
+import sys
 from contextlib import closing
 
 import pytest
 
 from chaos.live.builds import NO_HISTORY, ROOT, has_history, release_code
+from tests import forking
 from tests.compat.releases import RELEASES, sampled_since
 from tests.integration.cluster import Process
 from tests.integration.loops import SECRET, SECURED, Loops
+from tests.waiting import HANG_S
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -40,6 +44,13 @@ def start_voter(cluster, build):
     cluster.start()
 
 
+def add_game_with(build, cluster, game):
+    """Today's commands work only with the last release."""
+    given = {"PYTHONPATH": str(build), "RINGRAFT_ADDR": cluster.nodes["n1"].url, "RINGRAFT_TOKEN": SECRET}
+    command = [sys.executable, "-m", "ringraft", "game", "add", game]
+    subprocess.run(command, cwd=build, env=forking.clean_environment() | given, timeout=HANG_S, check=True)
+
+
 def run_script(cluster):
     answers = [cluster.post("n1", path, body) for path, body in SCRIPT]
     return [answer.body["status"] if answer.status == 200 else answer.body for answer in answers]
@@ -54,7 +65,7 @@ def test_repeated_requests_exist_after_the_upgrade_and_after_a_change_of_the_run
         cluster.headers = {"Authorization": f"Bearer {SECRET}"}
         build = release_code(RELEASES[release].commit, tmp_path / "release")
         start_voter(cluster, build)
-        cluster.cli("game", "add", str(game))
+        add_game_with(build, cluster, game)
         loop = cluster.post("n1", "/loop/start", TOY | {"endless": True, "params": {"visits": 2}}).ok()["id"]
         assert all(status in ("added", "created") for status in run_script(cluster))
         assert run_script(cluster) == ["exists"] * len(SCRIPT)
