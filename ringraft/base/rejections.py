@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+
+WORKER_COUNTS = re.compile(r"(?<=can run it )\(refused (\d+ by \w+(?:, \d+ by \w+)*)\)")
 MISMATCHES = {
     "work_type": "without an executor for this work type",
     "game": "without this game",
@@ -34,6 +37,17 @@ WORKER_STATES = {
     "busy": "the worker's resources are in use",
 }
 """The temporary reasons why a suitable worker would not get an item."""
+
+
+def spell_out_counts(text: str) -> str:
+    """Put ``(refused 2 by gpu)`` into words. The replicated state has such texts, so they are stored as they are."""
+    return WORKER_COUNTS.sub(_worker_counts, text)
+
+
+def _worker_counts(match: re.Match[str]) -> str:
+    counts = [part.split(" by ") for part in match[1].split(", ")]
+    described = [f"{count} {MISMATCHES.get(code, f'not meeting {code}')}" for count, code in counts]
+    return f"({', '.join(described)})"
 
 
 def rejection_text(code: str) -> str | None:

@@ -10,6 +10,7 @@ from typing import Final
 
 from ringraft.base.clock import Clock
 from ringraft.base.problem_kinds import Kind
+from ringraft.base.rejections import spell_out_counts
 from ringraft.base.timeslice import yield_to_others
 from ringraft.problems.problem import WARNING, Problem, Severity
 from ringraft.state.commands import NoteProblems
@@ -118,7 +119,8 @@ class ProblemList:
             start_ms = logged[key].wall_ms if key in self._unconfirmed and key in logged else before.get(key, now_ms)
             self._first_seen_ms[key] = start_ms
             since_ms = start_ms if one.since_wall_ms is None else one.since_wall_ms
-            listed.append(replace(one, cause=shortened(one.cause, CAUSE_CHARS_MAX), since_wall_ms=since_ms))
+            cause = shortened(spell_out_counts(one.cause), CAUSE_CHARS_MAX)
+            listed.append(replace(one, cause=cause, since_wall_ms=since_ms))
         self._unconfirmed -= self._first_seen_ms.keys()
         if now_ms - self._led_since_ms >= SEES_ALL_MS:
             self._unconfirmed.clear()

@@ -8,13 +8,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from ringraft.base.rejections import MISMATCHES, rejection_text
+from ringraft.base.rejections import rejection_text, spell_out_counts
 from ringraft.cli.support.output import echo_err, wants_everything
 
 NODE_STATES = {"alive": "up", "suspect": "unresponsive", "dead": "down", "left": "left"}
 """The word for each ``state`` of a node."""
 
-WORKER_COUNTS = re.compile(r"(?<=can run it )\(refused (\d+ by \w+(?:, \d+ by \w+)*)\)")
 ITEM_QUOTA = re.compile(r"(\d+) live items are what (.+?) may have at once, and (\d+) are: wait for some")
 RULE_NOTE = re.compile(r" \(rule \d(?:: [^()]*)?\)")
 """The scheduler's rule by which an item waits, with its figures."""
@@ -29,7 +28,7 @@ def readable(text: str, *, with_rules: bool = False) -> str:
     """
     if not (with_rules or wants_everything()):
         text = RULE_NOTE.sub("", text)
-    text = WORKER_COUNTS.sub(_worker_counts, text).replace(SEND_HEADER, NAME_FILE)
+    text = spell_out_counts(text).replace(SEND_HEADER, NAME_FILE)
     return ITEM_QUOTA.sub(r"\2 has \3 of at most \1 unfinished items: wait for some to finish", text)
 
 
@@ -43,9 +42,3 @@ def mismatch(code: str) -> str:
     """Describe why one worker would not get an item. The code follows in brackets."""
     text = rejection_text(code)
     return code if text is None else f"{text} ({code})"
-
-
-def _worker_counts(match: re.Match[str]) -> str:
-    counts = [part.split(" by ") for part in match[1].split(", ")]
-    described = [f"{count} {MISMATCHES.get(code, f'not meeting {code}')}" for count, code in counts]
-    return f"({', '.join(described)})"

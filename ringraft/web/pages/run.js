@@ -7,7 +7,7 @@ import { branchButtons, branchesCard, exclusionsCard, trainingLink } from "../br
 import { changesCard, generationHref, lagCard, lossCards, marksOf, statCards } from "../curves.js";
 import { h } from "../dom.js";
 import { downloadButton } from "../download.js";
-import { bytes, count, gameName, NONE, number, plural, shortHash, thousandths, words } from "../format.js";
+import { bytes, count, gameName, localTimes, NONE, number, plural, shortHash, thousandths, words } from "../format.js";
 import { loadMatrix, matrixCard } from "../matrix.js";
 import { metricPlots } from "../metrics.js";
 import {
@@ -331,7 +331,7 @@ function baselinesCard({ config, baselines }) {
 function runsCard(plans, nameOf) {
   const candidateOf = (plan) => withGivenNames(plan, nameOf)(plan.candidate);
   const about = (plan) =>
-    plan.why ??
+    (plan.why && localTimes(plan.why)) ??
     plan.error ??
     (plan.candidate && `${isCheck(plan.id) ? "Against " : ""}${candidateOf(plan)}, ${plural(plan.games, "game")}`) ??
     generationsOf(plan) ??
