@@ -86,6 +86,10 @@ class Items(Subject):
     async def why(self, work_id: str) -> work.Why:
         return await self._get(f"/work/why/{work_id}")
 
+    async def since_end(self, work_id: str) -> work.SinceEnd:
+        """Whether a rerun has replaced a finished item, and whether its files were deleted."""
+        return await self._get(f"/work/item/{work_id}/since_end")
+
     async def capable(self, work_id: str) -> list[work.CapableWorker]:
         return await self._items(f"/work/capable/{work_id}")
 

@@ -60,6 +60,7 @@ def test_a_failed_sweep_goes_on_from_its_checkpoints_with_new_code(cluster, tmp_
     assert "rerun with other code" in cluster.cli("work", "compare", "--group", "s").stdout
     assert answer(cluster, "retry", "--group", "s")["count"] == 0
     assert answer(cluster, "show", "s-2") == before
+    assert "replaced_by s-2.2" in " ".join(cluster.cli("work", "show", "s-2").stdout.split())
 
     best, worst = answer(cluster, "compare", "--group", "s", "--over", "seed")["groups"]
     assert (best["parameters"], worst["parameters"], best["with_other_code"]) == ({"lr": 1}, {"lr": 2}, 1)
@@ -76,6 +77,13 @@ def test_a_failed_sweep_goes_on_from_its_checkpoints_with_new_code(cluster, tmp_
     reruns = answer(cluster, "compare", "--group", "s")["reruns"]
     assert reruns["s-2.3"]["changed"] == ["arguments", "limits", "requirements"] and "s-2.2" not in reruns
     assert "work rerun s-2.3 --workdir" in cluster.cli("work", "retry", "s-2.3").stderr
+
+
+def test_show_says_that_an_items_files_were_deleted(cluster):
+    cluster.cli("run", "--id", "freed", "--wait", "--", "sh", "-c", "echo freed > result.txt")
+    assert "artifacts gone" not in cluster.cli("work", "show", "freed").stdout
+    cluster.cli("delete", "--item", "freed", "--yes", role="admin")
+    assert "artifacts gone deleted" in " ".join(cluster.cli("work", "show", "freed").stdout.split())
 
 
 def test_a_rerun_does_not_wait_for_a_checkpoint_that_is_gone(cluster):

@@ -56,7 +56,7 @@ from ringraft.cli.work.rerun import rerun
 from ringraft.cli.work.resources import print_resources, read_resources
 from ringraft.client.items import Items
 from ringraft.client.outages import outlasting_outages
-from ringraft.client.subject import given
+from ringraft.client.subject import given, or_none
 
 if TYPE_CHECKING:
     from ringraft.client import Client
@@ -234,9 +234,22 @@ async def show(target: Target, work_id: str) -> None:
     item = await items.read(target.client, work_id)
     program = await read_program(target.client, item)
     resources = await read_resources(target.client, item)
-    gone = [] if wants_document() else await _gone_artifacts(target.client, item)
+    afterwards = [] if wants_document() else await _afterwards(target.client, item)
     answer = {**item, **given(program=program and asdict(program), resources=resources)}
-    render(answer, lambda _: _print_item(item, program, resources, gone))
+    render(answer, lambda _: _print_item(item, program, resources, afterwards))
+
+
+async def _afterwards(client: Client, item: WorkItem) -> list[tuple[str, str | None]]:
+    """Return the fields that say what has become of an item and its files."""
+    since_end = await or_none(Items(client).since_end(item["work_id"])) if item["finished_at"] else None
+    replaced = "replaced_by", None if since_end is None else since_end["replaced_by"]
+    if since_end is not None and since_end["files_deleted_at"]:
+        return [replaced, ("artifacts gone", f"deleted {ago(since_end['files_deleted_at'])}")]
+    gone = await _gone_artifacts(client, item)
+    return [
+        replaced,
+        ("artifacts gone", f"{', '.join(gone)} (deleted, or only on a node that is down)" if gone else None),
+    ]
 
 
 async def _gone_artifacts(client: Client, item: WorkItem) -> list[str]:
@@ -256,9 +269,10 @@ async def _gone_artifacts(client: Client, item: WorkItem) -> list[str]:
     return gone
 
 
-def _print_item(item: WorkItem, program: Program | None, resources: Resources | None, gone: Sequence[str]) -> None:
-    lost = f"{', '.join(gone)} (deleted, or only on a node that is down)" if gone else None
-    print_fields([*_fields(item), ("artifacts gone", lost)])
+def _print_item(
+    item: WorkItem, program: Program | None, resources: Resources | None, afterwards: Sequence[tuple[str, str | None]]
+) -> None:
+    print_fields([*_fields(item), *afterwards])
     print_fields([("not kept", items.not_kept_lines(item)), ("withheld", item.get("withheld"))], whole=True)
     if fields := program_fields(item, program):
         echo()
