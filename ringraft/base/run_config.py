@@ -36,10 +36,6 @@ SETUP_FILES: Final = Array(
     MEMBERS_MAX,
     1,
 )
-NEW_FIELDS: Final = ("setup_files", "directories")
-"""Workers of release 0.2 refuse these fields."""
-FIRST_WITH_CHECKPOINT_PLACEHOLDER: Final = 10
-"""Workers before release 0.10 would pass ``{checkpoint}`` on as it is."""
 CODE_FIELDS: Final = ("bundle", "setup", "inputs")
 """The fields that say which files a command runs with."""
 CONFIG: Final = Object(
@@ -87,10 +83,13 @@ def values_of(config: Mapping[str, Any], out: str = "{out}", checkpoint: str = "
 
 
 def needs_new_worker(config: Mapping[str, Any]) -> bool | int:
-    """Return the first release whose workers can run a config, or else whether it has one of ``NEW_FIELDS``."""
+    """Return the mark in a job's stored requirements: the first release that could run it, or True for 0.3.
+
+    Every supported worker can. But the mark is part of the stored request, which a repeated request must equal.
+    """
     if "checkpoint" in used_placeholders(config) and "checkpoint" not in JobConfig.of(config).values:
-        return FIRST_WITH_CHECKPOINT_PLACEHOLDER
-    return any(name in config for name in NEW_FIELDS)
+        return 10
+    return "setup_files" in config or "directories" in config
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:

@@ -125,7 +125,6 @@ class ItemFields(TypedDict, total=False):
     excluded_nodes: list[str]
     unique_key: str
     group: str
-    parent: str
     gang: Mapping[str, Any]
     strict: bool
 

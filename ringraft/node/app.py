@@ -116,7 +116,7 @@ class Node:
         )
         self.identity: Identity
         self.membership: VoterMembership | WorkerMembership
-        self.detection: Detection
+        self.detection: Detection | None = None
         self._membership_mode: MembershipModeSelector
         self.metrics: Metrics
         self.worker: Worker | None = None
@@ -259,7 +259,7 @@ class Node:
     @property
     def has_run_swim(self) -> bool:
         """True if SWIM runs or has run in this process."""
-        return hasattr(self, "detection") and self.detection.has_run_swim
+        return self.detection is not None and self.detection.has_run_swim
 
     @property
     def connections(self) -> int:
@@ -335,6 +335,7 @@ class Node:
             if self.voter is not None:
                 await self.voter.transfer_leadership()
             await self.membership.stop()
+        assert self.detection is not None
         await self.detection.stop(graceful=graceful)
         await self._close()
         log.info("stopped action=stopped")
@@ -356,7 +357,7 @@ class Node:
         for session in (self._own_client, self._client):
             if session is not None:
                 await session.close()
-        if self.has_run_swim:
+        if self.detection is not None:
             await self.detection.stop(graceful=False)
         if self._load is not None:
             self._load.close()
@@ -443,6 +444,7 @@ class Node:
         )
         self._client = aiohttp.ClientSession(connector=connector)
         self._build_membership(peers)
+        assert self.detection is not None
         if self.voter is not None:
             self.usage = Usage(self.voter.archive, self._machines, self.clock)
         self.metrics = Metrics(self, version=__version__, node_id=self.identity.node_id)

@@ -12,6 +12,7 @@ from ringraft.cli.support import completion
 from ringraft.cli.support.output import options
 from ringraft.cli.support.times import TimeParamType
 from ringraft.cli.work.requirements import with_requirements
+from ringraft.client.records import ItemFields
 
 OPTIONS = (
     click.option("--id", "work_id", help="The item's id. Default: generated."),
@@ -34,10 +35,7 @@ OPTIONS = (
                  help="Seconds in which the free workers of a gang must claim it."),
     click.option("--strict", is_flag=True, help="Refuse the item if no registered node could run it."),
 )  # fmt: skip
-FIELDS = (
-    "work_id", "priority", "group", "depends_on", "on_dependency_failure", "not_before", "unique_key", "max_attempts",
-    "timeout_s", "grace_s", "target_node", "excluded_nodes", "requirements", "strict",
-)  # fmt: skip
+FIELDS = tuple(name for name in ItemFields.__annotations__ if name != "gang")
 """The options whose names are also the names of item fields in ``POST /work/add``."""
 
 
