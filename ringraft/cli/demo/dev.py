@@ -311,8 +311,12 @@ def _write_state(path: Path, cluster: LocalCluster, secret_file: str | None = No
 
 def _print_next_steps(cluster: LocalCluster, leader_id: str, secret_file: str | None) -> None:
     url = cluster.urls()[0]
-    addr = "" if url == f"http://{DEFAULT_ADDRESS}" else f" --addr {url.removeprefix('http://')}"
+    # Only the default address stands for all voters, and a command should outlive any one of them.
+    voters = ",".join(voter.removeprefix("http://") for voter in cluster.urls())
+    addr = "" if url == f"http://{DEFAULT_ADDRESS}" else f" --addr {voters}"
     addr += f" --token-file {shlex.quote(secret_file)}" if secret_file else ""
+    if not url.endswith(f":{cluster.first_port}"):
+        echo_err(f"warning: port {cluster.first_port} or one after it is in use, so the voters have other ports")
     echo_err(f"leader {leader_id}; data and logs in {cluster.directory}")
     echo_err("dashboard and API:")
     print(url, flush=True)

@@ -14,7 +14,7 @@ import click
 import pytest
 
 from ringraft.cli.demo.command import demo
-from ringraft.cli.demo.dev import _stop, _Supervisor, dev, read_running
+from ringraft.cli.demo.dev import _print_next_steps, _stop, _Supervisor, dev, read_running
 from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, PortTaken
 from ringraft.cli.demo.ports import free_ports, ports_if_free
 from ringraft.cli.demo.prober import longest_gap_s
@@ -167,3 +167,10 @@ async def test_a_slow_worker_is_waited_for_until_a_second_signal(tmp_path, monke
     assert signals == [signal.SIGTERM, signal.SIGKILL]
     exited.set()
     await stopping
+
+
+def test_a_dev_cluster_on_other_ports_says_so_and_gives_commands_all_its_voters(tmp_path, capsys):
+    urls = ["http://127.0.0.1:10950", "http://127.0.0.1:10951"]
+    _print_next_steps(SimpleNamespace(urls=lambda: urls, first_port=9000, directory=tmp_path), "n1", None)
+    printed = capsys.readouterr().err
+    assert "warning: port 9000" in printed and "status --watch --addr 127.0.0.1:10950,127.0.0.1:10951" in printed
