@@ -7,6 +7,7 @@ from pathlib import Path
 
 from ringraft.api.cluster.problems import verdict_check
 from ringraft.base.bundle import pack
+from ringraft.client import ApiError
 from ringraft.duties.controller import Controller
 from ringraft.duties.duty import DutyContext
 from ringraft.duties.upkeep_of_work import UpkeepOfWork
@@ -56,6 +57,12 @@ class Cluster:
         """Like ``get``, but return an empty dictionary for what does not exist."""
         answer = await self._api.get(path)
         return {} if answer[0] == 404 else _body_of(path, answer)
+
+    async def get_as_client(self, path):
+        """Like ``get``, but raise the client's error for what does not exist."""
+        if not (body := await self.find(path)):
+            raise ApiError(404, {"code": "not_found"})
+        return body
 
     async def post(self, path, body=None):
         return _body_of(path, await self._api.post(path, body or {}))

@@ -171,7 +171,7 @@ class Fleet:
             if STAGE_NAMES[work_type] not in game.fields():
                 raise ArgumentError(f"{work_type} needs the stage {STAGE_NAMES[work_type]}")
             item["config"] = (
-                await getattr(resolve, work_type)(SimpleNamespace(get=self._cluster.find), read_item(item))
+                await getattr(resolve, work_type)(SimpleNamespace(get=self._cluster.get_as_client), read_item(item))
             ).config
             program = {"selfplay": self._play, "training": self._train, "evaluation": self._match}[work_type]
             run_s = await program(attempt, game, fault)
