@@ -1,7 +1,7 @@
 """The scheduler's scorecard: what users feel, over a fixed distribution of simulated worlds.
 
     python -m chaos.sim.scheduling.scorecard run new.jsonl 2000 2150      adds a row for each of these seeds
-    python -m chaos.sim.scheduling.scorecard table chaos/sim/scheduling/recorded/0.9.0.jsonl new.jsonl
+    python -m chaos.sim.scheduling.scorecard table chaos/sim/scheduling/recorded/0.11.0.jsonl new.jsonl
 
 Seeds below 1000 are for tuning, and 2000 to 2149 for the result. A rule stays only if the scorecard is worse without
 it, or a promise breaks. One world that comes out badly is no fault. ``scores.py`` explains the rows.
