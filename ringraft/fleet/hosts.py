@@ -240,7 +240,7 @@ def cluster_file(cluster: Cluster) -> str:
         if key == KEY_FILES and _local_keys(value):
             continue  # Each voter's ``node.yaml`` names its copies.
         section, _, name = key.partition(".")
-        sections.setdefault(section, {})[name] = value
+        sections.setdefault(section, {})[name] = _typed(key, value)
     listed = {
         host.name: {
             name: dict(value) if isinstance(value, Mapping) else value
@@ -253,6 +253,15 @@ def cluster_file(cluster: Cluster) -> str:
     voters = {host.name: host.api_address for host in cluster.voters}
     content = {"voters": voters if is_mapped else list(voters), "nodes": listed, **sections}
     return str(yaml.safe_dump(content, sort_keys=False))
+
+
+def _typed(key: str, value: Any) -> Any:
+    """Give numbers and booleans their YAML types, so that the file that a host gets has only one reading."""
+    try:
+        converted = convert(key, value, text=False) if key in setting_types() else value
+    except Fault:
+        return value  # The node will report the error.
+    return converted if isinstance(converted, int | float | dict) else value
 
 
 def node_file(
@@ -286,7 +295,7 @@ def node_file(
         content["membership"] = {"swim_advertise": host.entry.public_swim_address}
     for key, value in host.settings.items():
         section, _, name = key.partition(".")
-        content.setdefault(section, {})[name] = value
+        content.setdefault(section, {})[name] = _typed(key, value)
     if tls is None:
         content.setdefault("auth", {})["insecure_transport"] = True
     elif tls:
