@@ -33,7 +33,7 @@ def run(tmp_path):
     def run(*words):
         command = [shutil.which("bash"), str(tmp_path / ".ci" / "run"), *words]
         environment = {"PATH": str(tmp_path / "tools"), "HOME": str(tmp_path)}
-        environment |= dict.fromkeys(("FRAMEWORKS_PYTHON", "TORCH_PYTHON", "JAX_PYTHON"), "python3")
+        environment |= dict.fromkeys(("FRAMEWORKS_PYTHON", "TRAINERS_PYTHON", "TORCH_PYTHON", "JAX_PYTHON"), "python3")
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=HANG_S, check=False)
 
     return run
@@ -67,6 +67,13 @@ def test_the_demo_and_the_tests_run_on_the_newest_python_or_are_skipped_by_name(
         (tmp_path / "bin" / name).write_text('#!/bin/sh\necho "called ${0##*/} ${RINGRAFT_PYTHON##*/} ${PATH%%:*}"\n')
     called = [line for line in run("newest").stdout.splitlines() if "called" in line]
     assert called == ["called demo python3.15 /prefix/bin", "called test python3.15 /prefix/bin"]
+
+
+@pytest.mark.parametrize("stage", ["frameworks", "kubernetes", "gpu"])
+def test_a_stage_of_long_tests_does_not_skip_them(run, tmp_path, stage):
+    add_tool(tmp_path, "nvidia-smi", "echo GPU 0")
+    calls = [line.split() for line in run(stage).stdout.splitlines() if "-m pytest" in line]
+    assert calls and all("--long" in words for words in calls)
 
 
 def test_the_stage_gpu_runs_only_where_a_gpu_is_listed(run, tmp_path):
