@@ -33,12 +33,12 @@ TIERS = {
         # What surrounds the log, the queue and the worker.
         "api", "archive", "base", "cli", "client", "dashboard", "data", "duties", "fleet", "games", "gossip",
         "membership", "pools", "problems", "relay", "release", "rescue", "run", "tls", "training", "worker/bundles",
-        "worker/files", "worker/games", "worker/machine", "worker/process",
+        "worker/files", "worker/games", "worker/process",
         # Whole clusters of real processes.
         "integration", "defences", "node/enrolment", "node/test_cluster_process.py", "worker/test_live.py",
-        "compat/test_release.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
+        "compat/test_release.py",
         # A program in each of many situations. The default tier keeps the worker's guarantees and its crashes.
-        "worker/test_endings.py", "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
+        "worker/test_short_items.py", "worker/attempt/test_input_checks.py",
         # Every crash point or mode in turn. The default tier has a smaller test of each of these subjects.
         "consensus/storage/test_wal_crash.py", "consensus/storage/test_wal_damage.py",
         "consensus/snapshot/test_install.py", "consensus/modes/test_every_mode.py", "compat/test_logs.py",
@@ -55,7 +55,7 @@ TIERS = {
         "test_wheel.py", "bin", "ops",
         # Searches that find more the longer they run, the modes other than raft, and tests of the test tools.
         "consensus/modes/test_bully.py", "consensus/modes/test_hybrid.py",
-        "consensus/modes/test_election_model.py", "chaos", "bench",
+        "consensus/modes/test_election_model.py", "chaos",
     ),
     "long": (
         # Whole trainings and deployments. The tier before keeps a loop through a killed leader.
@@ -95,8 +95,24 @@ TIERS = {
         "fleet/test_onhost.py", "games/test_katago_example.py", "scheduling/test_combinations.py", "fuzz",
         "worker/games/test_check.py", "worker/files/test_artifact_packs.py", "tls/test_tls_cluster.py",
         "membership/conformance", "integration/test_contract_retention.py",
-        # Data from before the last release. The tier before opens the last one's, and replays its logs.
-        "compat/test_three_voters.py",
+        # Whole clusters for one feature. The tiers before keep the contracts, backups, recoveries, files and loops.
+        "integration/test_cmaes_failover.py", "integration/test_continuous_training.py", "integration/test_copies.py",
+        "integration/test_datasets.py", "integration/test_delivered.py", "integration/test_engine_stops.py",
+        "integration/test_membership_modes.py", "integration/test_overload.py", "integration/test_scheduler.py",
+        "integration/test_shared_process.py", "integration/test_spans.py", "integration/test_timeouts.py",
+        "integration/test_worker_cache.py", "integration/test_pool_providers.py", "integration/test_rented_job.py",
+        "integration/test_contract_modes.py", "run/test_kept_files.py", "run/test_stored_secrets.py",
+        "dashboard/test_engine_pages.py", "dashboard/test_league_page.py", "dashboard/test_long_run.py",
+        "defences/test_datagrams.py", "cli/demo/test_machine.py", "cli/support/test_tables.py",
+        # Many cases of one feature: endings, hardware, hosts, the games of a loop's items, and the benchmarks.
+        "worker/test_endings.py", "worker/machine", "worker/games/test_rounds.py", "fleet/test_login.py",
+        "fleet/test_update.py", "pools/test_real_faults.py", "api/training/test_engine_tests.py",
+        "api/training/test_match_sizes.py", "api/training/test_match_workers.py", "api/training/test_full_items.py",
+        "api/training/test_match_budget.py", "api/training/test_compared_losses.py", "api/training/test_engines.py",
+        "api/training/test_runs_side_by_side.py", "api/training/test_trainer_plays.py", "training/builtin",
+        "cli/training/test_points_compared.py", "training/planners/test_streams.py", "bench",
+        # Older releases' programs and data. The tier before opens the last one's data, and replays its logs.
+        "compat/test_three_voters.py", "compat/test_old_programs.py", "compat/test_repeated_requests.py",
         # Statistics over many simulated runs.
         "bench/test_circle.py", "bench/test_variants.py", "bench/test_verdicts.py",
     ),
