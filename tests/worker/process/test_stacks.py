@@ -26,7 +26,7 @@ wait_for_batch()
 
 
 BUSY = """
-import signal, sys, threading
+import os, select, signal, sys, threading
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
 def descend(depth):
     return depth and sum(map(descend, [depth - 1]))
@@ -39,8 +39,10 @@ def churn():
 for _ in range(2):
     threading.Thread(target=churn, daemon=True).start()
 print("ready", flush=True)
-for line in sys.stdin:
-    print("alive", flush=True)
+while True:
+    # Another thread may get SIGTERM, and its handler then waits until this one wakes.
+    if select.select([0], [], [], 0.05)[0] and os.read(0, 1):
+        print("alive", flush=True)
 """
 IN_NATIVE_CODE = """
 import ctypes, sys
