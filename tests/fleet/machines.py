@@ -23,6 +23,8 @@ from tests.waiting import HANG_S, eventually
 
 ROOT = Path(__file__).parents[2]
 SSHD = shutil.which("sshd") or "/usr/sbin/sshd"
+HOSTS_PATH = f"{sys.base_prefix}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+"""The machines use this interpreter's compiled packages, so it must be their ``python3``."""
 RUN_S = 600.0
 DEPENDENCIES = "fleet_test_dependencies"
 
@@ -102,7 +104,7 @@ class Machines:
             f"ListenAddress {self.address(name)}:22\nHostKey {home}/host_key\nPidFile none\n"
             f"AuthorizedKeysFile {self.key}.pub\nStrictModes no\nUsePAM no\nPasswordAuthentication no\n"
             "PermitRootLogin prohibit-password\nLogLevel ERROR\nMaxStartups 100\n"
-            f"SetEnv HOME={home}\nPermitUserRC no\n"
+            f"SetEnv HOME={home} PATH={HOSTS_PATH}\nPermitUserRC no\n"
         )
         # "ip netns exec" gives each machine its own mount namespace, so all can use the same prefix.
         script = 'mount --bind "$1" "$2" && exec "$3" -D -e -f "$4"'

@@ -214,7 +214,7 @@ def restore(machines: Machines, *options: str) -> None:
     for name in machines.names:
         kill(machines, name)
         shutil.rmtree(machines.disk(name) / "data")
-    completed = machines.fleet(*again)
+    completed = machines.fleet(*again, "--json")
     assert completed.returncode == 0, completed
     assert token_id in [token["token_id"] for token in json.loads(completed.stdout)["tokens_to_review"]]
     assert '"kept"' in items

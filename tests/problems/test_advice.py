@@ -509,6 +509,8 @@ async def test_the_command_of_each_problem_works_as_printed(run, kinds, tmp_path
                 words = shlex.split(command)
                 if is_reproduction := command.startswith("ringraft work reproduce"):
                     words += ["--yes", "--to", str(tmp_path / "again")]
+                if command == "ringraft token confirm":
+                    words += ["--yes"]  # It asks, and there is no terminal.
                 done = await asyncio.to_thread(forking.run, *words, cwd=tmp_path, environment=environment)
                 has_reported = command.startswith(REPORTS) and done.returncode == 1 and done.stdout
                 has_reported = has_reported or (is_reproduction and "failed: " in done.stdout)

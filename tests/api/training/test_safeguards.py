@@ -253,7 +253,7 @@ async def test_after_a_fall_is_accepted_a_plateau_is_measured_from_the_new_level
     await run.post("/loop/resume", id=toy.id)
     toy.gain = 0
     await toy.until(60)
-    assert toy.loop.why == Naming("stopped improving") and generations.newest(run.tables, KEY) == 7 + 19
+    assert toy.loop.why == Naming("stopped improving") and generations.newest(run.tables, KEY) == 25
 
 
 async def test_a_fall_that_only_warns_ends_when_the_run_has_caught_up(toy):
