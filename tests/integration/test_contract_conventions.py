@@ -284,6 +284,17 @@ def test_the_openapi_document_lists_the_routes(shared: Cluster) -> None:
         assert method in paths[path], (method, path)
 
 
+def test_the_openapi_document_declares_every_parameter_of_a_path(shared: Cluster) -> None:
+    document = shared.get("n1", "/openapi.json").ok()
+    named = document["components"]["parameters"]
+    for path, item in document["paths"].items():
+        for method in item.keys() - {"parameters"}:
+            given = [*item.get("parameters", ()), *item[method].get("parameters", ())]
+            declared = [named[part["$ref"].rpartition("/")[2]] if "$ref" in part else part for part in given]
+            in_path = {parameter["name"] for parameter in declared if parameter["in"] == "path"}
+            assert in_path == set(re.findall(r"\{(\w+)\}", path)), (method, path)
+
+
 def test_metrics_are_prometheus_text(shared: Cluster) -> None:
     answer = shared.get("n1", "/metrics")
     assert answer.headers["content-type"].startswith("text/plain")

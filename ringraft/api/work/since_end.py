@@ -8,6 +8,7 @@ from functools import partial
 from itertools import islice
 
 from ringraft.api.server.route import Answer, Call, Consistency, Route
+from ringraft.api.work.routes import ITEM_ID
 from ringraft.api.work.search import SLICE_MS
 from ringraft.archive.reruns import STOPPED, Kind, archived_reruns, replaced_items
 from ringraft.archive.row import item_of
@@ -79,6 +80,7 @@ def routes() -> list[Route]:
             "Tell whether a rerun has replaced a finished item, and whether its files were deleted",
             "work",
             answers=[Answer(200, "Both are null for an item that is unfinished or unknown.", SinceEnd)],
+            path_fields=ITEM_ID,
             consistency=Consistency.STALE,
         )
     ]
