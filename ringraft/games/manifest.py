@@ -34,7 +34,7 @@ from ringraft.base.schema import (
 )
 from ringraft.games import command as commands
 from ringraft.games import document, functions, releases
-from ringraft.games.arguments import GAMES_MAX, ITEM_GAMES_MAX, OPPONENT_TYPES
+from ringraft.games.arguments import ITEM_GAMES_MAX, OPPONENT_TYPES
 from ringraft.games.document import VALUES_MAX, Plain, Value, is_null
 from ringraft.games.functions import Function
 from ringraft.games.item_sizes import BATCHES_PER_ITEM, item_games
@@ -688,15 +688,6 @@ def _board(values: Mapping[str, Value]) -> Board:
 def _features(root: Mapping[str, Value], game: Mapping[str, Any]) -> Iterator[str]:
     """Yield the fields and placeholders that a valid game.yaml uses. ``root`` also has the fields that are empty."""
     yield from root
-    if _has_rounds(game):
-        yield "points"
-    stages = [_map_at(game, name) for name in PLACEHOLDERS]
-    warm_commands = [_command(stage["command"]) for stage in stages if stage.get("warm") and "command" in stage]
-    if len(set(warm_commands)) < len(warm_commands):
-        yield releases.SHARED_COMMAND
-    sizes = [_map_at(game, stage).get("parallel_games") for stage in PLACEHOLDERS]
-    if max(size or 0 for size in (*sizes, _map_at(game, "loop").get("games_per_item"))) > GAMES_MAX:
-        yield releases.LARGE_ITEMS
     for section in ("loop", "build", *PLACEHOLDERS):
         yield from (f"{section}.{name}" for name in _map_at(root, section))
     for stage in PLACEHOLDERS.keys() & game.keys():

@@ -1,6 +1,6 @@
 """Which release's workers can read a game.yaml. A worker refuses a field or a placeholder that it does not know.
 
-A release is its minor version: 10 stands for 0.10.
+A release is its minor version: 11 stands for 0.11.
 """
 
 from __future__ import annotations
@@ -12,18 +12,11 @@ from ringraft.games.loop_settings import SETTINGS
 from ringraft.state.records import NodeRecord
 from ringraft.state.training.releases import release_of, release_of_command_version
 
-OLDEST_SUPPORTED: Final = 10
+OLDEST_SUPPORTED: Final = 11
 """Earlier workers get no items."""
-SHARED_COMMAND: Final = "the same warm command in several stages"
-LARGE_ITEMS: Final = "items of more than 5,000 games"
 ADDED_IN: Final[dict[int, tuple[str, ...]]] = {
-    11: (
-        "selfplay.optional_gpu", "train.optional_gpu", "match.optional_gpu", "tune.optional_gpu",
-        "train.state", SHARED_COMMAND, LARGE_ITEMS, "build.bench_line",
-        "match.{candidate_name}", "match.{opponent_name}",
-    ),
     12: ("python", "selfplay.function", "train.function", "match.function", "tune.function", "train.{best_model}"),
-}  # fmt: skip
+}
 """The fields and placeholders that each later release added, such as ``gate``, ``train.files`` or ``train.{state}``.
 
 The settings under ``loop`` declare their own ``since``.

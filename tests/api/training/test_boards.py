@@ -173,19 +173,19 @@ async def test_a_fork_keeps_the_settings_of_the_generation_that_it_goes_on_from(
 @pytest.mark.parametrize(
     ("own", "count"), [({"allow_code": False}, 0), ({"work_types": ["render", "plan"]}, 0), ({}, 1)]
 )
-async def test_ringrafts_worker_before_release_10_gets_no_item_but_another_programs_does(api, own, count):
-    worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": ["render"], "version": "0.9.0"}
+async def test_ringrafts_worker_before_release_11_gets_no_item_but_another_programs_does(api, own, count):
+    worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": ["render"], "version": "0.10.0"}
     await ok(api.post("/nodes/register", worker | own))
     await ok(api.post("/work/add", {"work_type": "render"}))
     claim = {"node_id": "w1", "work_types": ["render"], "max_items": 1}
     assert len((await ok(api.post("/work/claim", claim)))["items"]) == count
     causes = [one.cause for one in unsupported_workers(api.node.replica.machine.tables)]
-    assert causes == ([] if count else ["workers from before release 0.10 get no items: w1"])
+    assert causes == ([] if count else ["workers from before release 0.11 get no items: w1"])
 
 
-@pytest.mark.parametrize(("version", "gets_it"), [("0.10.0", False), ("0.11.0.dev0", True), ("0.12.1", True)])
+@pytest.mark.parametrize(("version", "gets_it"), [("0.11.0", False), ("0.12.0.dev0", True), ("0.13.1", True)])
 async def test_a_worker_gets_no_item_of_a_game_that_needs_a_later_release(api, add, monkeypatch, version, gets_it):
-    monkeypatch.setattr("ringraft.games.releases.oldest_release", lambda features: 11)
+    monkeypatch.setattr("ringraft.games.releases.oldest_release", lambda features: 12)
     await add(BOTH)
     worker = {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "work_types": ["selfplay"], "version": version}
     await ok(api.post("/nodes/register", worker | {"games": {"selfplay": ["hex8"]}, "allow_code": True}))
@@ -193,4 +193,4 @@ async def test_a_worker_gets_no_item_of_a_game_that_needs_a_later_release(api, a
     claimed = await ok(api.post("/work/claim", {"node_id": "w1", "work_types": ["selfplay"]}))
     assert (claimed.get("work") is not None) == gets_it
     if not gets_it:
-        assert "needs release 0.11" in str(await ok(api.get(f"/work/why/{added['work_id']}")))
+        assert "needs release 0.12" in str(await ok(api.get(f"/work/why/{added['work_id']}")))

@@ -58,7 +58,7 @@ class Fleet:
         self.versions += 1
         await self.post("/games", **await upload(self.api.node, self.directory, text=f"{text}# {self.versions}\n"))
 
-    async def register(self, node_id, slots, version="0.10.0"):
+    async def register(self, node_id, slots, version="0.11.0"):
         worker = {
             "incarnation": 1,
             "roles": ["worker"],
@@ -419,12 +419,10 @@ async def test_a_commit_is_in_the_status_and_its_bench_line_is_the_signature_if_
     await fleet.add_version(
         GAME.replace("{command: [make],", f"{{bench_line: {str(is_checked).lower()}, command: [make],")
     )
-    await fleet.register("new", 1, "0.11.0")
     git = {"commit": "1f" * 20, "has_changes": False}
     builds = BUILDS | {"old": BUILDS["old"] | {"git": git, "bench_line": "4711"}}
     started = await fleet.post("/gauntlet/start", **OF_BUILDS | {"builds": builds})
-    assert await fleet.claim() == [], "a worker of release 0.10 cannot read that game"
-    config = (await fleet.claim(1, "new"))[0]["config"]
+    config = (await fleet.claim(1))[0]["config"]
     assert config["builds"][config["opponent"]] == BUILDS["old"] | ({"signature": "4711"} if is_checked else {})
     assert (await fleet.status(started))["builds"][config["opponent"]]["git"] == git
 

@@ -63,7 +63,7 @@ async def run(request, tmp_path):
 @both_kinds
 @pytest.mark.parametrize(("run", "gate"), [("model", True), ("model", False), ("state", True)], indirect=["run"])
 async def test_a_loop_trains_and_rates_without_selfplay_and_without_a_problem(run, kind, gate):
-    await run.register("0.10.0")
+    await run.register("0.11.0")
     started = await run.begin(kind, gate=gate)
     training = await run.until_after(3, "training")
     assert training["config"]["model"] == run.model(3) and not training.get("game_dataset", {}).get("window")
@@ -79,7 +79,7 @@ async def test_a_loop_trains_and_rates_without_selfplay_and_without_a_problem(ru
 @both_kinds
 @pytest.mark.parametrize("run", ["model", "state"], indirect=True)
 async def test_a_setup_shows_in_the_status_and_a_ready_worker_runs_the_training_meanwhile(run, kind):
-    await run.register("0.10.0")
+    await run.register("0.11.0")
     started = await run.begin(kind)
     timed = await run.until_after(1, "training")
     await run.post("/work/start", work_id=timed["work_id"], token=timed["lease"]["token"])
@@ -117,7 +117,7 @@ async def test_a_rejected_model_is_trained_again_from_the_best_and_a_rollback_an
 @both_kinds
 @pytest.mark.parametrize("run", ["model", "state"], indirect=True)
 async def test_a_recovery_takes_a_change_back_and_a_budget_pauses_the_loop(run, kind):
-    await run.register("0.10.0", cost_per_hour=3600)
+    await run.register("0.11.0", cost_per_hour=3600)
     loop = (await run.begin(kind, gate=False, budget=100))["id"]
     training = await run.until_after(1, "training")
     await run.post("/loop/set", id=loop, params={"rate": 9})
