@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.cli.doctor.node_checks import disk_findings
+from ringraft.cli.doctor.node_checks import SYNC_FAIL_MS, disk_findings
 from tests import forking
 from tests.integration.cluster import ROOT, Cluster, clean_environment, fresh
 from tests.waiting import eventually
@@ -101,7 +101,9 @@ def doctor(cluster: Cluster, *words: str, **options: Any) -> dict[str, dict[str,
 @pytest.mark.long
 def test_doctor_finds_what_is_broken_in_a_cluster(cluster: Cluster, tmp_path: Path) -> None:
     healthy = doctor(cluster, "--no-node")
-    assert not healthy["fail"], healthy["fail"]
+    # The machine's real disk may be slow. The doctor must then have seen that.
+    for finding in healthy["fail"].values():
+        assert finding["check"] == "disk speed" and float(finding["saw"].split()[-2]) >= SYNC_FAIL_MS, finding
     assert {"quorum cluster", "versions cluster", "clock cluster", "digest cluster", "secrets cluster"} <= set(
         healthy["ok"]
     )
