@@ -44,7 +44,6 @@ def pytest_configure(config: pytest.Config) -> None:
     forking.prepare(sandbox.home)
     airgap.replace_endpoints()
     breadth.is_long = config.getoption("--long")
-    forking.is_enabled = not breadth.is_long
     # No deadline and no speed check, because on a busy machine they fail correct tests.
     settings.register_profile(
         "ringraft",

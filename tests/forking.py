@@ -2,8 +2,8 @@
 
 Imports are most of a node's cost in a short test. A forked node is a real process with its own descriptors, signals and
 exit code. It differs in three ways: it shares its hash seed with its siblings, ``/proc`` shows the server's command
-line and environment, and its parent is the server. A new interpreter is therefore started instead with ``--long``, and
-whenever the test's environment or working directory could affect the imports.
+line and environment, and its parent is the server. A new interpreter is therefore started instead whenever the test's
+environment or working directory could affect the imports.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ MAY_DIFFER = ("RINGRAFT_", "RINGRIFT_", "P2P_", "XDG_", "HOME", "TMPDIR", "PYTES
 """Prefixes of the environment variables that may differ from the fork server's, because no import reads them."""
 
 is_enabled = True
-"""Set by ``conftest.py``."""
+"""A test turns it off if its processes must be in its own namespaces."""
 _directory = Path()
 
 
